@@ -88,6 +88,36 @@ def test_info_says_how_fast_commands_come(world: World, client: Client) -> None:
     assert 90 <= int(info(client, "stats")["instantaneous_ops_per_sec"]) <= 110
 
 
+def test_info_counts_scripts_denials_and_bytes_per_second(world: World, client: Client) -> None:
+    client("SCRIPT", "LOAD", "return 1")
+    client("AUTH", "nobody", "secret")
+    world.node.tick()
+    world.node.traffic.received_bytes += 512
+    world.advance(100)
+    world.node.tick()
+    fields = info(client)
+    names = ("number_of_cached_scripts", "acl_access_denied_auth", "instantaneous_input_kbps")
+    assert [fields[name] for name in names] == ["1", "1", "5.00"]
+
+
+def test_bgrewriteaof_makes_a_checkpoint_and_can_be_waited_for() -> None:
+    world = World(engine="memory")
+    client = world.client()
+    client("SET", "k", "v")
+    assert info(client)["aof_last_rewrite_time_sec"] == "-1"
+    assert client("BGREWRITEAOF").text.endswith("started")
+    assert client("BGREWRITEAOF").text.endswith("scheduled")
+    assert info(client)["aof_rewrite_scheduled"] == "1"
+    world.settle()
+    names = ("aof_rewrites", "aof_rewrite_scheduled", "aof_last_rewrite_time_sec")
+    assert [info(client)[name] for name in names] == ["2", "0", "0"]
+
+
+def test_lolwut_and_malloc_stats_answer_with_text(client: Client) -> None:
+    assert client("LOLWUT", "VERSION", 5, 6).data.endswith(b"Redis ver. 7.4.0\n")
+    assert b"resident bytes: " in client("MEMORY", "MALLOC-STATS").data
+
+
 def test_info_tells_of_a_failure(world: World, client: Client) -> None:
     world.break_disk()
     fields = info(client)
@@ -212,6 +242,27 @@ def test_config_get_tells_how_the_server_was_started() -> None:
     ]  # fmt: skip
     assert found[b"masterauth"] == b"(hidden)"
     assert "sesame" not in repr(world.settings.started_with)
+
+
+def test_the_thresholds_of_encodings_take_effect(client: Client) -> None:
+    client("HSET", "h", "f", "long", "g", "v")
+    client("ZADD", "z", 1, "a", 2, "b")
+    client("SADD", "s", 1, 2)
+    for key, name, value in (
+        ("h", "hash-max-listpack-entries", 2), ("h", "hash-max-listpack-value", 4),
+        ("z", "zset-max-listpack-entries", 2), ("z", "zset-max-listpack-value", 1),
+        ("s", "set-max-intset-entries", 2),
+    ):  # fmt: skip
+        client("CONFIG", "SET", name, value - 1)
+        assert client("OBJECT", "ENCODING", key) in (b"hashtable", b"skiplist"), name
+        client("CONFIG", "SET", name, value)
+        assert client("OBJECT", "ENCODING", key) in (b"listpack", b"intset"), name
+    client("CONFIG", "SET", "stream-node-max-entries", 10, "hll-sparse-max-bytes", 0)
+    for _ in range(100):
+        client("XADD", "x", "*", "f", "v")
+    assert client("XTRIM", "x", "MAXLEN", "~", 55) == 40
+    client("PFADD", "sketch", "a")
+    assert client("STRLEN", "sketch") > 12_000
 
 
 def test_an_old_name_is_the_same_parameter(client: Client) -> None:

@@ -26,9 +26,10 @@ from marram.commands.spec import (
     parse_cursor,
 )
 from marram.foundation.coding.batch import PUT, Batch, Change, delete, delete_of, edit, edit_of
-from marram.foundation.coding.collections import HASH, LIST, SET, SORTED_SET
+from marram.foundation.coding.collections import HASH, LIST, SET
 from marram.foundation.coding.streams import STREAM
 from marram.foundation.native.elements import Table, step
+from marram.foundation.thresholds import Thresholds
 from marram.storage.store.view import View
 
 NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
@@ -196,24 +197,22 @@ def random_count(args: Args, *, of_pairs: bool) -> int:
 # -- encodings -------------------------------------------------------------------------------------
 
 
-_PACKED_MAX: Final = 64  # the longest element that Redis keeps in a listpack, bytes
-_ONE_ENCODING: Final = {LIST: b"quicklist", STREAM: b"stream"}
-_PACKED: Final = {HASH: (512, b"hashtable"), SORTED_SET: (128, b"skiplist")}
-
-
-def encoding(collection: Any) -> bytes:
+def encoding(collection: Any, limits: Thresholds) -> bytes:
     """OBJECT ENCODING of a collection. Unlike in Redis, only its current contents count."""
-    if collection.type in _ONE_ENCODING:
-        return _ONE_ENCODING[collection.type]
+    if collection.type in (LIST, STREAM):
+        return b"quicklist" if collection.type == LIST else b"stream"
     if collection.type == SET:
-        return (
-            b"intset" if are_few_integers(collection.names(0, _INTEGERS_MAX + 1)) else b"hashtable"
-        )
-    most, otherwise = _PACKED[collection.type]
-    is_packed = collection.count() <= most and all(
-        len(word) <= _PACKED_MAX for word in collection.halves()
-    )
-    return b"listpack" if is_packed else otherwise
+        most = limits.intset_entries
+        is_intset = collection.count() <= most and are_few_integers(collection.names(), most)
+        return b"intset" if is_intset else b"hashtable"
+    if collection.type == HASH:
+        most, longest, otherwise = limits.hash_entries, limits.hash_bytes, b"hashtable"
+    else:
+        most, longest, otherwise = limits.sorted_set_entries, limits.sorted_set_bytes, b"skiplist"
+    if collection.count() > most:
+        return otherwise
+    words = collection.halves() if collection.type == HASH else collection.names()
+    return b"listpack" if max(map(len, words), default=0) <= longest else otherwise
 
 
 def may_be_integer(members: Sequence[bytes]) -> bool:
@@ -221,14 +220,12 @@ def may_be_integer(members: Sequence[bytes]) -> bool:
     return bool(members) and members[0][:1] in b"-0123456789"
 
 
-def are_few_integers(members: Sequence[bytes]) -> bool:
+def are_few_integers(members: Sequence[bytes], most: int = _INTEGERS_MAX) -> bool:
     """Whether Redis would keep the members in an intset, which is sorted."""
     if members and not may_be_integer(members):
         return False
     try:
-        return len(members) <= _INTEGERS_MAX and all(
-            integer(member) is not None for member in members
-        )
+        return len(members) <= most and all(integer(member) is not None for member in members)
     except CommandError:
         return False
 

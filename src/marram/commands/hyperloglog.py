@@ -38,7 +38,7 @@ _PATCHES_MAX: Final = 16  # with this many changed places, the whole string is l
 def pfadd(view: View, args: Args) -> Reply:
     """PFADD key [element [element ...]]."""
     entry = _sketch_at(view, args[1])
-    sketch = Sketch(EMPTY if entry is None else entry.value)
+    sketch = Sketch(EMPTY if entry is None else entry.value, view.thresholds.sparse_sketch_bytes)
     was_dense = is_dense(sketch.data)
     try:
         has_changed = sketch.add(args[2:]) or entry is None
@@ -72,7 +72,7 @@ def pfmerge(view: View, args: Args) -> Reply:
     """PFMERGE destkey [sourcekey [sourcekey ...]]."""
     registers, is_any_dense = _union(view, args[1:])
     entry = _sketch_at(view, args[1])
-    sketch = Sketch(EMPTY if entry is None else entry.value)
+    sketch = Sketch(EMPTY if entry is None else entry.value, view.thresholds.sparse_sketch_bytes)
     if is_any_dense:
         sketch.make_dense()
     sketch.raise_all(registers)

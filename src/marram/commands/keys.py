@@ -254,7 +254,7 @@ def object_encoding(view: View, args: Args) -> Reply:
     if entry is None:
         return None
     if entry.type:
-        return encoding(view.collection(args[2], entry.type))
+        return encoding(view.collection(args[2], entry.type), view.thresholds)
     value = entry.value
     try:
         if len(value) <= _INT_TEXT_MAX:

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.foundation.coding.streams import LAST_ID, NO_ID, Group, Stream
 from marram.foundation.native.digits import entry_id, next_id
+from marram.foundation.thresholds import Thresholds
 
 _MAX: Final = 2**64 - 1
 _DIGITS_MAX: Final = 127  # including leading zeros
@@ -20,9 +21,6 @@ _INVALID: Final = "ERR Invalid stream ID specified as stream command argument"
 _EXHAUSTED: Final = "ERR The stream has exhausted the last possible ID, unable to add more items"
 TWO_TRIMS: Final = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
 NOT_ZERO: Final = "ERR The ID specified in XADD must be greater than 0-0"
-_NODE_ENTRIES: Final = 100
-_NODE_BYTES: Final = 4096
-"""Redis's limits for one node of a stream. Trimming with "~" removes only whole nodes."""
 _ROUGH_LIMIT: Final = 10_000  # entries that "~" trims at once, if no LIMIT says otherwise
 
 
@@ -95,7 +93,7 @@ class Trim(NamedTuple):
     is_rough: bool = False
     limit: int = 0
 
-    def count(self, stream: Stream | None, made: bytes | None = None) -> int:
+    def excess(self, stream: Stream | None, limits: Thresholds, made: bytes | None = None) -> int:
         """How many of the oldest entries to remove. made: the id of an entry added just before."""
         if self.least is not None:
             trimmed = 0 if stream is None else stream.below(self.least)
@@ -109,8 +107,8 @@ class Trim(NamedTuple):
             size_bytes = (
                 stream.weight() - len(NO_ID) * stream.count()
             )  # Redis's ids take little room
-            together = _NODE_BYTES * stream.count() // max(1, size_bytes)
-            trimmed -= trimmed % max(1, min(together, _NODE_ENTRIES))
+            together = (limits.stream_node_bytes or _MAX) * stream.count() // max(1, size_bytes)
+            trimmed -= trimmed % max(1, min(together, limits.stream_node_entries or together))
         return trimmed
 
 

@@ -125,7 +125,7 @@ def xadd(view: View, args: Args) -> Reply:
     entry = [made, *fields]
     trimmed = 0
     if trim is not None:
-        trimmed = trim.count(stream, made)
+        trimmed = trim.excess(stream, view.thresholds, made)
     if not trimmed:
         return adding(id_text(made), view, args[1], STREAM, ADD, entry)
     changes = [
@@ -182,7 +182,7 @@ def xtrim(view: View, args: Args) -> Reply:
     if at != len(args):
         raise CommandError(TWO_TRIMS if args[at].upper() in (b"MAXLEN", b"MINID") else SYNTAX)
     stream = stream_at(view, args[1])
-    trimmed = trim.count(stream)
+    trimmed = trim.excess(stream, view.thresholds)
     if not trimmed:
         return 0
     return Batch(

@@ -400,6 +400,7 @@ def test_a_group_that_gave_all_away_can_go(net: Net) -> None:
     clients = begin(net, "abc")
     move(net, clients["b"], "0-9999")
     left = shard(net, "b").shard_id.hex()
+    assert clients["b"]("CLUSTER", "MYSHARDID").decode() == left.ljust(40, "0")
     assert "has slots" in clients["a"].error("CLUSTER", "REMOVE", left[:9])
     move(net, clients["c"], "0-9999")
     net.advance(5000)

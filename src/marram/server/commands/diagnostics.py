@@ -261,7 +261,7 @@ def _debug_object(context: Context, args: Args) -> Reply:
     if entry is None:
         raise CommandError(NO_SUCH_KEY)
     collection = None if entry.type == TYPE_STRING else context.view.collection(args[2], entry.type)
-    shown = "raw" if collection is None else encoding(collection).decode()
+    shown = "raw" if collection is None else encoding(collection, context.view.thresholds).decode()
     return Simple(
         f"Value at:0x0 refcount:1 encoding:{shown} serializedlength:{len(entry.value)} "
         "lru:0 lru_seconds_idle:0"

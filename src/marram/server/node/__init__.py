@@ -52,5 +52,6 @@ For operators:
     process.py          the memory and CPU usage of the process
     slowlog.py          SLOWLOG, and the redaction of passwords
     latency.py          LATENCY
+    rates.py            commands and bytes per second
     monitor.py          MONITOR
 """

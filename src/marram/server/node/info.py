@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.foundation.coding.batch import DATABASES
+from marram.foundation.native.elements import unfreed
 from marram.server.cluster import figures
 from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.parameters import policy_name
@@ -115,6 +116,8 @@ def _server(node: Node) -> Fields:
         "uptime_in_days": uptime_s // 86400,
         "hz": 10,
         "configured_hz": 10,
+        "executable": sys.executable,
+        "io_threads_active": 0,
     }
 
 
@@ -132,6 +135,7 @@ def _clients(node: Node) -> Fields:
         "pubsub_clients": sum(session.kind == "pubsub" for session in sessions),
         "watching_clients": sum(bool(session.watched) for session in sessions),
         "total_watched_keys": len(node.transactions.watches.by_key),
+        "total_blocking_keys": len(node.waiting.by_key),
         "clients_in_timeout_table": 0,
     }
 
@@ -142,6 +146,7 @@ def _memory(node: Node) -> Fields:
     node.peak_bytes = max(node.peak_bytes, used)
     resident = usage(node.env).resident_bytes
     limit = node.store.eviction.max_bytes
+    dataset = min(engine.data_bytes(), used)
     return {
         "used_memory": used,
         "used_memory_human": _human(used),
@@ -149,20 +154,28 @@ def _memory(node: Node) -> Fields:
         "used_memory_rss_human": _human(resident),
         "used_memory_peak": node.peak_bytes,
         "used_memory_peak_human": _human(node.peak_bytes),
-        "used_memory_dataset": min(engine.data_bytes(), used),
+        "used_memory_peak_perc": f"{used / max(1, node.peak_bytes):.2%}",
+        "used_memory_overhead": used - dataset,
+        "used_memory_dataset": dataset,
+        "used_memory_dataset_perc": f"{dataset / max(1, used):.2%}",
         "total_system_memory": machine.memory_bytes(),
         "total_system_memory_human": _human(machine.memory_bytes()),
+        "number_of_cached_scripts": node.scripts.num_cached(),
         "maxmemory": limit,
         "maxmemory_human": _human(limit),
         "maxmemory_policy": policy_name(node.store.eviction.rules.eviction),
         "mem_not_counted_for_evict": 0,
         "mem_fragmentation_ratio": f"{resident / used if used else 0:.2f}",
+        "mem_fragmentation_bytes": max(0, resident - used),
         "mem_clients_normal": _clients_bytes(node),
         "mem_allocator": "python",
+        "active_defrag_running": 0,
+        "lazyfree_pending_objects": unfreed(),
     }
 
 
 def _persistence(node: Node) -> Fields:
+    """A checkpoint stands for both of Redis's background jobs, BGSAVE and BGREWRITEAOF."""
     store = node.store
     stats = store.stats()
     checkpoint = stats["checkpoint"]
@@ -174,9 +187,14 @@ def _persistence(node: Node) -> Fields:
         "rdb_bgsave_in_progress": int(checkpoint["running"]),
         "rdb_last_save_time": node.upkeep.last_save_s,
         "rdb_last_bgsave_status": "err" if checkpoint["last_error"] else "ok",
+        "rdb_last_bgsave_time_sec": store.checkpointer.last_took_s,
         "rdb_saves": checkpoint["count"],
         "aof_enabled": 1,
-        "aof_rewrite_in_progress": 0,
+        "aof_rewrite_in_progress": int(checkpoint["running"]),
+        "aof_rewrite_scheduled": int(node.upkeep.is_checkpoint_awaited),
+        "aof_last_rewrite_time_sec": store.checkpointer.last_took_s,
+        "aof_last_bgrewrite_status": "err" if checkpoint["last_error"] else "ok",
+        "aof_rewrites": checkpoint["count"],
         "aof_last_write_status": "err" if failed else "ok",
         "aof_current_size": stats["log"]["bytes"],
     }
@@ -269,12 +287,15 @@ def _field(value: Any) -> Any:
 def _stats(node: Node) -> Fields:
     hits, misses = node.rows.lookups()
     exceeded_ms, current_ms = node.store.eviction.exceeded_ms()
+    rates, denials = node.upkeep.rates.per_second(), node.users.denials
     return {
         "total_connections_received": node.clients.opened,
         "total_commands_processed": node.rows.total_calls(),
-        "instantaneous_ops_per_sec": node.rows.commands_per_s(),
+        "instantaneous_ops_per_sec": round(rates.commands),
         "total_net_input_bytes": node.traffic.received_bytes,
         "total_net_output_bytes": node.traffic.sent_bytes,
+        "instantaneous_input_kbps": f"{rates.received_bytes / 1024:.2f}",
+        "instantaneous_output_kbps": f"{rates.sent_bytes / 1024:.2f}",
         "rejected_connections": node.traffic.rejected_connections,
         "sync_full": node.replication.full_syncs,
         "sync_partial_ok": 0,
@@ -292,7 +313,13 @@ def _stats(node: Node) -> Fields:
         "pubsubshard_channels": len(node.shard_channels.names()),
         "latest_fork_usec": 0,
         "total_forks": 0,
+        "migrate_cached_sockets": 0,
+        **node.tracking.figures(),
         "total_error_replies": sum(node.errors.values()),
+        "acl_access_denied_auth": denials["auth"],
+        "acl_access_denied_cmd": denials["command"],
+        "acl_access_denied_key": denials["key"],
+        "acl_access_denied_channel": denials["channel"],
     }
 
 

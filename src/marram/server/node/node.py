@@ -36,6 +36,7 @@ from marram.server.node.parameters import Parameters
 from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.pubsub import Channels
+from marram.server.node.rates import Counts
 from marram.server.node.rows import Row, Rows
 from marram.server.node.scripts import Scripts
 from marram.server.node.session import Push, Session
@@ -208,7 +209,10 @@ class Node(Pipeline):
         self.feeds.tick()
         self.large_values.tick()
         self.users.look()
-        self.rows.note_rate(self.env.monotonic_ns())
+        totals = Counts(
+            self.rows.total_calls(), self.traffic.received_bytes, self.traffic.sent_bytes
+        )
+        self.upkeep.rates.sample(self.env.monotonic_ns(), totals)
 
     def _check_clocks(self) -> None:
         """Notice a step of the wall clock, because commands give their times by that clock."""
@@ -233,6 +237,7 @@ class Node(Pipeline):
     def reset_statistics(self) -> None:
         """CONFIG RESETSTAT."""
         self.rows.reset()
+        self.upkeep.rates.clear()
         self.errors.clear()
         self.users.denials.clear()
         self.traffic.reset()  # in place, because the listeners keep a reference
@@ -288,6 +293,8 @@ class Node(Pipeline):
         self.slowlog.resize(settings.slowlog_entries)
         self.users.resize_log(settings.acl_log_entries)
         self.tracking.trim()
+        for view in self._views:
+            view.thresholds = settings.thresholds
         self.latency.threshold_ms = settings.latency_ms
         self.notices.choose(settings.notify)
         if settings.password is not self._password:

@@ -15,7 +15,6 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -27,7 +26,6 @@ _NAMES_CACHED_MAX: Final = 4096  # spellings such as "Get"; the commands have a 
 _ANY_NUMBER: Final = 1 << 62
 _SHOWN_MAX: Final = 128  # bytes of a name, or of all arguments, that an error text quotes
 _HISTOGRAM_BUCKETS: Final = 32
-_RATE_SAMPLES: Final = 16
 
 _ONE_KEY: Final = (1, 1)
 _MANY_KEYS: Final = (1, -1)
@@ -181,7 +179,6 @@ class Rows:
         rows = self._rows.values()
         self._all = (*rows, *(sub for row in rows for sub in row.subs.values()))
         self._fast = tuple(row for row in rows if row.fast)
-        self._rates: deque[tuple[int, int]] = deque(maxlen=_RATE_SAMPLES)
 
     def __iter__(self) -> Iterator[Command]:
         return (row.command for row in self._rows.values())
@@ -227,17 +224,6 @@ class Rows:
         """Commands run so far."""
         return sum([row.calls for row in self._all])
 
-    def note_rate(self, now_ns: int) -> None:
-        """Record the number of calls so far, for commands_per_s(). Call this periodically."""
-        self._rates.append((now_ns, self.total_calls()))
-
-    def commands_per_s(self) -> int:
-        """Commands per second, averaged over the recent calls of note_rate()."""
-        if len(self._rates) < 2:
-            return 0
-        (first_ns, first), (last_ns, last) = self._rates[0], self._rates[-1]
-        return round((last - first) * 1e9 / max(1, last_ns - first_ns))
-
     def lookups(self) -> tuple[int, int]:
         """Return (hits, misses) of the commands that count them (Command.counts_hits)."""
         rows = [row for row in self._rows.values() if row.lookup]
@@ -246,7 +232,6 @@ class Rows:
 
     def reset(self) -> None:
         """Set all counters to zero."""
-        self._rates.clear()
         for row in self._rows.values():
             row.reset()
             for sub in row.subs.values():

@@ -28,6 +28,7 @@ from marram.server.node.backups import Backups
 from marram.server.node.compaction import Compaction
 from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.loop import Loop
+from marram.server.node.rates import Rates
 from marram.server.node.settings import Settings
 from marram.server.node.stalls import Stalls
 from marram.server.node.work import Work
@@ -117,6 +118,7 @@ class Upkeep:
         self.stalls: Stalls = stalls
         self.compaction: Compaction = Compaction(store)
         self.backups: Backups = Backups(store, settings, env)
+        self.rates: Rates = Rates()
         self._settings = settings
         self._store = store
         self._env = env
@@ -145,6 +147,11 @@ class Upkeep:
     def last_save_s(self) -> int:
         """When a checkpoint last ended, or the node started; seconds since 1970."""
         return max(self._started_s, self._store.checkpointer.last_ms // 1000)
+
+    @property
+    def is_checkpoint_awaited(self) -> bool:
+        """Whether a checkpoint that checkpoint() asked for has not ended yet."""
+        return self._checkpoints.running
 
     @property
     def all_synced(self) -> bool:

@@ -44,6 +44,7 @@ class Checkpointer:
     is_far_behind: this is a replica with much to catch up with. It lets its log grow longer between
     checkpoints: it catches up sooner so, and a quick restart is of no use to it yet.
     last_ms: when the last checkpoint ended, by the wall clock; 0 if there was none since opening.
+    last_took_s: how long it took, in whole seconds; -1 if there was none.
     """
 
     def __init__(
@@ -74,6 +75,7 @@ class Checkpointer:
         self._is_started = False  # a background checkpoint was started, and has not ended
         # Changed with Generations.held():
         self.last_ms: int = 0
+        self.last_took_s: int = -1
         self._count = 0
         self._failures = 0
         # Of the last checkpoint, if that failed:
@@ -158,6 +160,7 @@ class Checkpointer:
                 check_open()
             if self._delete_expired is None:
                 raise ReadOnly(f"{self.context.directory} was opened for reading")
+            started_ns = self._env.monotonic_ns()
             self._delete_expired()
             try:
                 self._write_making_room(progress)
@@ -175,6 +178,7 @@ class Checkpointer:
             self._pause_s = 0
             self._count += 1
             self.last_ms = self._env.wall_ms()
+            self.last_took_s = (self._env.monotonic_ns() - started_ns) // 10**9
 
     def _run_in_background(self) -> None:
         try:
