@@ -97,7 +97,7 @@ def _compact_there(
     task = posix_env().start("marram-compact", work)
     while not task.join(_POLL_S):
         try:
-            status = server.call(calls.compaction_status())
+            status = server._send(calls.compaction_status())
         except Error:
             continue  # the compacting thread reports the error
         on_progress(status.get("requested_done_bytes", 0), status.get("requested_total_bytes", 0))

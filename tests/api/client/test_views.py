@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import pydoc
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from decimal import Decimal
@@ -71,6 +72,27 @@ def test_a_write_keeps_the_time_to_live_only_if_it_is_asked_to(db):
         db.compare_and_set(b"k", b"4", b"5", ttl=60, keep_ttl=True)
     assert db.compare_and_set(b"k", b"4", b"5")
     assert db.ttl(b"k") is None
+
+
+def test_a_transaction_keeps_the_time_to_live_that_it_sees(db):
+    keys = [b"{t}%d" % number for number in range(5)]
+    db.put_many(dict.fromkeys(keys[:4], b"old"), HOUR)
+    with db.transaction() as t:
+        t.put(keys[1], b"", 2 * HOUR)
+        t.put(keys[2], b"")
+        t.delete(keys[3])
+        for key in 2 * keys:
+            t.put(key, b"new", keep_ttl=True)
+        with pytest.raises(marram.InvalidArgument, match="only one"):
+            t.put(keys[0], b"", 60, keep_ttl=True)
+    assert db.get_many(keys) == 5 * [b"new"]
+    assert [hours(db.ttl(key)) for key in keys] == [1, 2, None, None, None]
+    with suppress(marram.Conflict), db.transaction() as t:
+        t.put(keys[0], b"later", keep_ttl=True)
+        db.expire(keys[0], 3 * HOUR)
+    assert hours(db.ttl(keys[0])) == 3
+    with db.batch() as batch, pytest.raises(marram.InvalidArgument, match="needs a transaction"):
+        db.typed(str, int).on(getattr(batch, "_thing", batch)).put("k", 1, keep_ttl=True)
 
 
 def test_increment_gives_its_ttl_only_to_a_key_that_it_creates(db):

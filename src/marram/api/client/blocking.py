@@ -558,9 +558,14 @@ class RemoteTransaction(Writable):
         """Use transaction() of a handle."""
         self._waited = waited
 
-    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
-        """Set a key when the transaction commits."""
-        self._waited.put(key, value, ttl)
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
+    ) -> None:
+        """Set a key when the transaction commits.
+
+        keep_ttl: keep the time to live that the key has. That counts as reading the key.
+        """
+        self._waited.put(key, value, ttl, keep_ttl=keep_ttl)
 
     def delete(self, key: bytes) -> None:
         """Delete a key when the transaction commits. The key need not exist."""

@@ -543,12 +543,14 @@ class Writes:
         """Whether a write has a ttl, whose deadline is computed from the server's clock."""
         return bool(self._ttls)
 
-    def put(self, key: bytes, value: bytes, ttl: Duration | None) -> None:
-        """Add a PUT; its ttl counts from the commit."""
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None, *, keep_ttl: bool = False
+    ) -> None:
+        """Add a PUT; its ttl counts from the commit. Only commit_at() can keep a ttl."""
         key, value = checked_key(key), checked_value(value)
         if ttl is not None:
             self._ttls.append((len(self._operands) + 3, check_seconds(ttl, "ttl")))
-        self._add(b"PUT", key, value, b"0")
+        self._add(b"PUT", key, value, b"KEEPTTL" if keep_ttl else b"0")
 
     def put_until(self, key: bytes, value: bytes, deadline_ms: int) -> None:
         """Add a PUT with an absolute deadline, ms since 1970, or 0 for none."""

@@ -161,9 +161,6 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
     def _portion(self) -> Portion:
         return self._db._portion
 
-    if TYPE_CHECKING:
-        call = _send
-
     def _own(self) -> AsyncRemoteDB:
         """Return the asynchronous handle. Raises Unsupported if it is on a foreign engine."""
         if not isinstance(self._db, AsyncRemoteDB):

@@ -26,7 +26,9 @@ from marram.api.handles.mapping import Writable
 from marram.api.handles.pending import PendingWrites
 from marram.errors import Conflict
 from marram.foundation.arguments import (
+    Duration,
     check_key,
+    check_no_ttl,
     check_seconds,
     check_value,
     checked_count,
@@ -35,7 +37,7 @@ from marram.foundation.arguments import (
     to_bytes,
 )
 from marram.foundation.coding.batch import Batch, Change, delete, delete_range, put
-from marram.foundation.coding.entry import Stored, is_string, lasts_until, string_of
+from marram.foundation.coding.entry import Stored, deadline_of, is_string, lasts_until, string_of
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.storage.store.store import Store
@@ -61,7 +63,7 @@ class WriteBatch:
         self._changes: list[Change] = []
         self._has_ended = False
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
+    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
         """Set a key when the batch commits."""
         store = self._store
         deadline_ms = 0 if ttl is None else store.now_ms() + check_seconds(ttl, "ttl")
@@ -122,8 +124,8 @@ class Transaction(Writable):
     """
 
     __slots__ = (
-        "_changes", "_keys", "_keyspace", "_ranges", "_snapshot", "_store", "_until_ms", "_wait",
-        "_written",
+        "_changes", "_deadlines", "_keys", "_keyspace", "_ranges", "_snapshot", "_store",
+        "_until_ms", "_wait", "_written",
     )  # fmt: skip
 
     def __init__(self, store: Store, keyspace: int, snapshot: Snapshot, wait: Wait) -> None:
@@ -136,6 +138,7 @@ class Transaction(Writable):
         self._ranges: list[tuple[int, bytes, bytes | None]] = []
         self._changes: list[Change] = []
         self._written = PendingWrites()
+        self._deadlines: dict[bytes, int] = {}  # of the written keys
         self._until_ms = 0  # the earliest deadline of the values that it read, or 0
 
     @property
@@ -188,15 +191,24 @@ class Transaction(Writable):
                 left -= 1
             yield pair
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
-        """Set a key when the transaction commits."""
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
+    ) -> None:
+        """Set a key when the transaction commits.
+
+        keep_ttl: keep the time to live that the key has. That counts as reading the key.
+        """
         self._check_open()
         store = self._store
         key = check_key(key, store.options.max_key_bytes)
         value = check_value(value, store.options.max_value_bytes)
         deadline_ms = 0 if ttl is None else store.now_ms() + check_seconds(ttl, "ttl")
+        if keep_ttl:
+            check_no_ttl(ttl)
+            deadline_ms = self._deadline_seen(key)
         self._changes.append(put(self._keyspace, key, value, deadline_ms))
         self._written.set(key, value)
+        self._deadlines[key] = deadline_ms
 
     def delete(self, key: bytes) -> None:
         """Delete a key when the transaction commits. The key need not exist."""
@@ -204,6 +216,7 @@ class Transaction(Writable):
         key = check_key(key, self._store.options.max_key_bytes)
         self._changes.append(delete(self._keyspace, key))
         self._written.set(key, None)
+        self._deadlines[key] = 0
 
     @signal_safe
     def commit(self) -> None:
@@ -240,6 +253,17 @@ class Transaction(Writable):
         """Return the string in an entry, and record its deadline for the check in commit()."""
         self._until_ms = lasts_until(self._until_ms, entry)
         return string_of(entry)
+
+    def _deadline_seen(self, key: bytes) -> int:
+        """Read a key's deadline as this transaction sees it; 0 for none."""
+        if key in self._deadlines:
+            return self._deadlines[key]
+        self._keys.append((self._keyspace, key))
+        entry = self._snapshot.held(key)
+        if entry is None:
+            return 0
+        self._until_ms = lasts_until(self._until_ms, entry)
+        return deadline_of(entry)
 
     def rollback(self) -> None:
         """Discard the writes. A `with` block does this when it ends with an exception."""

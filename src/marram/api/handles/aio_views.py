@@ -131,7 +131,9 @@ class AsyncScans(Hiding):
 class Collects(Protocol):
     """Collects the changes of a transaction."""
 
-    def put(self, key: bytes, value: bytes, ttl: Any) -> object:
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None, *, keep_ttl: bool = False
+    ) -> object:
         """Add a put. Raises InvalidType, InvalidArgument."""
         ...
 
@@ -140,8 +142,16 @@ class Collects(Protocol):
         ...
 
 
-class CollectsRanges(Collects, Protocol):
+class CollectsRanges(Protocol):
     """Collects the changes of a batch."""
+
+    def put(self, key: bytes, value: bytes, ttl: Duration | None) -> object:
+        """Add a put. Raises InvalidType, InvalidArgument."""
+        ...
+
+    def delete(self, key: bytes) -> object:
+        """Add a deletion. Raises InvalidType, InvalidArgument."""
+        ...
 
     def delete_range(self, start: bytes, stop: bytes | None) -> object:
         """Add the deletion of [start, stop). Raises InvalidType."""
@@ -277,9 +287,14 @@ class AsyncTransaction(_AsyncView):
 
     __slots__ = ()
 
-    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
-        """Set a key when the transaction commits."""
-        self._writes.put(key, value, ttl)
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
+    ) -> None:
+        """Set a key when the transaction commits.
+
+        keep_ttl: keep the time to live that the key has. That counts as reading the key.
+        """
+        self._writes.put(key, value, ttl, keep_ttl=keep_ttl)
 
     def delete(self, key: bytes) -> None:
         """Delete a key when the transaction commits. The key need not exist."""

@@ -232,12 +232,13 @@ def commitat(context: Context, args: Args) -> Reply:
     """COMMITAT id [READS n key ...] [RANGES n start stop ...]
     WRITES n [PUT key value deadline-ms | DEL key | DELRANGE start stop ...]: [epoch, sequence].
 
-    `deadline-ms` is a time in ms since 1970, or 0 for none. Raises CommandError (CONFLICT).
+    `deadline-ms` is a time in ms since 1970, 0 for none, or KEEPTTL for the deadline that the key
+    has in the snapshot. Raises CommandError (CONFLICT).
     """
     snapshot = _find(context, args[1])
     read, writes = _commit_parts(args)
     ahead_ms = context.view.ahead_ms
-    changes = [_change(snapshot.keyspace, write, ahead_ms) for write in writes]
+    changes = [_change(snapshot, write, ahead_ms) for write in writes]
     keys = [args[index] for index in read.keys]
     conflict = context.node.snapshots.changed_since(snapshot, keys, read.ranges)
     context.node.snapshots.close(context.session, integer(args[1]))
@@ -248,8 +249,14 @@ def commitat(context: Context, args: Args) -> Reply:
     return context.position(context.append(changes))
 
 
-def _change(keyspace: int, write: _Write, ahead_ms: int) -> Change:
-    operands = write.operands
+def _change(snapshot: OpenSnapshot, write: _Write, ahead_ms: int) -> Change:
+    keyspace, operands = snapshot.keyspace, write.operands
+    if write.word == b"PUT" and operands[2].upper() == b"KEEPTTL":
+        stored = snapshot.pin.get(keyspace, operands[0])
+        if stored is None or is_expired(stored, snapshot.now_ms):
+            return put(keyspace, operands[0], operands[1])
+        snapshot.until_ms = lasts_until(snapshot.until_ms, stored)
+        return put(keyspace, operands[0], operands[1], deadline_of(stored))
     if write.word == b"PUT":
         deadline_ms = wall_deadline(operands[2], "commitat")
         return put(keyspace, operands[0], operands[1], store_time(deadline_ms, ahead_ms))
