@@ -19,7 +19,7 @@ def crawl(db: marram.DB) -> None:
         return pages[path].split()
 
     jobs.put("/")
-    while job := jobs.take(timeout_s=0):
+    while job := jobs.take(timeout=0):
         with job, db.transaction() as t:  # the page, its links and the end of the job: or nothing
             if job.value not in pages.on(t):
                 pages.on(t).put(job.value, SITE[job.value], ttl=86_400)

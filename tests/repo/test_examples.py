@@ -21,6 +21,11 @@ EXPECTED = {
     "embedded.py": "user:1 Alice\nuser:3 Carol\nuser:4 Dan\nsession ends in an hour: True\n",
     "transactions.py": "total: 500\n",
     "counter_cas.py": "visits: 10\n",
+    "web_app.py": "sessions: 2 orders: 1\nwanted: 2\nmails: ['ada ordered tea, tea']\n",
+    "feature_store.py": "loaded: 2000\nserved: [(64,), (64,), None]\nsample: (256, 64)\n"
+    "as of: 2026-01-05 6.0\nmean: 0.5\nleft: 3 1000\n",
+    "agent_memory.py": "tokens: [4, 9, 12]\nrecent: ['Book a flight']\n"
+    "recalled: My cat is called Tom 1\nexpiring: 2\nleft: 0\n",
 }
 
 

@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
+from datetime import date, timedelta
 from pathlib import Path
 from typing import Any, assert_type
 
@@ -40,6 +41,12 @@ def test_a_view_has_the_types_that_it_was_made_with(tmp_path: Path) -> None:
         assert_type(users.pop("ada", None), User | None)
         assert_type(list(users), list[str])
         assert_type(list(users.scan()), list[tuple[str, User]])
+        assert_type(list(users.scan(keys_only=True)), list[str])
+        assert_type(users.sample(1), list[tuple[str, User]])
+        assert_type(users.update("bob", lambda user: User(user.name), default=User("")), User)
+        assert_type(users.update({"cy": User("Cy")}), None)
+        assert_type(db.typed(date, float, "f/").increment(date.min, ttl=timedelta(1)), float)
+        assert_type(list(users.watch(timeout=0)), list[marram.TypedEvent[str, User]])
         assert_type(db.typed(tuple[str, int], list[User]), TypedDB[tuple[str, int], list[User]])
         assert_type(db.typed(str, "json"), TypedDB[str, Any])
         assert_type(db.typed(bytes, "str"), TypedDB[bytes, str])
@@ -112,7 +119,20 @@ async def asynchronous(db: marram.AsyncDB) -> None:
     assert_type(users, AsyncTypedDB[str, User])
     assert_type(await users.get("ada"), User | None)
     assert_type([pair async for pair in users.scan()], list[tuple[str, User]])
+    assert_type([pair async for pair in users.items()], list[tuple[str, User]])
     assert_type(await db.run(size), int)
+
+
+async def wrong_awaits(db: marram.AsyncDB, users: AsyncTypedDB[str, User]) -> None:
+    """Only checked: each comment is needed, or the checkers complain of it."""
+    users.put("ada", User(""))  # type: ignore[unused-coroutine]
+    users.update("ada", lambda user: user)  # type: ignore[unused-coroutine]
+    await users.items()  # type: ignore[misc]
+    async with db.transaction() as t:
+        await t.put(b"k", b"v")  # type: ignore[misc, func-returns-value]
+        await users.on(t).put("ada", User(""))  # type: ignore[misc, func-returns-value]
+        await users.on(t).delete("ada")  # type: ignore[misc, func-returns-value]
+        users.on(t).get("ada")  # type: ignore[unused-coroutine]
 
 
 def test_handles_have_the_same_types(tmp_path: Path) -> None:
@@ -167,6 +187,8 @@ def mistakes(db: marram.DB, users: TypedDB[str, User], jobs: Queue[int]) -> None
     load(1)  # type: ignore[arg-type]
     takes(users)  # type: ignore[arg-type]
     jobs.put("1")  # type: ignore[arg-type]
+    users.update("ada", lambda user: user.nmae)  # type: ignore[attr-defined]
+    marram.connect("marram://localhost").by_group([], print)  # type: ignore[attr-defined]
     marram.open("data", shared="yes")  # type: ignore[call-overload]
     db.transaction().put(b"k")  # type: ignore[call-arg]
 
@@ -174,6 +196,8 @@ def mistakes(db: marram.DB, users: TypedDB[str, User], jobs: Queue[int]) -> None
 def test_pyright_agrees_with_mypy() -> None:
     if shutil.which("pyright") is None:
         pytest.skip("pyright is not installed: pip install pyright")
-    command = ["pyright", "--pythonpath", sys.executable, __file__]
+    examples = Path(__file__).parents[3] / "examples"
+    programs = [f"{examples}/{name}.py" for name in ("agent_memory", "feature_store", "web_app")]
+    command = ["pyright", "--pythonpath", sys.executable, __file__, *programs]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
