@@ -389,7 +389,7 @@ def slow_code(figures: Figures) -> Finding | None:
         Level.ADVICE,
         "interpreted",
         "marram runs interpreted, which is several times slower",
-        "install a C compiler, then install marram again",
+        "on Linux, install a compiled wheel; or a C compiler, and then marram again",
     )
 
 
