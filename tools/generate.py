@@ -128,7 +128,7 @@ def embedded_key_methods() -> Iterator[str]:
 
 def recipes_blocking() -> Iterator[str]:
     """Yield the methods that return recipes, and Lock, Queue and Job."""
-    face = Face("finished")
+    face = Face("steps.finished")
     for method in methods(classes("api/recipes/methods.py")["AsyncRecipes"], known=["run"]):
         *imports, last = method.body[1:] or method.body
         if isinstance(last, ast.Return) and last.value is not None:

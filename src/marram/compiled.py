@@ -23,17 +23,20 @@ from __future__ import annotations
 
 import os
 import sys
-import warnings
-from collections.abc import Sequence
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, SourceFileLoader
-from types import ModuleType
-from typing import Final
+
+TYPE_CHECKING = False  # without importing typing, which is slow
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from types import ModuleType
+    from typing import Final
 
 MODULES: Final = (
     "marram.api.embedded.db",
     "marram.api.embedded.key_methods",
     "marram.api.embedded.snapshot",
     "marram.api.embedded.transaction",
+    "marram.api.handles.loading",
     "marram.api.handles.mapping",
     "marram.api.recipes.key_fields",
     "marram.commands.counters",
@@ -147,12 +150,12 @@ _PACKAGE: Final = os.path.dirname(__file__)
 
 def _path(module: str) -> str:
     """The path of a module's file, without its suffix."""
-    return os.path.join(_PACKAGE, *module.split(".")[1:])
+    return _PACKAGE + module.removeprefix("marram").replace(".", os.sep)
 
 
 def is_built(module: str) -> bool:
     """Whether a compiled form of the module is there."""
-    return any(os.path.exists(_path(module) + suffix) for suffix in EXTENSION_SUFFIXES)
+    return any(os.access(_path(module) + suffix, os.F_OK) for suffix in EXTENSION_SUFFIXES)
 
 
 def state() -> str:
@@ -215,6 +218,8 @@ def _choose() -> bool:
 def _warn_without_gil() -> None:
     is_gil_enabled = getattr(sys, "_is_gil_enabled", None)  # from Python 3.13 on
     if is_gil_enabled is not None and not is_gil_enabled():
+        import warnings
+
         warnings.warn(
             "marram does not support free-threaded Python yet: set PYTHON_GIL=1, or use a Python "
             "with the GIL",

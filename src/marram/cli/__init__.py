@@ -4,6 +4,7 @@ Owns arguments, terminal output, exit codes and messages for users. The work its
 library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted.
 
     main.py       the entry point; names the extra to install if one is missing
+    quick.py      `marram get` in its shortest form, without click
     app.py        the table of commands, and errors printed as one line
     options.py    options that commands share, and opening the store that they name
     sharing.py    reaching a directory that programs share, through its owner

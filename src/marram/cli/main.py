@@ -12,6 +12,7 @@ import io
 import os
 import sys
 
+from marram.cli import quick
 from marram.errors import UnsupportedSystem
 from marram.version import __version__
 
@@ -44,6 +45,8 @@ def main() -> None:
             from marram.cli.run import run_program
 
             code = run_program(arguments[1:])
+        elif arguments[:1] == ["get"] and quick.get(arguments[1:]):
+            code = 0
         elif arguments == ["--version"]:
             print(__version__)
             code = 0
@@ -53,6 +56,8 @@ def main() -> None:
             code = run(arguments)
     except ModuleNotFoundError as error:
         code = _missing(error)
+    except KeyboardInterrupt:
+        code = 130
     except UnsupportedSystem as error:
         print(f"Error: {error}", file=sys.stderr)
         code = 1

@@ -1,5 +1,6 @@
 """What all other parts build on: bytes, the operating system, and compiled primitives.
 
+light.py        stand-ins for typing, dataclasses and logging, which are slow to import
 options.py      Options: the settings of a store
 thresholds.py   the sizes at which Redis changes a value's encoding, which some replies depend on
 arguments.py    checks of the keys, values and durations that callers pass

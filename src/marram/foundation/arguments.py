@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from operator import index
-from typing import TYPE_CHECKING, Any
 
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.light import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 else:
     Duration = float  # only annotations use it, and opening a store does not import datetime
 
+MISSING: Any = object()
+"""The default of `default`, where a missing key raises unless a default is given."""
 NOT_GIVEN: Any = ...
 """The default of an argument for which None has a meaning of its own."""
 

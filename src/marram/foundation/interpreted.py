@@ -19,7 +19,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
-from typing import Final, TypeVar
+
+from marram.foundation.light import Final, TypeVar
 
 _Class = TypeVar("_Class", bound=type)
 

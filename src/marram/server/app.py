@@ -34,6 +34,7 @@ from marram.commands.spec import Command
 from marram.errors import Error, InvalidArgument
 from marram.foundation.env import Env, posix_env
 from marram.foundation.env.layout import OWNER_SOCKET, TABLES
+from marram.foundation.options import AUTO
 from marram.foundation.protocol.resp import RespLimits
 from marram.server import logs, screen, systemd
 from marram.server.cluster.figures import stats as replication_stats
@@ -41,7 +42,7 @@ from marram.server.cluster.role import UNAUTHENTICATED_MAX
 from marram.server.cluster.sockets import EventLoopHooks
 from marram.server.commands.table import TABLE
 from marram.server.commit import Committer
-from marram.server.config import AUTO, OFF, ServerConfig, is_loopback
+from marram.server.config import OFF, ServerConfig, is_loopback
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.frames import FrameConnection
 from marram.server.listeners.local import LocalConnection

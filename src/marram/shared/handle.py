@@ -26,8 +26,8 @@ from marram.api.embedded.db import DB
 from marram.api.embedded.handlers import Handlers
 from marram.api.embedded.snapshot import CHUNK_ROWS
 from marram.api.embedded.transaction import Transaction
+from marram.api.handles.collections import Elements
 from marram.api.handles.element_methods import Run
-from marram.api.handles.elements import Elements
 from marram.api.handles.mapping import Pair, WholeStore
 from marram.api.handles.watch import Watch, checked_timeout
 from marram.api.recipes.blocking import Recipes

@@ -11,8 +11,6 @@ Threading: any thread.
 from __future__ import annotations
 
 import os
-import re
-from typing import TYPE_CHECKING, Any, Literal, cast, overload
 
 from marram.api.embedded.db import DB
 from marram.api.embedded.db import open_db as open_embedded
@@ -20,6 +18,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
+from marram.foundation.light import TYPE_CHECKING, Any, Literal, cast, overload
 from marram.foundation.options import options_from
 
 if TYPE_CHECKING:
@@ -32,7 +31,6 @@ if TYPE_CHECKING:
 LINGER_S = 5.0
 _LEAST_LINGER_S = 0.02  # for linger=0; an owner looks for clients four times in this time
 NEAR_BYTES = 64 << 20
-_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+://")
 
 Path = str | os.PathLike[str]
 
@@ -125,7 +123,11 @@ def open_async(
 
 def is_url(address: Path) -> bool:
     """Whether the address names a server, and not a directory."""
-    return isinstance(address, str) and _URL.match(address) is not None
+    if not isinstance(address, str) or "://" not in address:
+        return False
+    import re
+
+    return re.match(r"[A-Za-z][A-Za-z0-9+.-]+://", address) is not None
 
 
 def _for_client(options: dict[str, Any], *names: str) -> dict[str, Any]:

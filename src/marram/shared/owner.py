@@ -44,9 +44,9 @@ from marram.foundation.env.kernel import FileWatch
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
 from marram.foundation.env.lock import is_shared
 from marram.foundation.env.processes import LockFile, bound_log, read_all
-from marram.foundation.options import Options
+from marram.foundation.options import AUTO, Options
 from marram.server.app import EXIT_FAILED, Server, collector_tuned, install_signals, serve
-from marram.server.config import AUTO, OFF, ServerConfig
+from marram.server.config import OFF, ServerConfig
 from marram.server.listeners.local import LocalConnection
 from marram.shared.local_owner import needs_checkpoint
 from marram.shared.place import (

@@ -28,8 +28,8 @@ from marram.api.client.router import Router
 from marram.api.client.url import Target, parse_url
 from marram.api.client.waiting import block_on
 from marram.api.client.watch import BlockingSource
+from marram.api.handles.collections import Elements
 from marram.api.handles.element_methods import Run
-from marram.api.handles.elements import Elements
 from marram.api.handles.loading import Portion
 from marram.api.handles.mapping import WholeStore
 from marram.api.handles.watch import Watch, checked_timeout

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar
 
 from marram.api.embedded.db import DB
-from marram.api.handles.element_calls import MISSING
 from marram.foundation.arguments import (
+    MISSING,
     NOT_GIVEN,
     Duration,
 )

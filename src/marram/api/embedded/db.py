@@ -17,14 +17,11 @@ Threading: every method from any thread. After fork() the child's handle raises.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
-from typing import Any, Self
 
-from marram.api.embedded.handlers import LocalElements
 from marram.api.embedded.key_methods import (
     KeyMethods,
     briefly,
@@ -34,16 +31,12 @@ from marram.api.embedded.key_methods import (
     no_replicas_error,
     signal_safe,
 )
-from marram.api.embedded.snapshot import CHUNK_ROWS, Snapshot
-from marram.api.embedded.transaction import DBBatch, Transaction, WriteBatch
-from marram.api.embedded.watch import LocalSource
-from marram.api.handles.element_calls import MISSING
+from marram.api.handles.collections import Elements
 from marram.api.handles.mapping import WholeStore
-from marram.api.handles.watch import Watch, checked_timeout, parse_after
 from marram.api.recipes.blocking import Recipes
-from marram.api.recipes.counting import added
 from marram.errors import Error, InvalidArgument, NotFound
 from marram.foundation.arguments import (
+    MISSING,
     NOT_GIVEN,
     Duration,
     check_key,
@@ -59,21 +52,37 @@ from marram.foundation.arguments import (
 )
 from marram.foundation.coding.batch import Batch, Change, delete, delete_range, expire, put, puts_of
 from marram.foundation.coding.entry import Stored, deadline_of, is_string, string_of
-from marram.foundation.coding.event import Scope
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
+from marram.foundation.light import TYPE_CHECKING, Any, Self, lazy_module, logger
 from marram.foundation.options import options_from
-from marram.storage.engines.contract import Progress
-from marram.storage.store.counting import Counted, count, count_at_once, list_keys, type_number
+from marram.storage.engines.contract import SLICE_KEYS, Progress
 from marram.storage.store.store import Store
-from marram.storage.store.wait_queue import ThreadListener
-from marram.storage.tools.backup import backup as backup_store
-from marram.storage.tools.verify import Report, verify_store
 
-_logger = logging.getLogger("marram.store")
+# What a program that only gets and puts does not need is imported on first use.
+if TYPE_CHECKING:
+    from marram.api.embedded import handlers
+    from marram.api.embedded import snapshot as snapshots
+    from marram.api.embedded import transaction as transactions
+    from marram.api.embedded.snapshot import Snapshot
+    from marram.api.embedded.transaction import Transaction, WriteBatch
+    from marram.api.handles.element_methods import Run
+    from marram.api.handles.watch import Watch
+    from marram.api.recipes import counting as counters
+    from marram.storage.store import counting
+    from marram.storage.store.counting import Counted
+    from marram.storage.tools.verify import Report
+else:
+    handlers = lazy_module("marram.api.embedded.handlers")
+    snapshots = lazy_module("marram.api.embedded.snapshot")
+    transactions = lazy_module("marram.api.embedded.transaction")
+    counters = lazy_module("marram.api.recipes.counting")
+    counting = lazy_module("marram.storage.store.counting")
+
+_logger = logger("marram.store")
 
 # The types of entries that need no unwrapping: a plain value, or None for a missing key.
 _STRINGS = frozenset((bytes, type(None)))
@@ -124,7 +133,7 @@ def open_db(
     return DB(store)
 
 
-class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
+class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
     """A handle on one of the sixteen keyspaces of an open store. It is a mapping."""
 
     __slots__ = ("__weakref__",)
@@ -184,7 +193,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         def change(entry: Stored | None) -> list[Change] | None:
             if entry is None and not create:
                 return None
-            sums.append(added(None if entry is None else string_of(entry), by))
+            sums.append(counters.added(None if entry is None else string_of(entry), by))
             deadline_ms = first_deadline_ms if entry is None else deadline_of(entry)
             return [put(self._keyspace, key, b"%d" % sums[0], deadline_ms)]
 
@@ -319,7 +328,8 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
 
         The keys are counted where the data is, at one point in time. Writers are not blocked.
         """
-        counted = Counted(self._keyspace, *scan_bounds(prefix, start, stop), type_number(type))
+        bounds = scan_bounds(prefix, start, stop)
+        counted = counting.Counted(self._keyspace, *bounds, counting.type_number(type))
         found = self._count_at_once(counted)
         return self._count_slowly(counted) if found is None else found
 
@@ -336,7 +346,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         """
         where = (self._keyspace, *scan_bounds(prefix, start, stop))
         limit = checked_count(limit, "limit")
-        keys, sequence = list_keys(self._store, where, type_number(type), limit)
+        keys, sequence = counting.list_keys(self._store, where, counting.type_number(type), limit)
         self._wait(sequence)
         return keys
 
@@ -347,7 +357,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         """
         if acks:
             raise no_replicas_error()
-        return DBBatch(self)
+        return transactions.DBBatch(self)
 
     def scan(
         self,
@@ -376,7 +386,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         stop: bytes | None = None,
         reverse: bool = False,
         limit: int | None = None,
-        chunk: int = CHUNK_ROWS,
+        chunk: int = SLICE_KEYS,
         *,
         at_least: Position | None = None,
     ) -> Iterator[list[tuple[bytes, bytes]]]:
@@ -398,7 +408,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         """`with db.snapshot() as s`: a read-only view of the current state, until it is closed."""
         if at_least is not None:
             self._check_reached(at_least)
-        return Snapshot(self._store, self._keyspace, self._wait)
+        return snapshots.Snapshot(self._store, self._keyspace, self._wait)
 
     def watch(
         self,
@@ -420,6 +430,11 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         Raises LogGone if the changes after `after` are no longer kept; the option replica_log_bytes
         sets how much is. Iterating raises it, too, if the reader falls that far behind.
         """
+        from marram.api.embedded.watch import LocalSource
+        from marram.api.handles.watch import Watch, checked_timeout, parse_after
+        from marram.foundation.coding.event import Scope
+        from marram.storage.store.wait_queue import ThreadListener
+
         timeout_s = checked_timeout(timeout, timeout_s)
         scope = Scope(self._keyspace, to_bytes(prefix, "prefix"))
         source = LocalSource(
@@ -436,7 +451,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         """
         if acks:
             raise no_replicas_error()
-        return Transaction(self._store, self._keyspace, self.snapshot(), self._wait)
+        return transactions.Transaction(self._store, self._keyspace, self.snapshot(), self._wait)
 
     def keyspace(self, number: int) -> DB:
         """Return a handle on another keyspace, 0 to 15. Closing either handle closes both."""
@@ -555,11 +570,15 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
 
         Writers are not blocked. Returns the position of the copy.
         """
-        return backup_store(self._store, os.path.abspath(os.fspath(target)), progress)
+        from marram.storage.tools.backup import backup
+
+        return backup(self._store, os.path.abspath(os.fspath(target)), progress)
 
     @shielded
     def verify(self, progress: Progress | None = None) -> Report:
         """Read and check every byte of every file. Damage is reported in the result, not raised."""
+        from marram.storage.tools.verify import verify_store
+
         return verify_store(self._store, progress)
 
     def stats(self) -> dict[str, Any]:
@@ -591,6 +610,10 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
     def _deadline_ms(self, ttl: Duration | None) -> int:
         return 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
 
+    def _runs(self, key: bytes) -> tuple[Run, bytes]:
+        run = handlers.Handlers(self._store, self._keyspace, self._wait).run
+        return run, check_key(key, self._max_key)
+
     @shielded_if_plain
     def _write(self, batch: Batch) -> None:
         self._store.group_commit.check_outermost()
@@ -601,14 +624,14 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         store = self._store
         with store.lock:
             store.check_open()
-            found, sequence = count_at_once(store, counted), store.last
+            found, sequence = counting.count_at_once(store, counted), store.last
         if found is not None:
             self._wait(sequence)
         return found
 
     @shielded
     def _count_slowly(self, counted: Counted) -> int:
-        found, sequence = count(self._store, counted)
+        found, sequence = counting.count(self._store, counted)
         self._wait(sequence)
         return found
 

@@ -17,12 +17,10 @@ from functools import cache
 from typing import Any, TypeVar
 
 from marram.api.embedded.key_methods import Wait, signal_safe
-from marram.api.handles.element_methods import Run
-from marram.api.handles.elements import Elements
 from marram.commands.call import Call
 from marram.commands.spec import Command, CommandError
 from marram.errors import StoreFailed, StoreFull
-from marram.foundation.arguments import check_key, check_value
+from marram.foundation.arguments import check_value
 from marram.foundation.coding.batch import Batch, Change, changes_of
 from marram.foundation.env.api import Env
 from marram.foundation.native.bulks import Bulks
@@ -119,17 +117,3 @@ class Handlers:
 
     def _depend_on(self, position: int) -> None:
         self._position = max(self._position, position)
-
-
-class LocalElements(Elements):
-    """db.hash() and the other collections, for a store in this process."""
-
-    __slots__ = ()
-
-    _store: Store
-    _wait: Wait
-    _keyspace: int
-    _max_key: int
-
-    def _runs(self, key: bytes) -> tuple[Run, bytes]:
-        return Handlers(self._store, self._keyspace, self._wait).run, check_key(key, self._max_key)

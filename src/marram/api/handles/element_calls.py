@@ -29,6 +29,7 @@ from marram.errors import (
     ProtocolError,
     ServerError,
 )
+from marram.foundation.arguments import MISSING as MISSING  # noqa: PLC0414 - re-exported
 from marram.foundation.arguments import NOT_GIVEN, Duration, expiry_ms, to_bytes
 from marram.foundation.protocol.replies import ErrorReply, Reply, SetReply
 
@@ -37,7 +38,6 @@ T = TypeVar("T")
 Items = Mapping[bytes, bytes] | Iterable[tuple[bytes, bytes]]
 Scores = Mapping[bytes, float] | Iterable[tuple[bytes, float]]
 
-MISSING: Any = object()
 _FAR: Final = 2**62
 _LONGEST_MS: Final = 1000 * 365 * 86_400_000  # the commands refuse years beyond 4200
 

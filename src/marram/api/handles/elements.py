@@ -34,7 +34,6 @@ from marram.api.handles.element_calls import MISSING
 from marram.api.handles.element_methods import (
     HashMethods,
     ListMethods,
-    Run,
     SetMethods,
     SortedSetMethods,
 )
@@ -250,32 +249,3 @@ def _there(found: Any, name: bytes) -> Any:
     if found is MISSING:
         raise NotFound(repr(name))
     return found
-
-
-class Elements:
-    """The methods of a handle that return its collections."""
-
-    __slots__ = ()
-
-    def _runs(self, key: bytes) -> tuple[Run, bytes]:
-        """Return the function that runs calls, and the checked key.
-
-        Raises InvalidType, InvalidArgument.
-        """
-        raise AssertionError("each kind of handle implements this")
-
-    def hash(self, key: bytes) -> Hash:
-        """Return the hash at `key`, a MutableMapping; it is empty if the key is missing."""
-        return Hash(*self._runs(key))
-
-    def list(self, key: bytes) -> List:
-        """Return the list at `key`, a Sequence that grows at both ends; empty if missing."""
-        return List(*self._runs(key))
-
-    def set(self, key: bytes) -> Set:
-        """Return the set at `key`: a MutableSet, empty if the key is missing."""
-        return Set(*self._runs(key))
-
-    def sorted_set(self, key: bytes) -> SortedSet:
-        """Return the sorted set at `key`, a MutableMapping of members to scores."""
-        return SortedSet(*self._runs(key))

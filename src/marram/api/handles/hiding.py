@@ -9,7 +9,8 @@ Threading: classes are changed only while they are created.
 from __future__ import annotations
 
 from abc import ABCMeta
-from typing import Any, ClassVar, Final
+
+from marram.foundation.light import Any, ClassVar, Final
 
 FORMER_NAMES: Final = {
     "again": "_send_again",

@@ -7,9 +7,9 @@ Threading: each call by one thread or task.
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator, Mapping
-from typing import Final, NamedTuple
 
 from marram.foundation.arguments import to_bytes
+from marram.foundation.light import Final, NamedTuple
 
 Pair = tuple[bytes, bytes]
 Items = Mapping[bytes, bytes] | Iterable[Pair]

@@ -10,18 +10,29 @@ Threading: Recipes as its handle; a queue from any thread; a lock or a job by on
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
-from marram.api.recipes.steps import finished
 from marram.foundation.arguments import NOT_GIVEN, Duration
+from marram.foundation.light import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    Literal,
+    Self,
+    TypeVar,
+    lazy_module,
+    overload,
+)
 
 if TYPE_CHECKING:
+    from marram.api.recipes import steps
     from marram.api.recipes.codecs import Codec
     from marram.api.recipes.jobs import AsyncJob
     from marram.api.recipes.lock import AsyncLock
     from marram.api.recipes.memo import Memoize
     from marram.api.recipes.queue import AsyncQueue, Counts, Entry
     from marram.api.recipes.typed import TypedDB
+else:
+    steps = lazy_module("marram.api.recipes.steps")
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -43,7 +54,7 @@ class Recipes(Generic[Tx]):
         """
         from marram.api.recipes.running import run
 
-        result: T = finished(run(self, function, attempts))
+        result: T = steps.finished(run(self, function, attempts))
         return result
 
     # -- generated from here on --
@@ -216,22 +227,22 @@ class Lock:
 
         Raises InvalidArgument if this object already has the lock.
         """
-        return finished(self._waited.acquire(timeout, timeout_s=timeout_s))
+        return steps.finished(self._waited.acquire(timeout, timeout_s=timeout_s))
 
     def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
-        finished(self._waited.renew())
+        steps.finished(self._waited.renew())
 
     def release(self) -> None:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
-        finished(self._waited.release())
+        steps.finished(self._waited.release())
 
     def __enter__(self) -> Self:
-        finished(self._waited.__aenter__())
+        steps.finished(self._waited.__aenter__())
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        finished(self._waited.__aexit__(kind, *_))
+        steps.finished(self._waited.__aexit__(kind, *_))
 
 
 class Queue(Generic[V]):
@@ -259,7 +270,7 @@ class Queue(Generic[V]):
 
         Raises InvalidType if `value` is not of the queue's type.
         """
-        return finished(self._waited.put(value, delay, on, attempts=attempts))
+        return steps.finished(self._waited.put(value, delay, on, attempts=attempts))
 
     @overload
     def take(self) -> Job[V]: ...
@@ -282,18 +293,18 @@ class Queue(Generic[V]):
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        found = finished(self._waited.take(timeout, timeout_s=timeout_s))
+        found = steps.finished(self._waited.take(timeout, timeout_s=timeout_s))
         return None if found is None else Job(found)
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Job[V]:
-        return Job(finished(self._waited.__anext__()))
+        return Job(steps.finished(self._waited.__anext__()))
 
     def counts(self) -> Counts:
         """Return the number of jobs in each state."""
-        return finished(self._waited.counts())
+        return steps.finished(self._waited.counts())
 
     def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
         """List up to `limit` jobs without taking them: by state, and in each the oldest first.
@@ -301,18 +312,18 @@ class Queue(Generic[V]):
         state: list only the "ready", "delayed", "taken" or "dead" jobs. Delayed jobs are in the
         order in which they are due. Raises WrongType if a value is not of the queue's type.
         """
-        return finished(self._waited.entries(state, limit))
+        return steps.finished(self._waited.entries(state, limit))
 
     def revive(self, job_id: str) -> bool:
         """Give a dead job one more attempt. Return False if no dead job has this id."""
-        return finished(self._waited.revive(job_id))
+        return steps.finished(self._waited.revive(job_id))
 
     def drop(self, job_id: str) -> bool:
         """Delete a job in any state. Return False if no job has this id.
 
         A worker that has the job gets JobLost when it tries to complete it.
         """
-        return finished(self._waited.drop(job_id))
+        return steps.finished(self._waited.drop(job_id))
 
     def __repr__(self) -> str:
         return repr(self._waited).replace("Async", "", 1)
@@ -349,7 +360,7 @@ class Job(Generic[V]):
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
-        finished(self._waited.done(on))
+        steps.finished(self._waited.done(on))
 
     def retry(self, delay: Duration | None = None, reason: str = "") -> None:
         """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
@@ -360,20 +371,20 @@ class Job(Generic[V]):
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
-        finished(self._waited.retry(delay, reason))
+        steps.finished(self._waited.retry(delay, reason))
 
     def renew(self) -> None:
         """Extend the lease to its full length from now. Raises JobLost if it has been lost."""
-        finished(self._waited.renew())
+        steps.finished(self._waited.renew())
 
     def __enter__(self) -> Self:
-        finished(self._waited.__aenter__())
+        steps.finished(self._waited.__aenter__())
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, *_: object
     ) -> None:
-        finished(self._waited.__aexit__(kind, error, *_))
+        steps.finished(self._waited.__aexit__(kind, error, *_))
 
     def __repr__(self) -> str:
         return repr(self._waited).replace("Async", "", 1)

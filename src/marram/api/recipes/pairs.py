@@ -8,7 +8,8 @@ Threading: as the handle.
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, ValuesView
-from typing import Any, TypeVar
+
+from marram.foundation.light import Any, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -17,9 +17,9 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable
-from typing import Final
 
 from marram import compiled
+from marram.foundation.light import Final
 
 if False:  # seen by the compiler only
     import cython

@@ -15,9 +15,9 @@ import importlib
 import zlib
 from collections.abc import Callable
 from functools import cache, partial
-from typing import Any, NamedTuple
 
 from marram.errors import LaterFormat, UnsupportedFormat
+from marram.foundation.light import Any, NamedTuple
 
 # Compressions. Never reuse a number.
 NONE = 0

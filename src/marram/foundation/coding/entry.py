@@ -13,9 +13,9 @@ Threading: entries are immutable. A live collection inside one is not (live.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, NamedTuple
 
 from marram.errors import Error
+from marram.foundation.light import Any, Final, NamedTuple
 
 if False:  # seen by the compiler only
     import cython

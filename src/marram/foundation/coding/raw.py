@@ -17,7 +17,8 @@ from __future__ import annotations
 import sys
 from array import array
 from collections.abc import Sequence
-from typing import Any
+
+from marram.foundation.light import Any
 
 
 def first_of(data: bytes | memoryview) -> bytes | memoryview:

@@ -7,13 +7,12 @@ Threading: pure functions, frozen values.
 
 from __future__ import annotations
 
-import re
 from binascii import crc_hqx
 from collections.abc import Iterable
-from dataclasses import dataclass
 from functools import reduce
 from operator import or_
-from typing import Final
+
+from marram.foundation.light import Final
 
 SLOTS: Final = 16384
 
@@ -32,7 +31,6 @@ def slot_of(key: bytes) -> int:
     return crc_hqx(key, 0) % SLOTS
 
 
-@dataclass(frozen=True, slots=True, repr=False)
 class Slots:
     """A set of slots, as a bitmap in one integer. A set operation takes less than a microsecond.
 
@@ -41,7 +39,16 @@ class Slots:
     (4, True, '1,7')
     """
 
-    bits: int = 0
+    __slots__ = ("bits",)
+
+    def __init__(self, bits: int = 0) -> None:
+        self.bits: Final = bits
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is Slots and self.bits == other.bits
+
+    def __hash__(self) -> int:
+        return hash(self.bits)
 
     @classmethod
     def of(cls, *runs: range) -> Slots:
@@ -81,6 +88,8 @@ class Slots:
     @property
     def runs(self) -> list[tuple[int, int]]:
         """First and last slot of each run, in order."""
+        import re
+
         return [(run.start(), run.end() - 1) for run in re.finditer("1+", self._digits)]
 
     def __repr__(self) -> str:

@@ -27,10 +27,9 @@ tests/simulated/faulty.py, which injects errors.
 from __future__ import annotations
 
 import sys
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
 
 from marram.foundation.env.api import Env, File, LockedDirectory, Task
+from marram.foundation.light import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from marram.foundation.env import linux as system
@@ -42,6 +41,8 @@ if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any nam
 
     def __getattr__(name: str) -> Any:
         if name == "system":
+            from importlib import import_module
+
             return import_module(f"{__name__}.{'macos' if sys.platform == 'darwin' else 'linux'}")
         if name not in ("PosixEnv", "posix_env"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

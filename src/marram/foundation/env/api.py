@@ -20,7 +20,8 @@ Threading: every method may be called from any thread. Paths are str, separated 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+
+from marram.foundation.light import Protocol, TypeVar
 
 T = TypeVar("T")
 

@@ -15,9 +15,9 @@ import functools
 import mmap
 import os
 import time
-from typing import Final
 
 from marram.foundation.env.api import MappedRange
+from marram.foundation.light import Final
 from marram.foundation.native.pages import cached, expect, write_back
 
 NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file fails with EBADF

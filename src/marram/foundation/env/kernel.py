@@ -13,14 +13,13 @@ from __future__ import annotations
 
 import mmap
 import os
-import platform
 import struct
 import sys
 import threading
 from contextlib import suppress
-from typing import Any, Final
 
 from marram.foundation.env.file import NO_FD
+from marram.foundation.light import Any, Final
 
 _SET_ROBUST_LIST: Final = {"x86_64": 273, "aarch64": 99, "riscv64": 99, "loongarch64": 99}
 """The number of the system call set_robust_list(2), by processor."""
@@ -44,7 +43,7 @@ def mark_thread_end(memory: mmap.mmap, offset: int) -> int:
     Returns the nonzero number that the caller must keep in those bytes until then, or 0 if the
     service is unavailable. A thread has only one such word: a second call replaces the first.
     """
-    number = _SET_ROBUST_LIST.get(platform.machine())
+    number = _SET_ROBUST_LIST.get(os.uname().machine)
     if number is None or sys.maxsize < 1 << 32:
         return 0
     try:

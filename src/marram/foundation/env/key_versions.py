@@ -30,7 +30,6 @@ import sys
 from array import array
 from contextlib import suppress
 from itertools import count
-from typing import Final
 from zlib import crc32
 
 from marram.foundation.env import system
@@ -39,6 +38,7 @@ from marram.foundation.env.file import NO_FD, writes_in_place
 from marram.foundation.env.kernel import mark_thread_end
 from marram.foundation.env.layout import OWNER_TOUCHES
 from marram.foundation.env.ownership import open_file
+from marram.foundation.light import Final
 
 _MASK: Final = 0xFFFF
 ALL: Final = 1 << 16

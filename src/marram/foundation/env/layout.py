@@ -27,7 +27,6 @@ Threading: the callers serialize; open, checkpoint and close never overlap.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 
 from marram.errors import Corruption
@@ -63,11 +62,18 @@ _NAMES = frozenset(
 )  # fmt: skip
 _MAGICS = (b"marramLG", b"marramMF", b"marramST", b"marramBL")  # of logs, manifests, tables, blobs
 _COPY_SIZE = 1024 * 1024
-_NUMBERED = re.compile(r"(checkpoint|logfile)\.(0|[1-9][0-9]{0,17})\Z")
-_TABLE = re.compile(r"(0|[1-9][0-9]{0,17})\.sst\Z")
-_BLOB = re.compile(r"(0|[1-9][0-9]{0,17})\.blob\Z")
-_DIVERGED = re.compile(r"diverged-[0-9]{1,19}-[0-9]{1,19}-[0-9]{1,19}\.log\Z")
-_NUMBER = re.compile(rb"(0|-?[1-9][0-9]{0,17})\n\Z")
+
+
+def _decimal(text: str, digits: int = 18) -> int | None:
+    """The number that `text` spells, without a sign or leading zeros; else None."""
+    is_number = 0 < len(text) <= digits and text.isascii() and text.isdigit()
+    return int(text) if is_number and (text[0] != "0" or text == "0") else None
+
+
+def _generation(name: str) -> int | None:
+    """The number in the name of a checkpoint or a log; None for any other name."""
+    kind, _, number = name.partition(".")
+    return _decimal(number) if kind in ("checkpoint", "logfile") else None
 
 
 def checkpoint_path(directory: str, generation: int) -> str:
@@ -92,8 +98,7 @@ def table_path(directory: str, number: int) -> str:
 
 def table_number(name: str) -> int | None:
     """The number in a table's file name; None if the name is not a table's."""
-    match = _TABLE.match(name)
-    return int(match[1]) if match else None
+    return _decimal(name[:-4]) if name.endswith(".sst") else None
 
 
 def blob_path(directory: str, number: int) -> str:
@@ -103,8 +108,7 @@ def blob_path(directory: str, number: int) -> str:
 
 def blob_number(name: str) -> int | None:
     """The number in a blob's file name; None if the name is not a blob's."""
-    match = _BLOB.match(name)
-    return int(match[1]) if match else None
+    return _decimal(name[:-5]) if name.endswith(".blob") else None
 
 
 def diverged_path(directory: str, epoch: int, first: int, last: int) -> str:
@@ -114,16 +118,18 @@ def diverged_path(directory: str, epoch: int, first: int, last: int) -> str:
 
 def is_diverged(name: str) -> bool:
     """Whether a file of that name contains diverged batches. The store does not need it."""
-    return _DIVERGED.match(name) is not None
+    kind, *numbers = name.removesuffix(".log").split("-")
+    is_named_so = kind == "diverged" and name.endswith(".log") and len(numbers) == 3
+    return is_named_so and all(_decimal(number, 19) is not None for number in numbers)
 
 
 def numbered(names: list[str]) -> dict[str, list[int]]:
     """The generation numbers in a listing: {"checkpoint": [...], "logfile": [...]}, ascending."""
     found: dict[str, list[int]] = {"checkpoint": [], "logfile": []}
     for name in names:
-        match = _NUMBERED.match(name)
-        if match:
-            found[match[1]].append(int(match[2]))
+        number = _generation(name)
+        if number is not None:
+            found[name.partition(".")[0]].append(number)
     return {kind: sorted(numbers) for kind, numbers in found.items()}
 
 
@@ -149,7 +155,7 @@ def is_owners(name: str) -> bool:
 
 def is_ours(name: str) -> bool:
     """Whether a file of that name belongs to a store."""
-    return name in _NAMES or _NUMBERED.match(name) is not None or is_diverged(name)
+    return name in _NAMES or _generation(name) is not None or is_diverged(name)
 
 
 def is_foreign(name: str) -> bool:
@@ -186,10 +192,10 @@ def read_number(env: Env, directory: str, name: str) -> int:
     """Read a file that contains only a number. Raises FileNotFoundError, Corruption."""
     path = f"{directory}/{name}"
     text = read_start(env, path)
-    match = _NUMBER.match(text)
-    if match is None:
+    digits = text.decode("ascii", "replace").removesuffix("\n").removeprefix("-")
+    if _decimal(digits) is None or not text.endswith(b"\n") or text == b"-0\n":
         raise Corruption(f"the number is {text!r}", path, 0)
-    return int(match[1])
+    return int(text)
 
 
 def read_start(env: Env, path: str) -> bytes:

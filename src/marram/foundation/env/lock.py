@@ -18,16 +18,15 @@ Threading: the callers serialize.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from marram.errors import Locked
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.api import DirectoryBusy, Env, File, LockedDirectory, Task
 from marram.foundation.env.layout import LOCK, OWNER_SOCKET
+from marram.foundation.light import NamedTuple
 
 _TEXT_MAX = 4096
 _SHARE = "to share it, let every process open it with shared=True"
@@ -48,7 +47,8 @@ class DirectoryLock:
         self.env: Env = locked.env
         self._directory = directory
         self._locked_directory = locked
-        self._owner: dict[str, object] = {}
+        self._owner = b"{}\n"  # the text that names the owner
+        self._started_ms = 0
         self._leaving: Task | None = None
 
     @classmethod
@@ -77,28 +77,24 @@ class DirectoryLock:
 
     def read_note(self) -> CloseNote | None:
         """The note of the last clean close, or None if there is no intact one. Raises OSError."""
-        note = _read_text(self.env, self._directory).get("closed")
-        if not isinstance(note, list) or len(note) != 3:
+        text = _read_text(self.env, self._directory)
+        numbers = text.partition(b"[")[2].split(b",")[:2]
+        if len(numbers) < 2 or not all(0 < len(n) < 21 and n.strip().isdigit() for n in numbers):
             return None
-        number, end, checksum = note
-        if not (isinstance(number, int) and isinstance(end, int)):
-            return None
-        return CloseNote(number, end) if checksum == crc32(b"%d %d" % (number, end)) else None
+        note = CloseNote(*map(int, numbers))
+        return note if text.strip() == _note_text(note).strip() else None
 
     def write_owner(self, address: str | None = None) -> None:
         """Record in LOCK that this process owns the directory, and where it serves it."""
-        self._owner = {
-            "pid": self.env.pid(),
-            "host": self.env.hostname(),
-            "started_ms": self._owner.get("started_ms", self.env.wall_ms()),
-            "address": address,
-        }
+        self._started_ms = self._started_ms or self.env.wall_ms()
+        self._owner = b'{"pid": %d, "host": %b, "started_ms": %d, "address": %b}\n' % (
+            self.env.pid(), _json_text(self.env.hostname()), self._started_ms, _json_text(address),
+        )  # fmt: skip
         self._write(self._owner)
 
     def write_note(self, note: CloseNote) -> None:
         """Leave the note of a clean close, durably. Raises OSError."""
-        checksum = crc32(b"%d %d" % note)
-        self._write({"closed": [note.log_number, note.end, checksum]}).sync()
+        self._write(_note_text(note)).sync()
 
     def forget_note(self) -> None:
         """Remove the note of an earlier close, durably. Raises OSError."""
@@ -117,10 +113,9 @@ class DirectoryLock:
             self._leaving = self.env.start("marram-close", close)
             _lost[self._directory] = self
 
-    def _write(self, fields: dict[str, object]) -> File:
+    def _write(self, text: bytes) -> File:
         file = self._locked_directory.file
         assert file is not None, "locked without LOCK"
-        text = json.dumps(fields).encode() + b"\n"
         file.write(text, 0)
         file.truncate(len(text))
         return file
@@ -130,18 +125,39 @@ class DirectoryLock:
 _lost: WeakValueDictionary[str, DirectoryLock] = WeakValueDictionary()
 
 
-def _read_text(env: Env, directory: str) -> dict[str, object]:
-    """The fields in LOCK; empty if the file is missing or damaged. Raises OSError."""
+def _note_text(note: CloseNote) -> bytes:
+    return b'{"closed": [%d, %d, %d]}\n' % (*note, crc32(b"%d %d" % note))
+
+
+def _json_text(text: str | None) -> bytes:
+    """Return json.dumps(text). The usual texts do without `json`, which is slow to import."""
+    if text is None:
+        return b"null"
+    if text.isascii() and text.isprintable() and not {*text} & {'"', "\\"}:
+        return b'"%b"' % text.encode()
+    import json
+
+    return json.dumps(text).encode()
+
+
+def _read_text(env: Env, directory: str) -> bytes:
+    """The text of LOCK; empty if the file is missing. Raises OSError."""
     try:
         file = env.open(f"{directory}/{LOCK}")
     except FileNotFoundError:
-        return {}
+        return b""
     try:
-        text = file.read(_TEXT_MAX, 0)
+        return file.read(_TEXT_MAX, 0)
     finally:
         file.close()
+
+
+def _read_fields(env: Env, directory: str) -> dict[str, object]:
+    """The fields in LOCK; empty if the file is missing or damaged. Raises OSError."""
+    import json
+
     try:
-        fields = json.loads(text)
+        fields = json.loads(_read_text(env, directory))
     except (ValueError, RecursionError):  # never written, or damaged; the text is optional
         return {}
     return fields if isinstance(fields, dict) else {}
@@ -151,7 +167,7 @@ def _locked(env: Env, directory: str, pid: int) -> Locked:
     """The error that names the owner. pid: its process, or 0 if the system does not report it."""
     fields: dict[str, object] = {}
     with suppress(OSError):
-        fields = _read_text(env, directory)
+        fields = _read_fields(env, directory)
     recorded_pid = fields.get("pid")
     if not pid and isinstance(recorded_pid, int):
         pid = recorded_pid  # on another machine, or in another container

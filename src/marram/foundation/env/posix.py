@@ -40,7 +40,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 from marram import compiled
 from marram.errors import UnsupportedSystem
@@ -60,6 +59,7 @@ from marram.foundation.env.ownership import explain, make_directory, open_file
 from marram.foundation.env.ticks import BOOT_CLOCK, boot_ns
 from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.env.uninterrupted import run as run_uninterrupted
+from marram.foundation.light import IO, TYPE_CHECKING, Any, TypeVar
 
 try:
     import fcntl

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import Final
+
+from marram.foundation.light import Final
 
 if False:  # seen by the compiler only
     import cython

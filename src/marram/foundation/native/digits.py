@@ -8,7 +8,8 @@ Threading: pure functions.
 from __future__ import annotations
 
 from struct import Struct
-from typing import Final
+
+from marram.foundation.light import Final
 
 _ID: Final = Struct(">QQ")
 _LINES: Final = tuple(b":%d\r\n" % number for number in range(1024))

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Any
+
+from marram.foundation.light import Any
 
 _SIZES = struct.Struct("<II")
 _HAS_DEADLINE = 1 << 63

@@ -24,7 +24,8 @@ import struct
 from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Sequence
 from itertools import pairwise
-from typing import Any, Final
+
+from marram.foundation.light import Any, Final
 
 KEY_BYTES: Final = 160
 """Roughly the memory that a key needs beyond its own bytes and its value's.

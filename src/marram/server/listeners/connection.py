@@ -726,7 +726,7 @@ def _cork(transport: asyncio.Transport) -> None:
     """
     sock = None if transport.is_closing() else transport.get_extra_info("socket")
     is_tcp = sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6)
-    if is_tcp and hasattr(socket, "TCP_CORK"):
+    if sock is not None and is_tcp and hasattr(socket, "TCP_CORK"):
         with suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
 

@@ -23,7 +23,6 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.errors import StoreFull
 from marram.foundation.coding.batch import (
@@ -44,6 +43,7 @@ from marram.foundation.coding.batch import (
     delete,
 )
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.light import TYPE_CHECKING, Any, Final, NamedTuple
 from marram.foundation.options import Options
 from marram.storage.engines.contract import ANY, VOLATILE, Engine
 from marram.storage.engines.memory.engine import MemoryEngine

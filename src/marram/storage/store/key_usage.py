@@ -18,8 +18,7 @@ Threading: any thread; two simultaneous uses may count as one.
 
 from __future__ import annotations
 
-from typing import Final
-
+from marram.foundation.light import Final
 from marram.storage.store.random_numbers import Random
 
 if False:  # seen by the compiler only

@@ -21,14 +21,13 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import logging
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
 
 from marram.errors import Corruption, NotAStore
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote
+from marram.foundation.light import logger
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Engine, Origin
@@ -39,28 +38,33 @@ from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import read_ahead
 from marram.storage.store.compression import with_compression, write_compression
 
-_logger = logging.getLogger("marram.recovery")
+_logger = logger("marram.recovery")
 
 
-@dataclass(slots=True)
 class Recovered:
     """What recovery found, and did."""
 
-    engine: Engine
-    store_id: bytes
-    generation: int
-    position: int  # the last batch in the generation's checkpoint
-    logs: list[int]  # numbers of the live logs, ascending; the last one is written to
-    kept: list[LogHeader]  # of the logs kept for replicas, and of the live ones, ascending
-    log: LogWriter
-    last_sequence: int
-    epoch: int
-    time_ms: int
-    ahead_ms: int  # how far the store's clock was ahead of the wall clock
-    live_log_bytes: int  # in the logs before the last
-    replayed_batches: int = 0
-    cut_bytes: int = 0
-    removed: list[str] = field(default_factory=list)
+    def __init__(
+        self, *, engine: Engine, store_id: bytes, generation: int, position: int, logs: list[int],
+        kept: list[LogHeader], log: LogWriter, last_sequence: int, epoch: int, time_ms: int,
+        ahead_ms: int, live_log_bytes: int, replayed_batches: int, cut_bytes: int,
+        removed: list[str],
+    ) -> None:  # fmt: skip
+        self.engine = engine
+        self.store_id = store_id
+        self.generation = generation
+        self.position = position  # the last batch in the generation's checkpoint
+        self.logs = logs  # numbers of the live logs, ascending; the last one is written to
+        self.kept = kept  # of the logs kept for replicas, and of the live ones, ascending
+        self.log = log
+        self.last_sequence = last_sequence
+        self.epoch = epoch
+        self.time_ms = time_ms
+        self.ahead_ms = ahead_ms  # how far the store's clock was ahead of the wall clock
+        self.live_log_bytes = live_log_bytes  # in the logs before the last
+        self.replayed_batches = replayed_batches
+        self.cut_bytes = cut_bytes
+        self.removed = removed
 
 
 def create_store(env: Env, directory: str, options: Options) -> None:

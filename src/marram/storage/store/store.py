@@ -17,14 +17,12 @@ lead() are called by one thread at a time, the one that follows the primary.
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 import sys
 import warnings
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, Protocol
 
 from marram.errors import Closed, Forked, Moved, OutOfMemory, StoreFailed, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, expire_delete
@@ -35,6 +33,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.light import TYPE_CHECKING, Any, Final, Protocol, logger
 from marram.foundation.native.guard import Guard
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Absent, Engine, Origin, Pin, Progress, Range, rows_of
@@ -57,8 +56,10 @@ from marram.storage.store.positions import LogPositions
 from marram.storage.store.random_numbers import Random
 from marram.storage.store.retention import Retention
 from marram.storage.store.upgrade import readable, upgrade
-from marram.storage.store.view import View
 from marram.storage.store.writer import Writer
+
+if TYPE_CHECKING:
+    from marram.storage.store.view import View
 
 ARRIVES_KEY: Final = b"arrives"
 """The row of the store's own keyspace that says since when slots are imported: Store.serve()."""
@@ -68,7 +69,7 @@ ARRIVES_KEY: Final = b"arrives"
 _QUICKLY_FREED_BYTES: Final = 4 << 20
 _FREE_DELAY_S: Final = 0.02
 
-_logger = logging.getLogger("marram.store")
+_logger = logger("marram.store")
 
 
 class Arrival(Protocol):
@@ -293,6 +294,8 @@ class Store:
 
     def view(self, keyspace: int) -> View:
         """Return a view of a keyspace's newest state. Call its begin() for every command."""
+        from marram.storage.store.view import View  # a program that only gets and puts needs none
+
         random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
         return View(self.engine, self.writer, keyspace, random)
 

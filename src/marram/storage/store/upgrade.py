@@ -16,22 +16,25 @@ Threading: runs alone, under the directory's lock.
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
-from dataclasses import replace
 from errno import ENOSPC
-from typing import Any, Final, cast
 
-from marram.errors import Corruption
+from marram.errors import Corruption, LaterFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.light import TYPE_CHECKING, Any, Final, cast, lazy_module, logger, replace
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
-from marram.storage.log.format import LOG
-from marram.storage.store import formats_0_1, recovery
+from marram.storage.log.format import FILE_HEADER_SIZE, LOG, unpack_header
+from marram.storage.store import recovery
 
-_logger = logging.getLogger("marram.recovery")
+if TYPE_CHECKING:
+    from marram.storage.store import formats_0_1
+else:
+    formats_0_1 = lazy_module("marram.storage.store.formats_0_1")
+
+_logger = logger("marram.recovery")
 
 _READY: Final = "ready"
 _SPARE_BYTES: Final = 1024 * 1024  # for what a file system needs beside the files
@@ -96,6 +99,9 @@ def _length_before(env: Env, path: str) -> int | None:
     """Return the previous log's length from a log's header; None if 0.1 did not write it."""
     file = env.open(path)
     try:
+        with suppress(LaterFormat):  # recovery will report it
+            if unpack_header(file.read(FILE_HEADER_SIZE, 0)) is not None:
+                return None
         return formats_0_1.previous_end(file)
     finally:
         file.close()

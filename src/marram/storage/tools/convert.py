@@ -17,7 +17,6 @@ Threading: one thread, which holds the source's lock.
 from __future__ import annotations
 
 import contextlib
-from dataclasses import replace
 from typing import NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, NotAStore
@@ -26,6 +25,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.light import replace
 from marram.foundation.options import AUTO, Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Engine, Origin, Progress, rows_of

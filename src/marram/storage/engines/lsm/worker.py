@@ -357,7 +357,7 @@ def _pack_task(task: MergeTask) -> dict[str, Any]:
         "numbers": task.numbers,
         "expired_ms": task.expired_ms,
         "rate_bytes_s": task.rate_bytes_s,
-        "options": [getattr(options, name) for name in TableOptions.__slots__],
+        "options": list(vars(options).values()),
         "kind": job.kind,
         "reason": job.reason,
         "inputs": _pack_tables(inputs),

@@ -22,7 +22,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import repeat
-from typing import Any
 
 from marram.foundation.coding.batch import FramedPuts, Puts
 from marram.foundation.coding.collections import first_due_of
@@ -38,6 +37,7 @@ from marram.foundation.coding.entry import (
     stored,
 )
 from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, edited
+from marram.foundation.light import Any
 from marram.foundation.native.packed import KEY_BYTES, Packed
 from marram.storage.engines.contract import SLICE_KEYS, VOLATILE, DueFields
 from marram.storage.engines.memory.hashes import Hashes

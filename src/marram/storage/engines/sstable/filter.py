@@ -33,9 +33,9 @@ import sys
 from array import array
 from collections.abc import Sequence
 from itertools import groupby, repeat
-from typing import Any
 
 from marram.foundation.coding.checksum import crc32
+from marram.foundation.light import Any
 
 if False:  # seen by the compiler only
     import cython
@@ -62,7 +62,9 @@ _HASH_MASK = 2**64 - 1
 
 # For 12 bits of the hash, the bits they pick in two words: _PAIR_BITS[low + 64 * high]. The table
 # is twice as fast as one shift per word, and four times as fast as testing bit by bit.
-_PAIR_BITS = tuple(1 << (pair & 63) | 1 << (64 + (pair >> 6)) for pair in range(4096))
+_LOW_BITS = [1 << bit for bit in range(64)]
+_HIGH_BITS = [low << 64 for low in _LOW_BITS]
+_PAIR_BITS = tuple([high | low for high in _HIGH_BITS for low in _LOW_BITS])
 
 
 # For compiled code: the lookup table of a bytewise CRC-32.

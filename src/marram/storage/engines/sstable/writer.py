@@ -16,15 +16,14 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import accumulate, islice, pairwise, repeat
 from operator import lt
-from typing import Any, NamedTuple
 
 from marram.errors import InvalidArgument, UnsupportedFormat
 from marram.foundation.coding.checksum import place_start
 from marram.foundation.coding.compression import COMPRESSION_LEVELS, Compressor, compressor
 from marram.foundation.env.api import File
+from marram.foundation.light import Any, NamedTuple, frozen
 from marram.storage.engines.sstable.block import (
     ENDS_SIZE,
     SEQUENCE_LIMIT,
@@ -73,7 +72,7 @@ _SLICE_ROWS = 1024
 _COMPRESSION_LEVEL = 1
 
 
-@dataclass(frozen=True, slots=True)
+@frozen
 class TableOptions:
     """How a table is written. A reader needs none of these settings.
 
@@ -134,6 +133,9 @@ class TableInfo(NamedTuple):
     max_range_sequence: int = 0
 
 
+_USUAL = TableOptions()
+
+
 class TableWriter:
     """Writes one table to `file`, which is empty and open for writing.
 
@@ -147,7 +149,7 @@ class TableWriter:
         file: File,
         number: int,
         store_id: bytes,
-        options: TableOptions = TableOptions(),
+        options: TableOptions = _USUAL,
     ) -> None:
         if len(store_id) != 16 or not 0 <= number < U64_LIMIT:
             raise InvalidArgument(f"invalid table number {number}, or store id {store_id!r}")

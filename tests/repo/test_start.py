@@ -1,0 +1,130 @@
+"""What a short program loads, and the stand-ins that keep it so (foundation/light.py)."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import inspect
+import logging
+import os
+import pickle
+import subprocess
+import sys
+import typing
+from pathlib import Path
+
+import pytest
+
+import marram
+from marram.foundation import light
+
+MOST_OWN_MODULES = 116
+SLOW = {"typing", "dataclasses", "logging", "re", "enum", "json", "inspect", "asyncio", "click"}
+
+FIRST_PUT = """
+import sys, marram
+for _ in "new", "again":
+    with marram.open(sys.argv[1]) as db:
+        db.put(b"k", b"v")
+        db.get(b"k")
+"""
+
+
+def bare(program, *arguments):
+    """Run a program in a Python that has loaded nothing, not even by .pth files."""
+    path = os.pathsep.join([str(Path(marram.__file__).parents[1]), *sys.path])
+    return subprocess.run(
+        [sys.executable, "-S", "-c", program, *map(str, arguments)],
+        env={**os.environ, "PYTHONPATH": path}, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+
+
+def test_the_first_put_loads_few_modules_and_none_that_is_slow_to_import(tmp_path):
+    done = bare(FIRST_PUT + "print(*sys.modules)", tmp_path)
+    loaded = set(done.stdout.split())
+
+    assert done.returncode == 0, done.stderr
+    assert not loaded & SLOW, "import from marram.foundation.light, or on first use"
+    assert len([name for name in loaded if name.startswith("marram")]) <= MOST_OWN_MODULES
+
+
+def test_every_module_can_be_imported_on_top_of_the_placeholders(tmp_path):
+    rest = """
+import importlib, pkgutil
+for found in pkgutil.walk_packages(marram.__path__, "marram."):
+    if not found.name.startswith(("marram.adapters.", "marram.__main__")):
+        importlib.import_module(found.name)
+with marram.open(sys.argv[1], shared=True) as db:
+    db.hash(b"h")[b"f"] = b"v"
+    db.typed(str, int)["n"] = db.count()
+    with db.lock("l"), db.transaction() as t:
+        t.put(b"k", t.get(b"k") * 2)
+    print(db.get(b"k"), db.verify().ok)
+"""
+    done = bare(FIRST_PUT + rest, tmp_path)
+
+    assert done.stdout == "b'vv' True\n", done.stderr
+
+
+def test_marram_get_in_a_script_loads_no_parser_and_answers_as_the_full_command(tmp_path):
+    with marram.open(tmp_path) as db:
+        db[b"k"] = b"value"
+    program = """
+import atexit, sys
+atexit.register(lambda: print("click" in sys.modules, file=sys.stderr))
+from marram.cli.main import main
+main()
+"""
+
+    def answer(*arguments):
+        done = bare(program, "get", *arguments)
+        return done.returncode, done.stdout, done.stderr
+
+    assert answer("--dir", tmp_path, "k") == (0, "value", "False\n")
+    assert answer("k", "--dir", tmp_path) == (0, "value", "False\n")
+    assert answer("--dir", tmp_path, "x") == (1, "", "key not found\nFalse\n")
+    assert answer(f"--dir={tmp_path}", "x") == (1, "", "key not found\nTrue\n")
+    assert answer("--dir", tmp_path / "none", "k")[2].startswith("Error: ")
+
+
+def test_a_warning_is_shown_although_logging_was_not_loaded():
+    done = bare("""
+import sys
+from marram.foundation.light import logger
+logger("marram.x").info("hidden")
+assert "logging" not in sys.modules
+logger("marram.x").warning("shown %d", 1)
+sys.modules["logging"] = None  # as if no file could be opened
+logger("marram.x").warning("shown %d", 2)
+""")
+
+    assert done.stderr == "shown 1\nshown 2\n"
+
+
+def test_a_record_names_the_line_that_logged_it(caplog):
+    with caplog.at_level(logging.INFO):
+        light.logger("marram.x").info("hello")
+
+    assert [(it.name, it.pathname) for it in caplog.records] == [("marram.x", __file__)]
+
+
+def test_options_behave_as_a_frozen_dataclass():
+    options = marram.Options("lsm", max_bytes=10)
+
+    assert dataclasses.replace(options, max_bytes=0) == marram.Options(engine="lsm") != options
+    assert dataclasses.asdict(options)["engine"] == "lsm"
+    assert inspect.signature(marram.Options).parameters["durability"].default == "sync"
+    assert {pickle.loads(pickle.dumps(options)), copy.copy(options)} == {options}
+    assert repr(options).startswith("Options(engine='lsm', durability='sync', ")
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        options.max_bytes = 1
+    for arguments, named in ((), {"colour": 1}), (("lsm",), {"engine": "lsm"}), ((0,) * 99, {}):
+        with pytest.raises(TypeError):
+            marram.Options(*arguments, **named)
+
+
+def test_a_named_tuple_keeps_its_methods_its_defaults_and_its_types():
+    position = marram.Position(1, sequence=2)
+
+    assert (str(position), pickle.loads(pickle.dumps(position))) == ("1-2", (1, 2))
+    assert typing.get_type_hints(marram.Position) == {"epoch": int, "sequence": int}
