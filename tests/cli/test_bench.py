@@ -128,9 +128,9 @@ def test_nobody_there_is_one_line(cli):
     ("words", "message"),
     [
         (["--requests", "5", "--seconds", "5"], "one of them"),
-        (["--ycsb", "a", "--read-ratio", "1"], "--ycsb says what the mix is"),
+        (["--ycsb", "a", "--read-ratio", "1"], "--ycsb sets the mix"),
         (["--size", "5-4"], "the smaller size comes first"),
-        (["--size", "big"], "no number of bytes"),
+        (["--size", "big"], "neither a number of bytes"),
         (["--processes", "3", "--clients", "2"], "every process has at least one client"),
         (["--connect", "h:1", "--durability", "none"], "for a temporary server"),
         (["--connect", "ftp://h"], "ftp://"),

@@ -224,7 +224,7 @@ def test_what_was_set_aside_is_listed_shown_and_replayed(cli: Cli, tmp_path: Pat
         assert cli.ok(*replay) == "OK (3 keys were written)\n"
         assert client.ask(b"GET", b"both") == b"new"
     os.remove(path / each["file"])
-    assert cli.ok("diverged", path) == "Nothing was set aside\n"
+    assert cli.ok("diverged", path) == "No writes were rolled back\n"
 
 
 def test_what_was_set_aside_is_replayed_as_it_was(cli: Cli, tmp_path: Path) -> None:

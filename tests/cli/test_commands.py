@@ -88,7 +88,7 @@ def test_the_version_is_told(cli):
         (["get", "--hex", "--base64", "a"], "not both"),
         (["get", "--keyspace", "16", "a"], "--keyspace"),
         (["get", "--dir", "d", "--connect", "h", "a"], "--dir or --connect, not both"),
-        (["get", "--ask-password", "a"], "--ask-password goes with --connect"),
+        (["get", "--ask-password", "a"], "--ask-password needs --connect"),
         (["get", "--connect", "a:b:c", "a"], "'a:b:c' is not HOST:PORT"),
         (["put", "a"], "give VALUE, or --stdin"),
         (["put", "a", "b", "--stdin"], "give VALUE, or --stdin"),

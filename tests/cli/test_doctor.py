@@ -110,7 +110,7 @@ def set_clock(world: World) -> None:
         (lambda world: setattr(world.node.upkeep.backups, "every_s", 0), "no backup"),
         (fail_backup, "backup fails"),
         (lose_backups, "old backup"),
-        (save_diverged, "writes set aside"),
+        (save_diverged, "writes rolled back"),
         (put("/proc/meminfo", "8000000", "5000"), "machine's memory"),
         (put("/proc/self/limits", "65536  65536", "1024  1024"), "file descriptors"),
         (put("/proc/self/status", "  0 kB", "  900000 kB"), "swap"),

@@ -110,7 +110,7 @@ def test_what_jsondisk_has_packed_is_unpacked(cli, tmp_path):
     (cache / "large.val").write_bytes(packed("x" * 50_000))
     (cache / "given.val").write_bytes(b"\x89PNG")
     done = cli("migrate", cache, "--dir", tmp_path / "plain")
-    assert done.err == b"Error: 1 key skipped: 1 with a key that is no text (\\ud800)\n"
+    assert done.err == b"Error: 1 key skipped: 1 with a key that is not text (\\ud800)\n"
     assert contents(tmp_path / "plain") == {
         b"user": '{"name":"é","tags":[1,null]}'.encode(), b"text": "é".encode(), b"7": b"3.5",
         b'["a",1]': b"x" * 50_000, b"file": b"\x89PNG", b"queue-500000000000000": b"true",

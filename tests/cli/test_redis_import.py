@@ -613,7 +613,7 @@ START = (b"+OK\r\n", INFO, b"+OK\r\n", b":1\r\n")
         ((b"+OK\r\n", b"-LOADING Redis is loading\r\n"), "refused INFO: LOADING Redis is loading"),
         ((b"+OK\r\n", b"-ERR \x1b[2J\r\n"), "refused INFO: ERR ?[2J"),
         ((b"+OK\r\n", b":5\r\n"), "answered INFO in a way that Redis does not"),
-        ((b"+OK\r\n", b"+OK\r\n+OK\r\n"), "sent more replies than commands came"),
+        ((b"+OK\r\n", b"+OK\r\n+OK\r\n"), "sent more replies than it got commands"),
         ((b"+OK\r\n", b"+O"), "broke: the server closed it; nothing was copied"),
         ((b"+OK\r\n", b"what?\r\n"), "sent damaged bytes"),
         ((*START, b"*1\r\n$1\r\n0\r\n"), "answered SCAN in a way that Redis does not"),

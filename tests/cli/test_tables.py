@@ -108,7 +108,7 @@ def test_convert_there_and_back(cli: Cli, store: Path, tmp_path: Path) -> None:
     dump = cli.ok("dump", "--dir", store)
     there, back = tmp_path / "memory", tmp_path / "lsm"
     text = cli.ok("convert", "--dir", store, "--to", there, "--engine", "memory")
-    assert text == f"OK ({there} is of engine memory: 101 keys, position 1-4)\n"
+    assert text == f"OK ({there} uses the engine memory: 101 keys, position 1-4)\n"
     reported = json.loads(
         cli.ok("convert", "--dir", there, "--to", back, "--engine", "lsm", "--json")
     )

@@ -97,7 +97,7 @@ def test_who_is_refused_is_told_why_on_one_side_or_the_other(
     foreign = Office(tmp_path / "elsewhere")
     expired = office.issue("old", days=-1)
     for query, said, logged in (
-        ({"ca": office.ca}, "may want a certificate", "did not return a certificate"),
+        ({"ca": office.ca}, "may need a certificate", "did not return a certificate"),
         ({"ca": office.ca, **expired}, "broke", "certificate has expired"),
         ({"ca": office.ca, **foreign.issue("they")}, "broke", "unable to get local issuer"),
         ({"ca": foreign.ca, **office.issue("me")}, "not trusted", "unknown ca"),

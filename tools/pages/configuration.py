@@ -15,8 +15,8 @@ variable `MARRAM_RESP_PORT`, or a line in `marram.toml`: see [the server](server
 `--config FILE` and `--processes N` can only be flags. [Tuning](tuning.md) says which options
 matter most.
 
-Options in **bold** are also keyword arguments of `marram.open()`, which takes sizes as numbers of
-bytes. Its other arguments are in the [Python reference](api.md#open)."""
+Options in **bold** are also keyword arguments of `marram.open()`. Its other arguments are in
+the [Python reference](api.md#open)."""
 
 OF_STORE = declarations(Options)
 DECLARED = {

@@ -37,8 +37,11 @@ SECTIONS = {
     "Typed views": ["TypedDB", "AsyncTypedDB", "Codec"],
     "Queues and locks": ["Queue", "Job", "Lock", "AsyncQueue", "AsyncJob", "AsyncLock"],
     "Collections": COLLECTIONS,
-    "Values": ["Acks", "Event", "Position"],
+    "Values": ["Acks", "Event", "TypedEvent", "Position"],
     "Redis without a server": ["redis", "redis_async", "redis_url"],
+    "Redis in tests": [
+        f"testing.{name}" for name in ("FakeServer", "FakeRedis", "FakeAsyncRedis", "redirected")
+    ],
 }  # fmt: skip
 """Names below `marram`. The errors follow them."""
 
@@ -55,6 +58,7 @@ INTERNAL = {
     "AsyncDB": "source",
     "AsyncRemoteDB": "by_group call each everywhere read again pool source target",
     "AsyncJob": "keep",
+    "FakeServer": "open_link",
     "Options": "sync_within_ns",
     "Snapshot": "entries first held pin",
     "WriteBatch": "end",
@@ -167,6 +171,7 @@ def signature(node: Function, name: str) -> str:
     arguments = [re.sub(r"(?<=: )([^=]+)=", r"\1 = ", each) for each in listed]
     arguments = [re.sub(r"= _?[A-Z_]+$", "= ...", each) for each in arguments]  # a constant
     arguments = [each for each in arguments if not re.match(r"(self|cls)\b|$", each)]
+    arguments = arguments[1:] if arguments[:1] == ["/"] else arguments  # it was for self alone
     start = f"await {name}" if isinstance(node, ast.AsyncFunctionDef) else name
     line = f"{start}({', '.join(arguments)}) -> {result}"
     if len(line) <= 100:

@@ -201,7 +201,7 @@ def diverged_files(figures: Figures) -> Finding | None:
         return None
     return Finding(
         Level.SOON,
-        "writes set aside",
+        "writes rolled back",
         f"{count} files hold writes that were rolled back when another server became primary",
         "see `marram diverged --help`",
     )

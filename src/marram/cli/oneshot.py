@@ -61,7 +61,7 @@ def get(location: Location, coding: Coding, as_json: bool, key: str) -> int:
 @json_option
 @click.option("--ttl", type=float, metavar="SECONDS", help="Time to live.")
 @click.option("--stdin", "from_stdin", is_flag=True, help="Read the value's bytes from stdin.")
-@click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
+@click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
 @click.argument("key")
 @click.argument("value", required=False)

@@ -166,7 +166,7 @@ def make_location(
     """The Location that the options name. Raises click.UsageError."""
     if address is None:
         if ask_password:
-            raise click.UsageError("--ask-password goes with --connect")
+            raise click.UsageError("--ask-password needs --connect")
         if directory is None:
             from marram.server.config import served_directory
 

@@ -166,4 +166,6 @@ def convert(
     else:
         keys = f"{done.keys:,} key{'' if done.keys == 1 else 's'}"
         how = "" if done.compression == "none" else f", compressed with {done.compression}"
-        click.echo(f"OK ({path} is of engine {done.engine}{how}: {keys}, position {done.position})")
+        click.echo(
+            f"OK ({path} uses the engine {done.engine}{how}: {keys}, position {done.position})"
+        )

@@ -88,7 +88,7 @@ def dump(location: Location, only: int | None, file: str) -> None:
 
 @click.command()
 @store_options
-@click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
+@click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
 @json_option
 @click.argument("file", default="-", type=click.Path(dir_okay=False, allow_dash=True))

@@ -784,9 +784,9 @@ def test_tuples_are_found_and_removed_by_their_first_items(db):
 def test_what_is_not_of_the_views_types_raises_and_names_the_key(db):
     users = view(db, str, User)
     db.put(b"ada", b"[1]")
-    with pytest.raises(marram.WrongType, match="'ada' is not of this view"):
+    with pytest.raises(marram.WrongType, match="'ada' does not fit this view"):
         users.get("ada")
-    with pytest.raises(marram.WrongType, match="'ada' is not of this view"):
+    with pytest.raises(marram.WrongType, match="'ada' does not fit this view"):
         list(users.scan())
     for wrong in (lambda: users.get(b"ada"), lambda: users.put("ada", {"name": "x"})):
         with pytest.raises(marram.InvalidType):

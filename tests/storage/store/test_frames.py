@@ -339,7 +339,7 @@ def test_a_follower_refuses_writes_and_goes_on_reading(engine: str) -> None:
             lambda: db.clear(),
             lambda: db.store.writer.begin_unit(10),
         ):
-            with pytest.raises(ReadOnly, match="follows another"):
+            with pytest.raises(ReadOnly, match="is a replica"):
                 write()
         assert dict(db) == {b"a": b"1"}
         db.store.write_frame(frame_of(2, b"b", epoch=1))

@@ -167,7 +167,7 @@ def test_a_backup_of_another_history_is_not_added_to(written: Written) -> None:
     with marram.open(f"/restored/{target}", env=written.machine) as db:
         for number in range(9):
             db[b"another"] = b"%d" % number
-        with pytest.raises(LogGone, match="does not go on from the backup"):
+        with pytest.raises(LogGone, match="does not continue the backup"):
             extend(db._store, "/copy")
 
 
@@ -182,7 +182,7 @@ def test_a_position_after_the_backup_is_none_of_the_restored_store(written: Writ
         for number in range(20):
             db[b"another"] = b"%d" % number
         assert next(db.watch(after=kept)).value == b"0"
-        with pytest.raises(LogGone, match="of a history that was not gone on with"):
+        with pytest.raises(LogGone, match="to a history that was discarded"):
             next(db.watch(after=lost))
 
 

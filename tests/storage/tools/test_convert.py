@@ -158,7 +158,7 @@ def test_what_cannot_be_converted_is_refused_and_nothing_is_made() -> None:
     with pytest.raises(marram.Locked):
         convert(env, "/source", "/copy", "memory")
     store.close()
-    with pytest.raises(marram.InvalidArgument, match="of engine 'lsm' already"):
+    with pytest.raises(marram.InvalidArgument, match="uses the engine 'lsm' already"):
         convert(env, "/source", "/copy", "lsm")
     with pytest.raises(marram.NotAStore, match="does not exist"):
         convert(env, "/nowhere", "/copy", "lsm")

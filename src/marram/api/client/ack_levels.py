@@ -43,7 +43,7 @@ class Acks:
         if given is not None:
             object.__setattr__(self, "timeout_s", to_seconds(given, "timeout"))
         if isinstance(self.replicas, bool) or not isinstance(self.replicas, int):
-            raise InvalidArgument(f"acks is a number of replicas, not {self.replicas!r}")
+            raise InvalidArgument(f"acks must be a number of replicas, not {self.replicas!r}")
         if not 0 <= self.replicas <= _REPLICAS_MAX:
             raise InvalidArgument(f"acks must be 0 .. {_REPLICAS_MAX}, not {self.replicas}")
         if self.timeout_s is not None and not 0 < self.timeout_s <= 10**6:

@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 _SMALL_BYTES = 32 << 10  # a request this small fits the socket's buffer: plain sendall()
 _RECEIVE_BYTES = 64 << 10
-_NO_CERTIFICATE = "it may want a certificate: cert= and key= in the URL"
+_NO_CERTIFICATE = "it may need a certificate: put cert= and key= in the URL"
 _WRONG_PORT = f"this may be another port than the server's RESP port, by default {DEFAULT_PORT}"
 
 
@@ -174,7 +174,7 @@ class Connection:
             raise
         if len(replies) > count:
             self.close()
-            raise ProtocolError(f"{self._target.address} sent more replies than commands came")
+            raise ProtocolError(f"{self._target.address} sent more replies than it got commands")
         return replies
 
     def send(self, request: bytes) -> None:

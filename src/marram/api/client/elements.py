@@ -25,7 +25,7 @@ T = TypeVar("T")
 def in_one_step(call: Call[T]) -> Call[T]:
     """Return the call in the form to send: atomic, and raising the server's errors when read."""
     if any(len(command) > MAX_ARGUMENTS for command in call.commands):
-        raise InvalidArgument(f"one step has at most {MAX_ARGUMENTS} arguments; split it")
+        raise InvalidArgument(f"one call has at most {MAX_ARGUMENTS} arguments; split it")
     if len(call.commands) < 2:
         return call._replace(read=lambda replies: call.read(_answers(replies)))
 

@@ -502,7 +502,7 @@ def places_of(after: str | Position | None) -> Places | None:
     elif isinstance(after, tuple) and len(after) == 2:
         after = "{}-{}".format(*after)
     if not isinstance(after, str):
-        raise InvalidType(f"after is an event's position, not {after!r}")
+        raise InvalidType(f"after must be an event's position, not {after!r}")
     places = {}
     for part in after.split(","):
         name, colon, place = part.rpartition(":")

@@ -164,7 +164,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
     def _own(self) -> AsyncRemoteDB:
         """Return the asynchronous handle. Raises Unsupported if it is on a foreign engine."""
         if not isinstance(self._db, AsyncRemoteDB):
-            raise Unsupported("only marram's own servers do that")
+            raise Unsupported("only marram's own servers support this")
         return self._db
 
     def _send_read(self, call: Call[T], at_least: Position | None) -> T:

@@ -184,7 +184,7 @@ def tls_of(scheme: str, query: str | None) -> Tls | None:
         return None
     insecure = given.pop("insecure", "false")
     if insecure not in ("true", "false"):
-        raise InvalidArgument(f"insecure is true or false, not {insecure!r}")
+        raise InvalidArgument(f"insecure must be true or false, not {insecure!r}")
     return Tls(**given, insecure=insecure == "true")
 
 

@@ -211,7 +211,7 @@ def list_pop(key: bytes, index: int = -1, *, default: Any = MISSING) -> Call[byt
     InvalidArgument for any other index.
     """
     if int(_whole(index, "index")) not in (0, -1):
-        raise InvalidArgument("a list gives elements at its ends alone: pop(), pop(0)")
+        raise InvalidArgument("a list can only pop at its ends: pop() or pop(0)")
     if index == 0:
         return list_popleft(key, default)
     return _changes(key, [b"RPOP", key], lambda reply: _element(reply, default))
@@ -577,7 +577,7 @@ def _whole(number: object, what: str) -> bytes:
 
 def _score(number: object) -> bytes:
     if not isinstance(number, int | float):
-        raise InvalidType(f"a score is a number, not of type {type(number).__name__}")
+        raise InvalidType(f"a score must be a number, not {type(number).__name__}")
     if isnan(number):
         raise InvalidArgument("a score is a number, not nan")
     try:

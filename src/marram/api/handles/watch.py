@@ -90,7 +90,7 @@ def parse_after(after: str | Position | None) -> FeedPosition | None:
     if isinstance(after, tuple) and len(after) == 2:
         after = "{}-{}".format(*after)
     if not isinstance(after, str):
-        raise InvalidType(f"after is an event's position, not {after!r}")
+        raise InvalidType(f"after must be an event's position, not {after!r}")
     try:
         return read_feed_position(after)
     except ValueError as error:

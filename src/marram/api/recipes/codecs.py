@@ -66,7 +66,7 @@ def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
     except Error:
         raise
     except (ValueError, TypeError, ArithmeticError) as error:
-        raise InvalidType(f"the {what} {value!r:.60} is not of this view: {error}") from error
+        raise InvalidType(f"the {what} {value!r:.60} does not fit this view: {error}") from error
 
 
 def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
@@ -74,7 +74,7 @@ def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
     try:
         return codec.decode(data)
     except REFUSALS as error:
-        raise WrongType(f"{key!r} is not of this view: {error}") from error
+        raise WrongType(f"{key!r} does not fit this view: {error}") from error
 
 
 def decoded_many(codec: Codec[T], column: Sequence[bytes]) -> list[T]:
@@ -119,7 +119,7 @@ class _Functions(NamedTuple):
 def _functions_of(kind: Any) -> _Functions:
     if isinstance(kind, str):
         if kind not in CODECS:
-            raise InvalidType(f"{kind!r} is no codec: there are {', '.join(sorted(CODECS))}")
+            raise InvalidType(f"{kind!r} is not a codec; choose from {', '.join(sorted(CODECS))}")
         return CODECS[kind]()
     if kind in (bytes, str):
         return CODECS[kind.__name__]()

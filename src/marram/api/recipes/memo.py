@@ -401,7 +401,7 @@ def _return_type(function: Callable[..., Any]) -> Any:
     try:
         return typing.get_type_hints(function).get("return", Any)
     except NameError as error:
-        raise InvalidType(f"{function.__qualname__}: {error}; say value=") from error
+        raise InvalidType(f"{function.__qualname__}: {error}; pass value=") from error
 
 
 _BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uuid"))

@@ -64,7 +64,7 @@ class _Sizes(click.ParamType[tuple[int, int]]):
             return value
         low, dash, high = str(value).partition("-")
         if not low.isdecimal() or (dash and not high.isdecimal()):
-            self.fail(f"{value!r} is no number of bytes and no range of two", param, ctx)
+            self.fail(f"{value!r} is neither a number of bytes nor a range", param, ctx)
         return int(low), int(high) if dash else int(low)
 
 
@@ -209,7 +209,7 @@ def _failures(load: Load, measured: Measured) -> int:
     """Print the errors of a run, and return the exit code."""
     for count, what in (
         (measured.errors, f"error replies, the last one: {measured.last_error}"),
-        (measured.unsent, "requests were given up: the server does not keep up with the rate"),
+        (measured.unsent, "requests were dropped: the server does not keep up with the rate"),
     ):
         if count:
             click.echo(f"Error: {load.endpoint}: {count} {what}", err=True)
@@ -227,7 +227,7 @@ def _workload(options: dict[str, Any]) -> Workload:
     }  # fmt: skip
     if ycsb:
         if ratio is not None:
-            raise click.UsageError("--ycsb says what the mix is; leave out --read-ratio")
+            raise click.UsageError("--ycsb sets the mix; leave out --read-ratio")
         values |= YCSB[ycsb.lower()]
     else:
         ratio = 0.5 if ratio is None else ratio

@@ -55,7 +55,7 @@ def parse_endpoint(text: str, password: str = "") -> Endpoint:
     scheme = given if given in _SCHEMES else given.removesuffix("s")
     if scheme not in _SCHEMES:
         known = ", ".join(f"{name}://" for name in _SCHEMES)
-        raise InvalidArgument(f"a load goes to HOST:PORT or one of {known}, not {given}://")
+        raise InvalidArgument(f"the target must be HOST:PORT or one of {known}, not {given}://")
     protocol, port = _SCHEMES[scheme]
     target = parse_address(f"{SCHEME}{given[len(scheme) :]}://{rest}", password=password)
     if not _PORT.search(rest.partition("?")[0].rpartition("@")[2]):

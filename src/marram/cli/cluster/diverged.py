@@ -71,7 +71,7 @@ def _list(directory: str, as_json: bool) -> None:
     if as_json:
         print_json(found)
     elif not found:
-        click.echo("Nothing was set aside")
+        click.echo("No writes were rolled back")
     for each in [] if as_json else found:
         click.echo(f"{each['file']}: batches {each['first']} to {each['last']}")
 

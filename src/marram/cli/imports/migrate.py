@@ -79,7 +79,7 @@ class _Plan:
     "--allow-pickle", is_flag=True,
     help="Read pickles that contain only plain data; needs --value. No pickled code is run.",
 )  # fmt: skip
-@click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
+@click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
 @json_option
 def migrate(
@@ -182,7 +182,7 @@ def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
     try:
         key, value = plan.prefix + _plain(item.key), item.value
     except ValueError as error:  # JSON may have half of a surrogate pair
-        raise _Skipped("with a key that is no text") from error
+        raise _Skipped("with a key that is not text") from error
     if isinstance(value, Pickled):
         if not plan.allow_pickle:
             raise _Skipped("pickled, see --allow-pickle")

@@ -100,7 +100,7 @@ def _tls_options(function: Any) -> Any:
     help="Ask for the Redis's password; the URL's or REDISCLI_AUTH is used otherwise.",
 )  # fmt: skip
 @_tls_options
-@click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
+@click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
 @json_option
 def import_(

@@ -320,7 +320,7 @@ class RedisSource:
             hint = "" if self._heard else self._hint
             raise ProtocolError(f"{self.address} {what}: {error}{hint}") from error
         if len(replies) > len(commands):
-            raise ProtocolError(f"{self.address} sent more replies than commands came")
+            raise ProtocolError(f"{self.address} sent more replies than it got commands")
         return replies
 
     def _send(self, unsent: memoryview) -> int:

@@ -79,7 +79,7 @@ class PlainPrinter:
 @click.command()
 @location_options
 @json_option
-@click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
+@click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
 @click.option("-c", "--command", metavar="COMMAND", help="Run one command and exit.")
 def shell(

@@ -185,7 +185,7 @@ class Membership:
             self._found()
         elif not is_member and not self.contact and not self.is_removed:
             raise InvalidArgument(
-                f"{store.directory} is a copy of a node's, or was one: say --cluster new to "
+                f"{store.directory} is a copy of a node's, or was one: use --cluster new to "
                 "begin a cluster with what it holds, or --cluster HOST:PORT to join one"
             )
         if self.is_new or is_founder:

@@ -69,7 +69,7 @@ class Ballot:
 def removal(shard: bytes) -> str:
     """What has happened to a removed node. shard: the one that removed it."""
     return (
-        f"this node was removed from its cluster: shard {shard.hex()[:8]} goes on without it. "
+        f"this node was removed from its cluster: shard {shard.hex()[:8]} continues without it. "
         "It keeps its data, and serves nothing"
     )
 

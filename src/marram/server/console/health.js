@@ -9,7 +9,7 @@ export function problemsOf(stats) {
   if (checkpoint.last_error) found.push(`The last checkpoint failed: ${checkpoint.last_error}`);
   if (lsm?.compaction.error) found.push(`The last compaction failed: ${lsm.compaction.error}`);
   if (lsm?.compaction.paused) found.push("Compactions are paused: reads get slower with every flush.");
-  if (lsm?.throttle >= 1) found.push("Writers are held back: compactions do not keep up.");
+  if (lsm?.throttle >= 1) found.push("Writes are stalled: compactions do not keep up.");
   for (const replica of replication.replicas) {
     if (replica.lag_seconds > 10) {
       found.push(`Replica ${replica.address} lags by ${span(replica.lag_seconds * 1000)}.`);

@@ -37,7 +37,7 @@ function Cluster({ found }) {
     ${groups.map((group, at) => html`<${Panel} key=${group.id} title=${`Shard ${group.id.slice(0, 8)}`}
       note=${`${count(slotsOf(group))} slots${group.epoch ? `, epoch ${group.epoch}` : ""}`}>
       <${Table} label=${`Nodes of shard ${at + 1}`}
-        columns=${[["Node"], ["Role"], ["Lacks", "number"], ["State"], ["Page"]]}
+        columns=${[["Node"], ["Role"], ["Missing batches", "number"], ["State"], ["Console"]]}
         rows=${group.members.map((member) => [
           html`<b>${addressOf(member, "resp")}</b> <small class="faint">${member.node.slice(0, 8)}</small>`,
           html`<span class=${`badge ${member.role}`}>${member.role}</span>`,
@@ -69,13 +69,13 @@ function Replicas({ replication }) {
       actions=${html`<${PageLink} address=${upstream.primary.http} />`}>
       <${Facts} rows=${[
         ["Link", upstream.state],
-        ["Lacks", `${count(upstream.lag_positions)} batches, ${size(upstream.lag_bytes)}`],
-        ["Behind by", span(upstream.lag_seconds * 1000)],
+        ["Missing", `${count(upstream.lag_positions)} batches, ${size(upstream.lag_bytes)}`],
+        ["Lag", span(upstream.lag_seconds * 1000)],
         ["Full copies taken", count(upstream.full_syncs)],
       ]} /><//>`}
     <${Panel} title="Replicas" note=${`this server is a ${role}`}>
       <${Table} label="Replicas" empty="No replica follows this server."
-        columns=${[["Address"], ["State"], ["Lacks", "number"], ["Bytes", "number"], ["Behind by", "number"]]}
+        columns=${[["Address"], ["State"], ["Missing batches", "number"], ["Bytes", "number"], ["Lag", "number"]]}
         rows=${replicas.map((each) => [html`<b>${each.address}</b>`, each.state,
           `${count(each.lag_positions)} batches`, size(each.lag_bytes), span(each.lag_seconds * 1000)])} />
       ${!replicas.length && !upstream && html`<p class="hint">Start one with${" "}

@@ -173,7 +173,7 @@ class _Cursor:
             # Checked after the log was opened, because the history may be replaced in between.
             mark = history.mark(sequence)
             if mark is None or mark.epoch > epoch:
-                raise LogGone(f"{after} is of a history that was not gone on with")
+                raise LogGone(f"{after} belongs to a history that was discarded")
             while True:
                 frames = tail.read(_PIECE_BYTES, store.committed)
                 if not frames:

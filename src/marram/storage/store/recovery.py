@@ -367,7 +367,7 @@ class Replay:
         if self._reached is not None and (
             (header.batch_epoch, header.chain) != (self.batch_epoch, self.chain)
         ):
-            raise Corruption("the log goes on from another history than the one before", path, 0)
+            raise Corruption("the log's history differs from that of the previous log", path, 0)
         file: File = self._env.open(path)
         try:
             # An earlier log counts only up to the end that the next one names (rollback.py).

@@ -456,7 +456,7 @@ class Store:
                 self.clock.follow(self.recovered.time_ms if is_untouched else now_ms)
                 if not is_untouched:
                     self.clock.hear_now(now_ms)
-                self.writer.refuse("the store follows another one, whose writes alone change it")
+                self.writer.refuse("the store is a replica: only its primary can change it")
 
     def lead(self) -> None:
         """Become a primary: take writes, and let the clock run. Raise the epoch first.

@@ -97,7 +97,7 @@ def extend(store: Store, target: str) -> Position:
             end = end_of_log(file, header)
             mark = store.history.mark(end.sequence)
             if header.store_id != store.store_id or mark is None or mark.chain != end.chain:
-                raise LogGone(f"the log at hand does not go on from the backup in {target}")
+                raise LogGone(f"the store's log does not continue the backup in {target}")
             write_ahead(env, target, store.clock.ahead_ms)
             time_ms = store.now_ms()  # read first, so the copy has all that is acknowledged by then
             newest = store.history.newest()

@@ -69,7 +69,7 @@ def convert(
         current = engines.engine_of(reading, source, layout.read_version(reading, source))
         if engine in (None, current) and compression == AUTO:
             raise InvalidArgument(
-                f"{source} is of engine {current!r} already; `marram backup` makes a plain copy"
+                f"{source} uses the engine {current!r} already; `marram backup` makes a plain copy"
             )
         options = with_compression(reading, source, replace(options, engine=engine or current))
         found, origin, epoch = _read(reading, source, note)

@@ -295,7 +295,7 @@ class _Verifier:
                 reader.end,
             )
         elif (following.batch_epoch, following.chain) != (reader.batch_epoch, reader.chain):
-            raise Corruption("the next log goes on from another history", file.path, reader.end)
+            raise Corruption("the next log has another history", file.path, reader.end)
 
     def _header(self, number: int) -> LogHeader | None:
         path = layout.log_path(self._directory, number)
