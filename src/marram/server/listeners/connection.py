@@ -724,7 +724,9 @@ def _cork(transport: asyncio.Transport) -> None:
 
     A client that got the reply earlier might send another request before it sees the FIN.
     """
-    sock = None if transport.is_closing() else transport.get_extra_info("socket")
+    if transport.is_closing():
+        return
+    sock = transport.get_extra_info("socket")
     is_tcp = sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6)
     if sock is not None and is_tcp and hasattr(socket, "TCP_CORK"):
         with suppress(OSError):
