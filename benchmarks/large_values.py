@@ -150,6 +150,7 @@ class Run:
         yield "change beside a snapshot", self._change_beside_snapshots
         yield "checkpoint", self._checkpoint
         yield "change after a checkpoint", self._change
+        self.client("SAVE")  # which drops the log
         yield "full copy for a replica", self._replicate
         yield "DUMP", lambda: self.client("DUMP", "big")
         yield "COPY", lambda: self.client("COPY", "big", "spare", "REPLACE")
@@ -172,8 +173,10 @@ class Run:
                 yield name, lambda command=command: self.client(*command)  # type: ignore[misc]
 
     def _start(self) -> None:
-        self.server = self._stack.enter_context(serving(self._directory / "primary", self._args))
-        self.client = self._stack.enter_context(closing(Client(self.server)))
+        enter, no_log = self._stack.enter_context, ("--replica-log-bytes", "0")
+        self.server = enter(serving(self._directory / "primary", self._args, *no_log))
+        self.client = enter(closing(Client(self.server)))
+        self._db = enter(marram.connect(f"marram://{HOST}:{self.server.ports['resp']}"))
 
     def _fill(self) -> None:
         for start in range(0, self._args.members, _ADDED_AT_ONCE):
@@ -189,11 +192,10 @@ class Run:
         self.client(self._add, key, *self._member(time.monotonic_ns()))
 
     def _change_beside_snapshots(self) -> None:
-        with marram.connect(f"marram://{HOST}:{self.server.ports['resp']}") as db:
-            for _ in range(3):
-                with db.snapshot() as snapshot:
-                    snapshot.get(b"other")
-                    self._change()
+        for _ in range(3):
+            with self._db.snapshot() as snapshot:
+                snapshot.get(b"other")
+                self._change()
 
     def _checkpoint(self) -> None:
         self._change()
@@ -202,7 +204,10 @@ class Run:
     def _replicate(self) -> None:
         of = ("--replica-of", f"{HOST}:{self.server.ports['frame']}")
         with serving(self._directory / "replica", self._args, *of) as replica:
-            assert caught_up(self.server, replica, 0)["full_syncs"] == 1
+            caught_up(self.server, replica, 0)
+            wait_until_idle(replica)
+            if not replica.replication()["full_syncs_taken"]:
+                raise SystemExit("the replica took no full copy")
 
     def _rename(self) -> None:
         for source, target in (("big", "moved"), ("moved", "big")):

@@ -15,7 +15,7 @@ from marram.cluster.replication.acks import AckRules, Level, Verdict
 from marram.cluster.replication.credentials import Secret
 from marram.cluster.replication.lag import Timeline
 from marram.cluster.replication.messages import NO_STORE, Code, Hello, Mark
-from marram.cluster.replication.primary import FeedOptions, Host, UpstreamStatus
+from marram.cluster.replication.primary import FeedOptions, Host, UpstreamStatus, encode_rows
 from marram.cluster.replication.replica import FollowerOptions, State, StoreState
 from marram.errors import LogGone
 from marram.foundation.coding.batch import Batch
@@ -149,7 +149,7 @@ class ReplicaConnection:
             if more is None:
                 break
             rows += more
-        return self.feed.rows(rows, self.node.now)
+        return self.feed.rows(encode_rows(rows, self.feed.checksum), self.node.now)
 
     def release(self) -> None:
         if self.pin is not None:

@@ -40,7 +40,14 @@ from marram.cluster.replication.messages import (
     Welcome,
     weight_of,
 )
-from marram.cluster.replication.primary import FeedOptions, Host, Phase, ReplicaFeed, UpstreamStatus
+from marram.cluster.replication.primary import (
+    FeedOptions,
+    Host,
+    Phase,
+    ReplicaFeed,
+    UpstreamStatus,
+    encode_rows,
+)
 from marram.foundation.coding.batch import encode, put
 from tests.cluster.replication.model_store import Frame
 from tests.cluster.replication.wire import messages
@@ -520,13 +527,13 @@ def test_a_full_sync_sends_the_rows_and_then_the_tail_from_their_position() -> N
     ]  # fmt: skip
     payloads = []
     for number, keys in enumerate(((b"a", b"b"), (b"c",))):
-        message, more = feed.rows(rows(*keys), 0)
+        message, more = feed.rows(encode_rows(rows(*keys), feed.checksum), 0)
         assert isinstance(message, fx.Send)
         assert message.message == Rows(number, encode([put(0, key, b"vvvvv") for key in keys]))
         payloads.append(message.message.payload)
         assert more == fx.ReadRows(200)
     end = SnapshotEnd(2, zlib.crc32(b"".join(payloads)))
-    assert feed.rows([], 0) == [fx.ReleaseState(), fx.Send(end)]
+    assert feed.rows(encode_rows([], feed.checksum), 0) == [fx.ReleaseState(), fx.Send(end)]
 
     assert feed.receive(Ack(0, 0, 64), 1) == []  # not there yet
     effects = feed.receive(Ack(100, 100, feed.window.sent), 2)
@@ -541,7 +548,7 @@ def test_a_snapshot_of_nothing_is_not_taken_for_installed_before_its_end() -> No
     feed, _ = judged(login(Mark(0, 0, 0), store_id=NO_STORE), None)
     feed.receive(Ready(), 0)
     feed.pinned(Mark(0, 0, 0), 0, CANDIDATE._replace(newest=0), 0)
-    feed.rows([], 0)
+    feed.rows(encode_rows([], feed.checksum), 0)
     assert feed.receive(Ack(0, 0, 64), 1) == []
     assert feed.receive(Ack(0, 0, 128), 2)[:2] == [fx.OpenTail(0), fx.Acked(0, 0)]
 
@@ -557,7 +564,7 @@ def test_rows_stay_within_the_window() -> None:
     effects: list[fx.Effect] = [fx.ReadRows(0)]
     count = 0
     while effects and isinstance(effects[-1], fx.ReadRows):
-        effects = feed.rows(rows(b"k%d" % count, size=100), 0)
+        effects = feed.rows(encode_rows(rows(b"k%d" % count, size=100), feed.checksum), 0)
         count += 1
     assert feed.window.sent <= 1000
     assert feed.receive(Ack(0, 0, feed.window.sent), 1)[-1] == fx.ReadRows(200)
@@ -565,7 +572,7 @@ def test_rows_stay_within_the_window() -> None:
 
 def test_a_full_sync_is_throttled() -> None:
     feed = syncing(options=FeedOptions(window_bytes=1000, chunk_bytes=200, sync_rate=100))
-    (message,) = feed.rows(rows(b"k", size=300), 0)
+    (message,) = feed.rows(encode_rows(rows(b"k", size=300), feed.checksum), 0)
     assert isinstance(message, fx.Send)
     wait = feed.deadline_ns
     assert wait > 2000 * MS or wait == 1000 * MS  # the next heartbeat may come first
@@ -623,7 +630,8 @@ def test_no_message_breaks_a_feed_and_after_its_end_it_is_quiet(
         assert is_over is (feed.phase is Phase.CLOSED)
     feed.lost()
     late = [feed.found([HERE], OLDEST, NEWEST, now), feed.tail_opened(CANDIDATE, now),
-            feed.frames([frame(51, batch(1))], CANDIDATE, now), feed.rows(rows(b"a"), now),
+            feed.frames([frame(51, batch(1))], CANDIDATE, now),
+            feed.rows(encode_rows(rows(b"a"), feed.checksum), now),
             feed.advanced(CANDIDATE, now), feed.tick(CANDIDATE, now), feed.log_gone(),
             feed.failed("x"), feed.stop(Code.RESTART, "x"), feed.lost()]  # fmt: skip
     assert late == [[]] * len(late)

@@ -204,7 +204,7 @@ class ReplicaFeed:
         self._has_more = False  # more has become durable since the last read was asked for
         self._pending: deque[Streamed] = deque()  # read, and waiting for room in the window
         self._lists = 0
-        self.checksum = 0
+        self.checksum: int = 0  # of the rows so far
         self._throttle = Throttle(options.sync_rate, 0)
         self._open_ns = 0  # when the throttle lets more through
         self._sent_committed = 0  # the last `committed` that was sent
@@ -321,12 +321,12 @@ class ReplicaFeed:
         self._pending.append(SnapshotBegin(mark, status.time_ms, rows))
         return [Hold(mark.sequence), *self._pump(now_ns)]
 
-    def rows(self, rows: Sequence[Row], now_ns: int) -> list[Effect]:
-        """Take the result of ReadRows; it is empty at the end of the snapshot."""
-        return self.encoded_rows(*encode_rows(rows, self.checksum), now_ns)
+    def rows(self, encoded: tuple[bytes, int], now_ns: int) -> list[Effect]:
+        """Take the result of ReadRows: encode_rows() of them, and of `checksum`.
 
-    def encoded_rows(self, payload: bytes, checksum: int, now_ns: int) -> list[Effect]:
-        """rows(), for a shell that has called encode_rows() with `checksum` in the background."""
+        The shell encodes them, because it can do that in the background. No rows end the snapshot.
+        """
+        payload, checksum = encoded
         if self.phase is not Phase.SNAPSHOT:
             return []
         self._reading = False

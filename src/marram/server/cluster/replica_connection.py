@@ -20,11 +20,11 @@ from marram.cluster.replication import effects as fx
 from marram.cluster.replication.codec import Decoder, encode, refusal_line
 from marram.cluster.replication.lag import Lag
 from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Mark, Refusal
-from marram.cluster.replication.primary import Phase, ReplicaFeed
+from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
 from marram.errors import Error, LogGone
 from marram.foundation.protocol.frames import encode_error, encode_ok
 from marram.server.cluster.address import read_addresses
-from marram.server.cluster.hooks import LinkTransport
+from marram.server.cluster.hooks import LONG_WRITE_BYTES, LinkTransport
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
 from marram.storage.store.history import LogTail
@@ -160,9 +160,12 @@ class ReplicaConnection:
             self._out.append(encode_ok(b"".join(encode(message))))
 
     def _flush(self) -> None:
-        if self._out:
-            self._transport.write(self._out[0] if len(self._out) == 1 else b"".join(self._out))
-            self._out.clear()
+        out = self._out
+        if len(out) > 1 and sum(map(len, out)) <= LONG_WRITE_BYTES:
+            out[:] = [b"".join(out)]
+        for data in out:
+            self._transport.write(data)
+        out.clear()
 
     def _report(self, job: Callable[[], Any], then: Callable[[Any], list[fx.Effect]]) -> None:
         """Run a job on the worker, and pass its outcome to the machine if the link is open."""
@@ -270,7 +273,9 @@ class ReplicaConnection:
         self._work.do(store.marked_snapshot, on_done)
 
     def _read_rows(self, effect: fx.ReadRows) -> None:
-        def read() -> list[fx.Row]:
+        checksum = self.feed.checksum
+
+        def read() -> tuple[bytes, int]:
             rows: list[fx.Row] = []
             size = 0
             while size < effect.max_bytes:
@@ -279,7 +284,7 @@ class ReplicaConnection:
                     break
                 rows += more
                 size += sum(len(row[1]) + len(row[2]) for row in more)
-            return rows
+            return encode_rows(rows, checksum)
 
         self._report(read, lambda rows: self.feed.rows(rows, self._now()))
 
