@@ -300,15 +300,15 @@ class FramedPuts(Batch):
 class Transfer(Batch):
     """A batch whose first change is the PUT of a large collection that another key had.
 
-    data: the encoded batch. live: the collection as an object, or None. An engine stores a copy()
-    of it in place of the PUT's bytes, so the other key must be deleted by this batch.
+    encoding: the batch's bytes. live: the collection as an object, or None. An engine stores a
+    copy() of it in place of the PUT's bytes, so this batch must delete the other key.
     """
 
-    __slots__ = ("data", "live")
+    __slots__ = ("encoding", "live")
 
     def __init__(self, reply: Any, changes: list[Change], live: Any) -> None:
         Batch.__init__(self, reply, changes)
-        self.data: bytes = encode(changes)
+        self.encoding: bytes = encode(changes)
         self.live: Any = live
 
 
@@ -435,7 +435,7 @@ def encoded(batch: Batch) -> bytes:
         if found is not None:
             return found
     if type(batch) is not Batch and type(batch) is Transfer:  # HOT: the first test is cheaper
-        return batch.data
+        return batch.encoding
     return encode(changes_of(batch))
 
 
