@@ -383,12 +383,12 @@ def test_what_has_expired_is_empty_and_starts_again(db, kind):
 def every_call() -> Iterator[Call[Any]]:
     """One of each, with plain arguments."""
     plain = {"field": b"f", "fields": [b"f"], "member": b"m", "members": [b"m"], "value": b"v"}
-    plain |= {"values": [b"v"], "score": 1.0, "index": 0, "seconds": 1}
+    plain |= {"values": [b"v"], "score": 1.0, "index": 0, "ttl": 1}
     for name, make in vars(element_calls).items():
         if inspect.isfunction(make) and name.startswith(("hash_", "list_", "set_", "sorted_")):
             items = {b"f": b"v" if name.startswith("hash") else 1.0}
             _, *rest = inspect.signature(make).parameters.values()
-            needed = [one.name for one in rest if one.default is one.empty]
+            needed = [one.name for one in rest if one.default is one.empty or one.name == "ttl"]
             yield make(KEY, *((plain | {"items": items})[name] for name in needed))
 
 

@@ -14,11 +14,22 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client import calls
 from marram.api.handles.hiding import FORMER_NAMES
 from marram.api.recipes import coded
 from marram.api.recipes.sampling import Reservoir
 from marram.commands.call import Call
-from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, Face, opened, url_of
+from tests.api.client.faces import (
+    APART,
+    FACES,
+    FOREIGN,
+    Blocking,
+    Face,
+    opened,
+    url_of,
+    visit,
+    wait_ended,
+)
 from tests.server.serving import DEADLINE_S, Running, config_for
 
 HOUR = timedelta(hours=1)
@@ -238,6 +249,27 @@ def test_a_view_neither_lists_nor_clears_collections(store, db, monkeypatch):
         db.keys_of(b"{v}/")
 
 
+def test_a_view_counts_and_clears_on_a_server_of_an_earlier_release(tmp_path, monkeypatch):
+    unknown = Call([(b"SNAPSHOT", b"LATER")], calls.read_ok)
+    for name in ("snapshot_count", "snapshot_keys"):
+        monkeypatch.setattr(calls, name, lambda *_, **__: unknown)
+    with opened("RemoteDB", tmp_path) as db:
+        names = view(db, str, int)
+        names.update(a=1, c=3)
+        db.set(names.key("b")).add(b"x")
+        assert len(names) == 2
+        names.clear()
+        assert (len(names), db.count()) == (0, 1)
+
+
+def test_a_field_of_a_hash_expires_like_a_key(tmp_path):
+    with marram.open(tmp_path / "data") as db:
+        fields = db.hash(b"h")
+        fields.update({b"a": b"", b"b": b""})
+        assert fields.expire(b"a", ttl=HOUR) and fields.expire(b"b", seconds=0)
+        assert (list(fields), hours(fields.ttl(b"a"))) == ([b"a"], 1)
+
+
 @pytest.mark.parametrize("face", ["DB", "RemoteDB"])
 def test_keys_of_finds_a_collection_behind_many_strings_of_an_lsm_store(
     face, tmp_path, monkeypatch
@@ -305,6 +337,20 @@ def test_connect_and_open_take_durations_under_either_name(tmp_path):
         assert db._sharing.linger_s == 3600
     with pytest.raises(marram.InvalidArgument, match="linger"):
         marram.open(tmp_path / "shared", shared=True, linger=-1)
+
+
+def test_an_owner_that_does_not_linger_serves_its_clients_first(tmp_path):
+    with marram.open(tmp_path / "data", shared=True, linger=0) as db, visit(tmp_path / "data"):
+        db[b"k"] = b"v"
+        assert "with other processes" in repr(db)
+    wait_ended(tmp_path / "data")
+
+
+def test_a_lock_refuses_a_wait_that_is_a_time(tmp_path):
+    with marram.open(tmp_path / "data") as db:
+        for wrong in ({"wait": 5}, {"timeout": "5"}, {"wait": False, "timeout": 5}):
+            with pytest.raises(marram.InvalidArgument, match="timeout"):
+                db.lock("nightly", **wrong)
 
 
 def test_internal_methods_are_hidden_but_callable(store, db):

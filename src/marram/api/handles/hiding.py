@@ -48,5 +48,5 @@ class Hiding(metaclass=_HidingType):
 def add_former_names(cls: type) -> None:
     """Give the internal methods that a class has their former names, too."""
     for former, name in FORMER_NAMES.items():
-        if hasattr(cls, name):
+        if hasattr(cls, name) and former not in vars(cls):
             setattr(cls, former, getattr(cls, name))

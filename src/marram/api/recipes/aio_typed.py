@@ -17,7 +17,17 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, It
 from operator import itemgetter
 from typing import Any, Generic, Literal, Self, TypeVar, overload
 
-from marram.api.recipes.coded import GAPS_MAX, MISSING, Bound, Coded, K, Pair, V, gaps
+from marram.api.recipes.coded import (
+    GAPS_MAX,
+    MISSING,
+    Bound,
+    Coded,
+    K,
+    Pair,
+    V,
+    gaps,
+    unless_server_is_older,
+)
 from marram.api.recipes.sampling import Reservoir
 from marram.api.recipes.typed_watch import AsyncTypedWatch
 from marram.errors import NotFound
@@ -256,7 +266,10 @@ class AsyncTypedDB(_AsyncReads[K, V]):
 
     async def count(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> int:
         """Return how many keys scan() yields for these arguments, without fetching them."""
-        return int(await self._db.count(*self._range(prefix, start, stop), type="string"))
+        bounds = self._range(prefix, start, stop)
+        with unless_server_is_older():
+            return int(await self._db.count(*bounds, type="string"))
+        return sum([len(chunk) async for chunk in self._db.scan_chunks(*bounds)])
 
     async def sample(
         self, n: int, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None
@@ -282,13 +295,15 @@ class AsyncTypedDB(_AsyncReads[K, V]):
         Collections below the view's prefix are kept, unless they are created during this call.
         """
         bounds = self._range(prefix, start, stop)
-        kept = await self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
+        kept = None
+        with unless_server_is_older():
+            kept = await self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
         async with self._db.batch() as batch:
-            if len(kept) <= GAPS_MAX:
+            if kept is not None and len(kept) <= GAPS_MAX:
                 for low, high in gaps(bounds, kept):
                     batch.delete_range(low, high)
             else:
-                for key in await self._db.keys_of("string", *bounds):
+                async for key, _ in self._db.scan(*bounds):
                     batch.delete(key)
 
     async def delete_range(self, start: Bound[K], stop: Bound[K]) -> None:

@@ -43,15 +43,15 @@ class Arrays:
         except ModuleNotFoundError as error:
             raise Unsupported('the codec "numpy" needs numpy: pip install numpy') from error
         self._scalar = self._scalar_of(kind)
+        self._header = lru_cache(64)(self._write_header)
         self._layout = lru_cache(64)(self._read_header)
 
     def encode(self, array: Any) -> bytes:
         """Return the bytes of an array."""
         if not isinstance(array, self._numpy.ndarray) or hasattr(array, "mask"):
             raise ValueError(f"it is of type {type(array).__name__}, not a plain numpy array")
-        self._check(array.dtype)
-        header = " ".join((array.dtype.str, *map(str, array.shape)))
-        return b"%s\n%s" % (header.encode(), array.tobytes())
+        data: bytes = self._header(array.dtype, array.shape) + array.tobytes()
+        return data
 
     def decode(self, data: bytes) -> Any:
         """Return the array in these bytes."""
@@ -60,7 +60,7 @@ class Arrays:
         return self._numpy.frombuffer(data, dtype, offset=start).reshape(shape).copy()
 
     def decode_many(self, column: Sequence[bytes]) -> list[Any]:
-        """Return the arrays in these values; three times as fast if they have the same layout."""
+        """Return the arrays in these values; faster if they have the same layout."""
         first, numpy = column[0], self._numpy
         header = first[: first.index(b"\n", 0, _HEADER_MAX) + 1]
         dtype, shape = self._layout(header)
@@ -70,6 +70,10 @@ class Arrays:
         rows = numpy.frombuffer(b"".join(column), numpy.uint8).reshape(len(column), len(first))
         arrays = rows[:, len(header) :].copy().view(dtype).reshape(len(column), *shape)
         return list(map(numpy.ndarray.copy, arrays))
+
+    def _write_header(self, dtype: Any, shape: tuple[int, ...]) -> bytes:
+        self._check(dtype)
+        return " ".join((dtype.str, *map(str, shape))).encode() + b"\n"
 
     def _read_header(self, header: bytes) -> tuple[Any, tuple[int, ...]]:
         if not _HEADER.fullmatch(header):

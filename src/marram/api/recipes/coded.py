@@ -22,7 +22,7 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from marram.api.recipes.codecs import REFUSALS, Codec, decoded, decoded_many, encoded, value_codec
 from marram.api.recipes.keys import KeyCodec, key_codec
-from marram.errors import InvalidArgument, InvalidType
+from marram.errors import InvalidArgument, InvalidType, ServerError
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.prefix import prefix_range
@@ -175,6 +175,16 @@ class Coded(Generic[K, V]):
             except WrongType:  # these events don't say the type, but the view never had this key
                 return None
         return TypedEvent(event.kind, key, value, event.position, event)
+
+
+class unless_server_is_older:
+    """Leaves a `with` block if the server is of a release that can't count or list a range."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        return isinstance(error, ServerError) and "unknown subcommand" in str(error)
 
 
 def gaps(

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from functools import partial
@@ -134,9 +135,10 @@ def _derived(kind: Any, base: _Item) -> _Item:
 
     def encode(key: Any) -> bytes:
         data = base.encode(key)
-        if base.encode(kind(key)) != data:
-            raise _not_of(kind, key)
-        return data
+        with suppress(ValueError, OverflowError):
+            if base.encode(kind(key)) == data:
+                return data
+        raise InvalidType(f"the key {key!r} is not a value of {kind.__name__}")
 
     return _Item(encode, base.layout, lambda column: list(map(kind, base.convert(column))))
 

@@ -30,7 +30,7 @@ from marram.api.recipes.leases import Lease
 from marram.api.recipes.running import run
 from marram.api.recipes.steps import changed, countdown, done, rows, with_snapshot
 from marram.errors import Error, InvalidArgument, InvalidType, Locked, LockLost
-from marram.foundation.arguments import NOT_GIVEN, Duration, renamed
+from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.env import posix_env
 
 LOCKS: Final = "marram-locks/"
@@ -149,3 +149,14 @@ class AsyncLock:
             return [key for key, _ in found], snapshot.position
 
         return await with_snapshot(self._db, look)
+
+
+def timeout_of(wait: bool, timeout: Duration | None) -> float | None:
+    """Convert the arguments of lock() to seconds. Raises InvalidType, InvalidArgument."""
+    if not isinstance(wait, bool):
+        raise InvalidType(f"wait is True or False, not {wait!r}; limit the time with timeout=")
+    if timeout is None:
+        return None if wait else 0
+    if not wait:
+        raise InvalidArgument("wait=False is timeout=0: give only one of them")
+    return to_seconds(timeout, "timeout")

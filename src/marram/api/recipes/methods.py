@@ -58,9 +58,9 @@ class AsyncRecipes(Generic[Tx]):
         lock.token is a fencing token: it grows with every holder, so the protected resource can
         refuse a smaller token than it has already seen.
         """
-        from marram.api.recipes.lock import AsyncLock
+        from marram.api.recipes.lock import AsyncLock, timeout_of
 
-        return AsyncLock(self, name, ttl, timeout if wait else 0)
+        return AsyncLock(self, name, ttl, timeout_of(wait, timeout))
 
     @overload
     def queue(

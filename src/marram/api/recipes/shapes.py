@@ -313,10 +313,11 @@ def _optional(union: Shape, item: Shape) -> Shape:
     def read_column(column: list[Any]) -> list[Any]:
         present = [value for value in column if value is not None]
         found = item.read_all(present)
-        if found is present:
+        nothing = union.read(None)  # an enum may have a member whose value is None
+        if found is present and nothing is None:
             return column
         rest = iter(found)
-        return [None if value is None else next(rest) for value in column]
+        return [nothing if value is None else next(rest) for value in column]
 
     return union._replace(read_column=read_column)
 

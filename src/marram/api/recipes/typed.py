@@ -17,7 +17,17 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, Final, Literal, TypeVar, overload
 
-from marram.api.recipes.coded import GAPS_MAX, MISSING, Bound, Coded, K, Pair, V, gaps
+from marram.api.recipes.coded import (
+    GAPS_MAX,
+    MISSING,
+    Bound,
+    Coded,
+    K,
+    Pair,
+    V,
+    gaps,
+    unless_server_is_older,
+)
 from marram.api.recipes.pairs import ScannedItems, ScannedValues
 from marram.api.recipes.sampling import Reservoir
 from marram.api.recipes.typed_watch import TypedWatch
@@ -271,7 +281,10 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
 
     def count(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> int:
         """Return how many keys scan() yields for these arguments, without fetching them."""
-        return int(self._db.count(*self._range(prefix, start, stop), type="string"))
+        bounds = self._range(prefix, start, stop)
+        with unless_server_is_older():
+            return int(self._db.count(*bounds, type="string"))
+        return sum([len(chunk) for chunk in self._db.scan_chunks(*bounds)])
 
     def sample(
         self, n: int, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None
@@ -295,13 +308,15 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
         Collections below the view's prefix are kept, unless they are created during this call.
         """
         bounds = self._range(prefix, start, stop)
-        kept = self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
+        kept = None
+        with unless_server_is_older():
+            kept = self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
         with self._db.batch() as batch:
-            if len(kept) <= GAPS_MAX:
+            if kept is not None and len(kept) <= GAPS_MAX:
                 for low, high in gaps(bounds, kept):
                     batch.delete_range(low, high)
             else:
-                for key in self._db.keys_of("string", *bounds):
+                for key, _ in self._db.scan(*bounds):
                     batch.delete(key)
 
     def delete_range(self, start: Bound[K], stop: Bound[K]) -> None:
