@@ -50,7 +50,14 @@ def db(store: Any) -> Any:
     return store
 
 
-class ListFace(Face):
+class CollectionFace(Face):
+    """A blocking collection by the names that the asynchronous one has."""
+
+    def count(self) -> int:
+        return len(self._db)
+
+
+class ListFace(CollectionFace):
     """A blocking list by the names that the asynchronous one has."""
 
     def get(self, index: int) -> bytes:
@@ -68,7 +75,7 @@ def held(db: Any, kind: str, key: bytes = KEY) -> Any:
     found = getattr(db, kind)(key)
     if not isinstance(found, Keyed):
         return found
-    return (ListFace if kind == "list" else Face)(found)
+    return (ListFace if kind == "list" else CollectionFace)(found)
 
 
 def outcome(work: Callable[..., Any], *given_: Any) -> Any:
