@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _CLIENTS = 50
 _JOIN_S = 60.0
-_NO_ELECTIONS = ("--election-timeout-ms", "600000")  # the nodes compete for one machine
+_PATIENT = ("--election-timeout-ms", "10000")  # the nodes compete for one machine
 
 
 @click.command()
@@ -78,7 +78,7 @@ def _servers(folders: list[str], engine: str) -> Iterator[list[Running]]:
         for folder in folders:
             os.mkdir(folder)
             contact = f"{HOST}:{servers[0].frame_port}" if servers else "new"
-            options = ("--cluster", contact, *_NO_ELECTIONS) if len(folders) > 1 else ()
+            options = ("--cluster", contact, *_PATIENT) if len(folders) > 1 else ()
             program = Marram(engine, frames=True, options=options)
             servers.append(stack.enter_context(program.running(folder, "sync")))
         until_s = time.monotonic() + _JOIN_S

@@ -115,6 +115,7 @@ def _lines(found: Json) -> Iterator[str]:
 def _watch(server: Target, found: Json, as_json: bool) -> NoReturn:
     """Show the status whenever it changes. If the node that was asked is down, ask the others."""
     shown: list[str] = []
+    given, first = server, found.get("node")
     while True:
         lines = list(_lines(found))
         if lines != shown and as_json:
@@ -124,10 +125,11 @@ def _watch(server: Target, found: Json, as_json: bool) -> NoReturn:
             now = datetime.fromtimestamp(posix_env().wall_ms() / 1000)
             click.echo("\n".join([f"{now:%H:%M:%S}", *lines]))
         shown = lines
-        nodes = [node for shard in found["groups"] for node in shard["members"]]
-        others = addresses(sorted(nodes, key=lambda node: not node["connected"]))
-        if others:
-            server = target_at(server, *dict.fromkeys([*others, server.address]))
+        if nodes := [node for shard in found["groups"] for node in shard["members"]]:
+            # Begin with the node that has just answered: a machine that is off costs a timeout.
+            last = [node for node in nodes if first != node["node"] == found.get("node")]
+            order = [*addresses(last), given.address, *addresses(nodes)]
+            server = target_at(given, *dict.fromkeys(order))
         posix_env().wait(_WATCH_S)
         try:
             found = ask_status(server)
@@ -150,8 +152,11 @@ def handover(location: Location, node: str | None) -> None:
     shard, wanted = (found["groups"][0], "") if node is None else _find_node(found, node)
     if wanted != shard["leader"]:
         _ask_leader(server, shard, b"HANDOVER", *([wanted.encode()] if wanted else []))
-    after = _await(server, shard, "a new leader", lambda now: wanted == now["leader"] or (
-        now["leader"] and now["epoch"] > shard["epoch"]))  # fmt: skip
+
+    def has_changed(now: Json) -> bool:
+        return now["leader"] == wanted or (bool(now["leader"]) and now["epoch"] > shard["epoch"])
+
+    after = _await(server, shard, "a new leader", has_changed)
     leader = f"node {after['leader'][:8]} at {leaders(after)[0]} leads"
     if wanted not in ("", after["leader"]):
         raise Error(f"node {wanted[:8]} lost the election, and {leader}: try again")
@@ -181,9 +186,12 @@ def replace(location: Location, old: str, new: str) -> None:
         is_waiting = True
         posix_env().wait(_WATCH_S)
         shard = _await(server, shard, "a leader", lambda now: now["leader"])
-    shard["members"] = [node for node in shard["members"] if node["node"] != old]
-    _await(server, shard, f"the removal of node {old[:8]}", lambda now: now["leader"] and all(
-        node["node"] != old for node in now["members"]))  # fmt: skip
+
+    def is_removed(now: Json) -> bool:
+        return bool(now["leader"]) and all(node["node"] != old for node in now["members"])
+
+    rest = {"members": [node for node in shard["members"] if node["node"] != old]}
+    _await(server, rest, f"the removal of node {old[:8]}", is_removed)
     click.echo(f"OK (node {new[:8]} has replaced node {old[:8]}; stop that one if it still runs)")
 
 
@@ -212,13 +220,14 @@ def remove(location: Location, node: str) -> None:
     then forget it. No directory is deleted. Stop any of the removed servers that still run.
     """
     found = ask_status(location.target())
-    shards = found["groups"]
+    shards, named = found["groups"], _nodes_named(found, node)
     others = [shard for shard in shards if not shard["id"].startswith(node)]
-    count = len(_nodes_named(found, node)) + len(shards) - len(others)
+    count = len(named) + len(shards) - len(others)
     if count > 1:
         raise InvalidArgument(f"{count} nodes and shards have an id that begins with '{node}'")
-    shard, name = _nodes_named(found, node)[0] if count and others == shards else (None, node)
-    _ask_leader(location.target(), shard or [*others, *shards][0], b"REMOVE", name.encode())
+    # A whole shard is removed by the leader of another one.
+    shard, name = named[0] if named else ((others or shards)[0], node)
+    _ask_leader(location.target(), shard, b"REMOVE", name.encode())
     click.echo(f"OK ({node} leaves)")
 
 
