@@ -12,6 +12,9 @@ Wherever that would be less safe than the helper thread, the helper thread is us
       how the signal is handled
     the call may have to wait              handlers must run meanwhile, and a second Ctrl-C get out
 
+A write that began on an idle store may still have to grow the log, or find that a background thread
+has just taken it. The handler then waits for that one step, as it does in compiled code.
+
 Only the main thread can install a handler, so none appears during the call. CPython runs handlers
 at the start of a function, after a call, and at a backward jump: never between two assignments.
 
