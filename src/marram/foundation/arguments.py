@@ -137,9 +137,9 @@ def checked_count(number: int | None, what: str) -> int | None:
     """Return a count of 0 or more, capped at 2**62, or None. Raises InvalidArgument."""
     if number is None:
         return None
-    if isinstance(number, bool) or not isinstance(number, int) or number < 0:
+    if isinstance(number, bool) or not hasattr(number, "__index__") or index(number) < 0:
         raise InvalidArgument(f"{what} must be a whole number, 0 or more, not {number!r}")
-    return min(number, 2**62)  # compiled code keeps counts in 64 bits
+    return min(index(number), 2**62)  # compiled code keeps counts in 64 bits
 
 
 def ended(what: str) -> InvalidArgument:

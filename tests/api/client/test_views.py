@@ -11,6 +11,7 @@ from datetime import timedelta
 from decimal import Decimal
 from typing import Any
 
+import numpy as np
 import pytest
 
 import marram
@@ -159,6 +160,26 @@ def test_update_starts_again_if_another_writer_was_faster(face, tmp_path):
             return 2 * number
 
         assert (numbers.update("n", double), seen, numbers["n"]) == (10, [1, 5], 10)
+
+
+def test_update_has_two_forms_and_refuses_others(tmp_path):
+    with marram.open(tmp_path / "data") as db:
+        numbers = db.typed(str, int)
+        numbers.put("n", 1, ttl=HOUR)
+        assert numbers.update("n", function=lambda n: n + 1, keep_ttl=False) == 2
+        assert numbers.ttl("n") is None
+        numbers.update([("a", 1)], function=2, default=3)
+        for wrong in (("n", 5), ("n",), ([1],), ({"b": 1}, 5)):
+            with pytest.raises(marram.InvalidType, match="pairs"):
+                numbers.update(*wrong)
+        assert dict(numbers) == {"a": 1, "default": 3, "function": 2, "n": 2}
+
+
+def test_the_integers_of_numpy_are_amounts_limits_and_durations(db):
+    numbers, two = view(db, int, int), np.int64(2)
+    assert [numbers.increment(key, two, ttl=3600 * two) for key in np.arange(3)] == [2, 2, 2]
+    assert (len(list(numbers.scan(limit=two))), len(numbers.sample(two))) == (2, 2)
+    assert hours(numbers.ttl(two)) == 2
 
 
 def test_a_view_increments_numbers_of_its_type(db):

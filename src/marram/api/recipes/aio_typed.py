@@ -30,7 +30,7 @@ from marram.api.recipes.coded import (
 )
 from marram.api.recipes.sampling import Reservoir
 from marram.api.recipes.typed_watch import AsyncTypedWatch
-from marram.errors import NotFound
+from marram.errors import InvalidType, NotFound
 from marram.foundation.arguments import Duration, checked_count
 from marram.foundation.coding.position import Position
 
@@ -189,7 +189,7 @@ class AsyncTypedDB(_AsyncReads[K, V]):
     @overload
     async def update(
         self, key: K, function: Callable[[V], V | None], /, *, default: V = ...,
-        ttl: Duration | None = None,
+        ttl: Duration | None = None, keep_ttl: bool = True,
     ) -> V: ...  # fmt: skip
     @overload
     async def update(self, items: Any = (), /, **more: V) -> None: ...
@@ -199,12 +199,14 @@ class AsyncTypedDB(_AsyncReads[K, V]):
         function: gets the value, and returns the new one; or changes it in place, and returns None.
         If another writer changes the key meanwhile, it is called again with that writer's value.
         default: what the function gets for a missing key. Without it that raises NotFound.
-        ttl: a new time to live, in place of the present one.
+        ttl: a new time to live, in place of the present one. keep_ttl=False removes that.
 
         update(items), with a mapping, pairs or keyword arguments, calls put_many(), as for a dict.
         """
-        if len(args) == 2 and callable(args[1]):
+        if args and callable(args[1] if len(args) > 1 else kwargs.get("function")):
             return await self._update(*args, **kwargs)
+        if any(isinstance(each, str | bytes) or not isinstance(each, Iterable) for each in args):
+            raise InvalidType("update() takes a key and a function, or a mapping or pairs")
         items: Any
         for items in (*args, kwargs):
             await self.put_many(items)
@@ -328,9 +330,9 @@ class AsyncTypedDB(_AsyncReads[K, V]):
 
     async def _update(
         self, key: K, function: Callable[[V], V | None], *, default: Any = MISSING,
-        ttl: Duration | None = None,
+        ttl: Duration | None = None, keep_ttl: bool = True,
     ) -> V:  # fmt: skip
-        stored_key = self.key(key)
+        stored_key, keep_ttl = self.key(key), keep_ttl and ttl is None
         while True:
             data = await self._db.get(stored_key)
             if data is None and default is MISSING:
@@ -340,5 +342,5 @@ class AsyncTypedDB(_AsyncReads[K, V]):
             returned = function(value)
             value = value if returned is None else returned
             new = self._data(value)
-            if await self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=ttl is None):
+            if await self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=keep_ttl):
                 return value

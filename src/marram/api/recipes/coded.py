@@ -80,10 +80,15 @@ class Coded(Generic[K, V]):
         return encoded(self._values, value, "value")
 
     def _pair(self, pair: tuple[K, V]) -> Pair:
-        return self.key(pair[0]), encoded(self._values, pair[1], "value")
+        try:
+            key, value = pair
+        except (TypeError, ValueError):
+            raise InvalidType(f"give a mapping or (key, value) pairs, not {pair!r:.60}") from None
+        return self.key(key), encoded(self._values, value, "value")
 
     def _pairs(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> Iterator[Pair]:
-        return map(self._pair, items.items() if isinstance(items, Mapping) else items)
+        # Not isinstance(): a Series of pandas is no Mapping.
+        return map(self._pair, items.items() if hasattr(items, "items") else items)
 
     def _put(self, key: K, value: V, ttl: Any, keep_ttl: bool) -> Any:
         """Call put(), and return its result. That of a batch has no `keep_ttl`."""

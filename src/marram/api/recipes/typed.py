@@ -31,7 +31,7 @@ from marram.api.recipes.coded import (
 from marram.api.recipes.pairs import ScannedItems, ScannedValues
 from marram.api.recipes.sampling import Reservoir
 from marram.api.recipes.typed_watch import TypedWatch
-from marram.errors import NotFound
+from marram.errors import InvalidType, NotFound
 from marram.foundation.arguments import Duration, checked_count
 from marram.foundation.coding.position import Position
 
@@ -213,7 +213,7 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
     @overload
     def update(
         self, key: K, function: Callable[[V], V | None], /, *, default: V = ...,
-        ttl: Duration | None = None,
+        ttl: Duration | None = None, keep_ttl: bool = True,
     ) -> V: ...  # fmt: skip
 
     @overload
@@ -225,12 +225,14 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
         function: gets the value, and returns the new one; or changes it in place, and returns None.
         If another writer changes the key meanwhile, it is called again with that writer's value.
         default: what the function gets for a missing key. Without it that raises NotFound.
-        ttl: a new time to live, in place of the present one.
+        ttl: a new time to live, in place of the present one. keep_ttl=False removes that.
 
         update(items), with a mapping, pairs or keyword arguments, calls put_many(), as for a dict.
         """
-        if len(args) == 2 and callable(args[1]):
+        if args and callable(args[1] if len(args) > 1 else kwargs.get("function")):
             return self._update(*args, **kwargs)
+        if any(isinstance(each, str | bytes) or not isinstance(each, Iterable) for each in args):
+            raise InvalidType("update() takes a key and a function, or a mapping or pairs")
         items: Any
         for items in (*args, kwargs):
             self.put_many(items)
@@ -339,9 +341,9 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
 
     def _update(
         self, key: K, function: Callable[[V], V | None], *, default: Any = MISSING,
-        ttl: Duration | None = None,
+        ttl: Duration | None = None, keep_ttl: bool = True,
     ) -> V:  # fmt: skip
-        stored_key = self.key(key)
+        stored_key, keep_ttl = self.key(key), keep_ttl and ttl is None
         while True:
             data = self._db.get(stored_key)
             if data is None and default is MISSING:
@@ -351,5 +353,5 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
             returned = function(value)
             value = value if returned is None else returned
             new = self._data(value)
-            if self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=ttl is None):
+            if self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=keep_ttl):
                 return value
