@@ -25,14 +25,21 @@ def cases(library: Any) -> dict[str, Callable[[int], object]]:
     """Return the calls to measure, by name."""
     server = library.FakeServer()
     client = library.FakeRedis(server=server)
-    clean = getattr(server, "reset", client.flushall)  # fakeredis can only delete the keys
+
+    def clean() -> None:
+        if library is fakeredis:
+            client.flushall()  # it can only delete the keys
+        else:
+            server.reset()
+            server.advance(0)  # the work is done at the first use
+
     return {
         "SET": lambda n: client.set(f"key:{n}", VALUE),
         "GET": lambda n: client.get(f"key:{n}"),
         "HSET": lambda n: client.hset("hash", f"field:{n}", VALUE),
         "ZADD": lambda n: client.zadd("zset", {f"member:{n}": time.time()}),
         "EVAL": lambda n: client.eval(SCRIPT, 1, "counter"),
-        "a clean server, and a SET": lambda n: (clean(), client.set("key", VALUE)),
+        "a clean server": lambda n: clean(),
         "a new server, client and SET": lambda n: library.FakeRedis().set("key", VALUE),
     }
 

@@ -76,6 +76,7 @@ def celery(enqueues: bool) -> None:
     app = Celery()  # it reads CELERY_BROKER_URL and CELERY_RESULT_BACKEND
     app.conf.update(
         task_acks_late=True,
+        worker_prefetch_multiplier=1,  # a worker that is killed while it prefetches loses that job
         broker_transport_options={"visibility_timeout": 1, "unacked_mutex_expire": 1},
         beat_schedule={"beat": {"task": "job", "schedule": 1, "args": [BEAT]}},
     )
@@ -84,7 +85,7 @@ def celery(enqueues: bool) -> None:
         for number in range(JOBS):
             task.delay(number)
     else:
-        app.worker_main(["worker", "--beat", "--concurrency=2", "--without-mingle"])
+        app.worker_main(["worker", "--beat", "--concurrency=1", "--without-mingle"])
 
 
 def docket(enqueues: bool) -> None:

@@ -112,6 +112,14 @@ def test_advance_expires_keys_and_ends_blocked_commands() -> None:
             server.advance(nonsense)  # type: ignore[arg-type]
 
 
+def test_advance_deletes_every_key_that_is_due() -> None:
+    server = FakeServer()
+    client = FakeRedis(server=server)
+    client.eval("for n = 1, 3000 do redis.call('SET', n, '', 'EX', 9999) end", 0)
+    server.advance(10_000)
+    assert client.info("stats")["expired_keys"] == 3000
+
+
 def test_the_server_follows_a_mocked_clock_both_ways(monkeypatch: pytest.MonkeyPatch) -> None:
     client = FakeRedis()
     for now in (4e9, 1e9, 253e9):
@@ -150,11 +158,15 @@ def test_a_client_that_gave_up_takes_no_element() -> None:
         FakeRedis(server=server, socket_timeout=0.01).blpop("list")
 
     async def cancel() -> None:
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(FakeAsyncRedis(server=server).blpop("list"), 0.01)
+        popped = asyncio.create_task(
+            FakeAsyncRedis(server=server, socket_timeout=None).blpop("list")
+        )
+        await asyncio.to_thread(wait_for_blocked, client)
+        popped.cancel()
+        await asyncio.wait([popped])
 
-    asyncio.run(cancel())
     client = FakeRedis(server=server)
+    asyncio.run(cancel())
     client.rpush("list", "a")
     assert client.llen("list") == 1
 
@@ -262,11 +274,14 @@ def test_a_redirect_takes_every_kind_of_client(tmp_path: Path) -> None:
 
 
 def test_a_redirect_closes_a_connection_that_was_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    def no_handshake(connection: Any) -> None:
+        connection._parser.on_connect(connection)
+
     ours, real_server = socket.socketpair()
     with ours, real_server, monkeypatch.context() as patch:
         patch.setattr(redis.Connection, "_connect", lambda _: ours)
         client = redis.Redis(
-            "a.invalid", protocol=2, driver_info=None, single_connection_client=True
+            "a.invalid", protocol=2, redis_connect_func=no_handshake, single_connection_client=True
         )
         with redirected(FakeServer()):
             assert client.flushall()

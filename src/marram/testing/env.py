@@ -124,13 +124,13 @@ class FakeEnv:
     """Implements env.api's Env, and the node's Loop.
 
     keeps_writes: whether what is written can be read back.
-    ahead_ns: how far advance() has moved the clocks.
+    ahead_ns, skipped_ns: how far the wall clock and the monotonic clock have been advanced.
     has_work: whether run_due() may find something to run.
     """
 
     def __init__(self) -> None:
         self.keeps_writes = True
-        self.ahead_ns = 0
+        self.ahead_ns = self.skipped_ns = 0
         self.has_work = False
         self._files: dict[str, _Contents] = {}
         self._directories = {"/"}
@@ -197,7 +197,7 @@ class FakeEnv:
         return (round(time.time() * 1e6) + self.ahead_ns // 1000) // 1000
 
     def monotonic_ns(self) -> int:
-        return int(real_seconds() * 1e9) + self.ahead_ns
+        return int(real_seconds() * 1e9) + self.skipped_ns
 
     def random_bytes(self, size: int) -> bytes:
         return os.urandom(size)

@@ -26,11 +26,13 @@ from marram.foundation.options import Options
 from marram.server.commands.table import TABLE
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
+from marram.server.node.upkeep import EXPIRY_KEYS
 from marram.storage.store.store import Store
 from marram.testing.env import FakeEnv
 
 TICK_MS: Final = 100
 _GROUP_BATCHES: Final = 64
+_SKIPPED_MAX_NS: Final = 10**18  # 32 years, which leaves the next server its 200
 _OPTIONS: Final = Options(durability="none", checkpoint_log_bytes=0)
 _CLEARING: Final = ([b"FLUSHALL"], [b"SCRIPT", b"FLUSH"], [b"FUNCTION", b"FLUSH"])
 
@@ -137,19 +139,30 @@ class Instance:
             self._is_in_turn = False
             self._lock.release()
 
-    def tick(self) -> None:
-        """Take a turn with a tick, however recent the last one is."""
+    def advance(self, by_ns: int) -> None:
+        """Move both clocks, and run what is due then."""
         with self:
-            self.node.tick()
+            self.env.ahead_ns += by_ns
+            self.env.skipped_ns += by_ns  # _clear() leaves this: timers rely on it
+            if self.env.skipped_ns > _SKIPPED_MAX_NS:
+                self.is_reusable = False
+            self._set_time(self.env.wall_ms())
+            self._tick()
 
     def _set_time(self, now_ms: int) -> None:
         self._now_ms = now_ms
         self.store.clock.follow(now_ms)
         self.node.begin_turn()
         if abs(now_ms - self._ticked_ms) >= TICK_MS:
-            self._ticked_ms = now_ms
-            self.node.tick()
-            self.store.group_commit.flush()
+            self._tick()
+
+    def _tick(self) -> None:
+        self._ticked_ms = self._now_ms
+        # All of them, and not for a slice of time: what a test sees must not depend on the load.
+        while self.node.allows_own_writes() and self.store.expire_due(EXPIRY_KEYS):
+            pass
+        self.node.tick()
+        self.store.group_commit.flush()
 
     def _run_due(self) -> None:
         self.store.group_commit.flush()  # the work may wait for a commit

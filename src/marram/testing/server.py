@@ -67,9 +67,7 @@ class FakeServer:
         left_s = _AHEAD_MAX_S - instance.env.ahead_ns / 1e9
         if not isinstance(seconds, int | float) or not 0 <= seconds <= left_s:
             raise InvalidArgument(f"advance() takes from 0 seconds to 200 years, not {seconds!r}")
-        with instance:
-            instance.env.ahead_ns += round(seconds * 1e9)
-        instance.tick()
+        instance.advance(round(seconds * 1e9))
 
     def reset(self) -> None:
         """Make the server as it was new. Its clients lose their connections, and reconnect."""
