@@ -3,7 +3,7 @@
 cimport cython
 
 cdef Py_ssize_t _REGISTERS, _HEADER_BYTES
-cdef int _LONG_ZEROS, _VALUE, _SPARSE_VALUE_MAX, _RUN_MAX, _ZEROS_MAX, _JOINED_OPCODES
+cdef int _HASH_BITS, _LONG_ZEROS, _VALUE, _SPARSE_VALUE_MAX, _RUN_MAX, _ZEROS_MAX, _JOINED_OPCODES
 cdef unsigned long long _SEED, _FACTOR, _WORD
 
 

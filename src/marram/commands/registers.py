@@ -41,7 +41,7 @@ else:
 
 REGISTERS: Final = 1 << 14
 _REGISTERS = REGISTERS  # like the other names in registers.pxd, a C variable when compiled
-_HASH_BITS: Final = 50  # the bits of a hash that remain after 14 have chosen the register
+_HASH_BITS = 50  # the bits of a hash that remain after 14 have chosen the register
 _HEADER_BYTES = 16
 _DENSE_BYTES: Final = _HEADER_BYTES + REGISTERS * 6 // 8
 _MAGIC: Final = b"HYLL"
@@ -240,9 +240,9 @@ class Sketch:
             # 14 bits of the hash choose the register. The rest give the position of their lowest 1.
             hashed = _hash(element)
             rest, value = hashed >> 14, 1
-            while not rest & 1 and value <= 50:
+            while not rest & 1 and value <= _HASH_BITS:
                 rest, value = rest >> 1, value + 1
-            has_changed |= self.raise_to(hashed & 0x3FFF, value)
+            has_changed |= self.raise_to(hashed & _REGISTERS - 1, value)
         return has_changed
 
     def make_dense(self) -> None:

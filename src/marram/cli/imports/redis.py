@@ -90,7 +90,9 @@ def _tls_options(function: Any) -> Any:
     "--replace/--keep-existing", "replaces", default=True,
     help="What to do with keys that exist already [replace].",
 )  # fmt: skip
-@click.option("--skip-other-types", is_flag=True, help="Skip module types without failing.")
+@click.option(
+    "--skip-other-types", is_flag=True, help="Skip the types that marram lacks without failing."
+)
 @click.option(
     "--batch", type=click.IntRange(1, 10_000), default=1000, metavar="N",
     help="Keys per round trip; raise it if the Redis is far away [1000].",
@@ -122,8 +124,8 @@ def import_(
 
     URL is redis://[[user]:password@]host[:port][/database], rediss://... (TLS), or
     unix:///path/of/the/socket?db=N; or the path of an RDB file, or - for standard input. Keys of
-    module types are skipped and reported, and the command then fails unless --skip-other-types is
-    given.
+    types that marram lacks, such as those of modules, are skipped and reported, and the command
+    then fails unless --skip-other-types is given.
 
     Keys can change during the copy, so run it again after all writes to the Redis have stopped.
     It is safe to repeat; with --keep-existing it resumes an interrupted import.

@@ -13,7 +13,7 @@ version lacks or a later one adds.
 A password check takes a few microseconds, whether it succeeds or not. So failed logins, however
 many, don't delay other clients, and only its length protects a password against guessing.
 
-Not here: the list of users (users.py), and when commands are checked (node.py).
+Not here: the list of users (users.py), and when commands are checked (pipeline.py).
 Threading: User and Selector are immutable apart from a cache; set() returns a new User.
 """
 
