@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 
 from marram.errors import Error
 from marram.foundation.light import Any, Final, NamedTuple
+from marram.foundation.native.elements import free_later
 
 if False:  # seen by the compiler only
     import cython
@@ -112,8 +113,23 @@ def flat_values(values: Iterable[Any], pause: Pause | None) -> list[bytes]:
             if pause is not None and unpaused >= _PAUSE_BYTES:
                 pause()
                 unpaused = 0
-        found.append(b"".join(parts))  # a long join() releases the GIL
+        found.append(joined(parts, pause))
     return found
+
+
+def joined(parts: list[bytes], pause: Pause | None) -> bytes:
+    """Join parts, which the caller no longer needs. With `pause`, other threads run meanwhile.
+
+    A long join() releases the GIL, but freeing does not: that takes 10 ms for 60 MB.
+    """
+    data = b"".join(parts)
+    if pause is None or len(data) < LARGE_BYTES:
+        return data
+    some = len(parts) * 8 * LARGE_BYTES // len(data) + 1
+    while parts:
+        del parts[-some:]
+        pause()
+    return free_later(data)
 
 
 def is_large(entry: Stored | None) -> bool:

@@ -91,13 +91,18 @@ def defer_freeing(is_deferred: bool) -> None:
     """
 
 
+def free_later(data: bytes) -> bytes:
+    """Return `data`. If it is long, leave it to free_some() once its last reference is dropped."""
+    return data
+
+
 def unfreed() -> int:
-    """How many elements of dropped Tables wait for free_some()."""
+    """About how many elements and long values wait for free_some(); 0 only if none does."""
     return 0
 
 
 def free_some() -> bool:
-    """Free some thousand of these elements, on any thread; return whether more are left."""
+    """Free some thousand elements or one long value, on any thread; False if there were none."""
     return False
 
 
@@ -128,8 +133,11 @@ class Collection:
         """Yield its bytes, a slice of elements at a time. It must not be changed meanwhile."""
         raise AssertionError("every type has its own")
 
-    def reserve(self, count: int) -> None:
-        """A hint that it will grow to `count` elements, so that it need not grow in steps."""
+    def reserve(self, count: int, may_yield: bool) -> None:
+        """A hint that it will grow to `count` elements, so that it need not grow in steps.
+
+        may_yield: it may release the GIL. No other thread may have the collection then.
+        """
 
     def count(self) -> int:
         """How many elements it has."""

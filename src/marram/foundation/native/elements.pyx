@@ -17,6 +17,7 @@
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.dict cimport PyDict_Next
 from cpython.mem cimport PyMem_Free
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_DECREF, Py_INCREF
@@ -24,6 +25,7 @@ from libc.math cimport INFINITY, nextafter
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memmove
+from posix.mman cimport MADV_DONTNEED, madvise
 
 from marram.foundation.native.bulks cimport Bulks, bulk_size, bulks_of, put_bulk
 from marram.foundation.native.items cimport fetch_line
@@ -58,6 +60,9 @@ cdef size_t _PIECE_BYTES = 8192
 cdef enum:
     _FREED_AT_ONCE = 8192  # elements
     _UNFREED_MAX = 1 << 24  # elements; beyond that, free_some() has fallen behind
+    _LONG_BYTES = 8 << 20  # freeing so many takes a millisecond
+    _PAGE_SLOTS = 512  # in the smallest page of memory
+    _PAGE_BYTES = 1 << 16  # a multiple of any page's size
     _AHEAD = 8  # how many elements a loop over all of them prefetches
 
 
@@ -139,7 +144,7 @@ cdef class Collection:
     def parts(self):
         raise AssertionError("every type has its own")
 
-    def reserve(self, uint32_t count):
+    def reserve(self, uint32_t count, bint may_yield):
         pass
 
     cpdef Py_ssize_t count(self) except -1:
@@ -351,9 +356,19 @@ cdef class Table(Collection):
             free(elements)
         return made
 
-    def reserve(self, uint32_t count):
-        if self._used == _LARGE:
-            resize(<Large*>self._data, max(count, self._count))
+    def reserve(self, uint32_t count, bint may_yield):
+        cdef Large* large = <Large*>self._data
+        cdef size_t page
+        if self._used != _LARGE or count <= large.room:
+            return
+        large.elements = <byte**>sized(large.elements, count * sizeof(byte*))
+        large.room = count
+        resize(large, count)
+        if may_yield:
+            with nogil:  # touch the pages now, or each of the next insertions would wait for one
+                for page in range(large.mask // _PAGE_SLOTS):
+                    if not large.slots[page * _PAGE_SLOTS].place:
+                        large.slots[page * _PAGE_SLOTS].hash = 0
 
     cdef list _listed(self, Py_ssize_t start, Py_ssize_t stop, int which):
         cdef Seen it
@@ -770,15 +785,35 @@ cdef struct Unfreed:  # the memory of a collection that is no more
 cdef Unfreed* _unfreed = NULL  # a stack
 cdef size_t _unfreed_count = 0
 cdef int _freers = 0
+cdef dict _long = {}  # what free_later() was given, by id()
 
 
 def defer_freeing(bint is_deferred):
     global _freers
     _freers += 1 if is_deferred else -1
+    if not _freers:
+        _long.clear()
+
+
+def free_later(bytes data not None):
+    if _freers > 0 and PyBytes_GET_SIZE(data) >= _LONG_BYTES:
+        _long[id(data)] = data
+    return data
+
+
+cdef PyObject* _unused() noexcept:
+    """The key of a value in _long that nothing else refers to, or NULL."""
+    cdef Py_ssize_t at = 0
+    cdef PyObject* key
+    cdef PyObject* data
+    while PyDict_Next(_long, &at, &key, &data):
+        if Py_REFCNT(data) == 1:
+            return key
+    return NULL
 
 
 def unfreed():
-    return _unfreed_count
+    return _unfreed_count + (_unused() is not NULL)
 
 
 def free_some():
@@ -786,7 +821,7 @@ def free_some():
     cdef Unfreed* top = _unfreed
     cdef uint32_t some
     if top is NULL:
-        return False
+        return _free_long()
     some = min(top.count, <uint32_t>_FREED_AT_ONCE)
     top.count -= some
     _unfreed_count -= some
@@ -796,7 +831,22 @@ def free_some():
         with nogil:
             _free_rest(top.large, top.order)
             free(top)
-    return _unfreed is not NULL
+    return True
+
+
+cdef bint _free_long() except -1:
+    """Free one of the long values, its pages without the GIL; return whether there was one."""
+    cdef PyObject* key = _unused()
+    cdef size_t start, stop
+    if key is NULL:
+        return False
+    data = _long.pop(<object>key)
+    start = <size_t>PyBytes_AS_STRING(data)
+    stop = (start + PyBytes_GET_SIZE(data)) // _PAGE_BYTES * _PAGE_BYTES
+    start += _PAGE_BYTES - start % _PAGE_BYTES
+    with nogil:
+        madvise(<void*>start, stop - start, MADV_DONTNEED)
+    return True
 
 
 cdef void _discard(Large* large, uint32_t count, Order* order) noexcept:

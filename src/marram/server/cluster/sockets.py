@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, cast
 from marram.cluster.replication.codec import decode_hello
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
+from marram.foundation.native.elements import free_later
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
 from marram.server.cluster.address import join_address
 from marram.server.cluster.hooks import LONG_WRITE_BYTES, ReplyGate
@@ -78,7 +79,7 @@ class Link(asyncio.Protocol):
         if self._is_over or self._transport.is_closing():
             return
         if self._backlog or len(data) > LONG_WRITE_BYTES:
-            self._backlog.append(memoryview(data))
+            self._backlog.append(memoryview(free_later(data)))
             self._send_soon()
         else:
             self._transport.write(data)

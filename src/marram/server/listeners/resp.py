@@ -222,7 +222,10 @@ class RespConnection(Connection):
     def _reply(self, reply: Any, position: int) -> None:
         """Send or hold one reply outside of _run()."""
         if reply is not NO_REPLY:
-            self._add(encode(reply, self.session.protocol), position, 1)
+            pieces: list[bytes] = []  # not joined: one may be long
+            encode_into(pieces, reply, self.session.protocol)
+            for at, piece in enumerate(pieces):
+                self._add(piece, position, int(at == 0))
             self.flush()
 
     def _push(self, reply: Any, position: int) -> None:

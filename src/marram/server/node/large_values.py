@@ -9,7 +9,7 @@ thread does the work a slice at a time, and the command runs again from the star
 * A command never waits twice for the same work, and one inside EXEC or a script never waits. It
   does the work itself then.
 
-A large collection that was deleted is freed in the background, too (native/elements.py).
+Large collections and their bytes are freed in the background, too (native/elements.py).
 
 Not here: checkpoints, flushes and copies for replicas, which have threads of their own.
 Threading: the node's thread; the work in the threads of its Works.

@@ -31,7 +31,7 @@ from marram.foundation.coding.collections import (
     number,
     read_number,
 )
-from marram.foundation.coding.entry import LARGE_BYTES, TYPE_STRING, Pause
+from marram.foundation.coding.entry import LARGE_BYTES, TYPE_STRING, Pause, joined
 from marram.foundation.coding.live import read_slices
 from marram.foundation.coding.streams import CONSUMER, GROUP, NO_ID, PENDING, SET_LAST, STREAM
 from marram.foundation.native.elements import Table, score_of
@@ -100,7 +100,8 @@ def _with_footer(
         checksum = crc64(piece, checksum)
         if pause is not None:
             pause()
-    return b"".join((*parts, struct.pack("<Q", checksum)))
+    parts.append(struct.pack("<Q", checksum))
+    return joined(parts, pause)
 
 
 def _items(type_: int, value: bytes, kind: int) -> Iterator[list[bytes]]:

@@ -38,6 +38,7 @@ from marram.foundation.coding.checksum import (
 )
 from marram.foundation.env.api import Env, File, MappedRange
 from marram.foundation.env.layout import log_path
+from marram.foundation.native.elements import free_later
 from marram.foundation.native.gate import Mutex
 from marram.storage.log.figures import Figures
 from marram.storage.log.format import (
@@ -172,7 +173,7 @@ class FrameWriter:
             raise OverflowError(f"a frame of {size} bytes")
         chain = crc32(payload, self.chain) if chain < 0 else chain
         self.file.write(self._head(size, kind, count, first, epoch, time_ms, chain), end)
-        self.file.write(payload, end + _FRAME_SIZE)
+        self.file.write(free_later(payload), end + _FRAME_SIZE)
         self.end = end + _FRAME_SIZE + size
         self.chain = chain
 

@@ -35,8 +35,14 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.blob import is_pointed
-from marram.storage.engines.lsm.blobs import LargeCollections, OpenBlobs
-from marram.storage.engines.lsm.cache import BlockCache, CacheStats, RowCache, TableCache
+from marram.storage.engines.lsm.blobs import OpenBlobs
+from marram.storage.engines.lsm.cache import (
+    BlockCache,
+    CacheStats,
+    LargeCollections,
+    RowCache,
+    TableCache,
+)
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.compaction import check_table
 from marram.storage.engines.lsm.coverage import clip
