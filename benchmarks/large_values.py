@@ -42,7 +42,7 @@ Word = bytes | str | int
 TYPES: dict[str, tuple[str, Callable[[int], tuple[Word, ...]], str]] = {
     "hash": ("HSET", lambda n: (b"m%d" % n, n), "HLEN"),
     "set": ("SADD", lambda n: (b"m%d" % n,), "SCARD"),
-    "zset": ("ZADD", lambda n: (n * 7919 % 1_000_003, b"m%d" % n), "ZCARD"),
+    "zset": ("ZADD", lambda n: (n * 7919 % 2**31, b"m%d" % n), "ZCARD"),
     "list": ("RPUSH", lambda n: (b"m%d" % n,), "LLEN"),
     "stream": ("XADD", lambda n: ("*", "f", n), "XLEN"),
 }

@@ -1,10 +1,10 @@
-"""The caches for reading tables: decoded blocks, single rows, and open tables.
+"""The caches for reading tables: decoded blocks, single rows, open tables, and large collections.
 
-Each cache stays within its capacity in bytes, by the sizes that blocks and tables report. The one
-exception is the table that was opened last, which is kept however large it is. A block of more than
-an eighth of the capacity is not cached: one large value would evict hundreds of others. The block
-cache may borrow what the table cache doesn't use of three quarters of its capacity. The last
-quarter stays free for blobs.
+Each cache stays within its capacity in bytes, by the sizes that blocks and tables report. The
+exceptions are the last table and the last collection, which are kept however large they are. A
+block of more than an eighth of the capacity is not cached: one large value would evict hundreds of
+others. The block cache may borrow what the table cache doesn't use of three quarters of its
+capacity. The last quarter stays free for blobs.
 
 Blocks and tables are evicted by CLOCK, so a hit takes no lock. An entry that was hit since the hand
 last passed it is spared once. Entries that were never hit are evicted in the order in which they
