@@ -142,15 +142,15 @@ class _Renewer:
                         return
 
     def _tick(self) -> None:
-        """Start the renewals that can't wait for the next tick."""
+        """Start the renewals that are due at this tick, rather than at the next."""
         self._tick_s = _TICK_MAX_S  # first, so that add() wakes us for a lease that we miss here
         leases = self.leases.copy()
         self._tick_s = min([_TICK_MAX_S, *(kept.ttl / _TICKS_PER_TTL for kept in leases)])
-        next_ns = posix_env().monotonic_ns() + self._tick_s * 1e9
+        soon_ns = posix_env().monotonic_ns() + self._tick_s * 1e9 / 2
         due: dict[tuple[int, object, float], list[_Kept]] = {}
         for kept in leases:
             renewed_ns = kept.renewed_ns
-            if renewed_ns is not None and next_ns - renewed_ns > kept.ttl * 1e9 / _RENEWALS_PER_TTL:
+            if renewed_ns is not None and soon_ns - renewed_ns > kept.ttl * 1e9 / _RENEWALS_PER_TTL:
                 due.setdefault((id(kept.db), kept.loop, kept.ttl), []).append(kept)
         for group in due.values():
             self._begin(group)
