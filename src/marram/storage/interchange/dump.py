@@ -112,8 +112,10 @@ def read_rows(
     bad line. A line is not read to its end if it exceeds `max_line_bytes` or the available memory,
     or if it does not begin like a record.
     """
-    number, done = 1, 0
-    while block := stream.read(min(_PIECE_BYTES, max_line_bytes)):
+    number, done, size, is_over = 1, 0, min(_PIECE_BYTES, max_line_bytes), False
+    while not is_over:
+        block = stream.read(size)
+        is_over = len(block) < size  # on a terminal, another read would wait for another Ctrl-D
         whole, newline, begun = block.rpartition(b"\n")
         if newline:
             done += len(whole) + 1
