@@ -173,6 +173,7 @@ def _parse(
     """Return the members of the object that a body is. known: the names that they may have."""
     if not body or body.isspace():
         raise bad_request("the body is empty; send JSON")
+    yield  # the body has just been copied, and decoding copies it again
     try:
         value = yield from parse(body.decode("utf-8"), max_members)
     except UnicodeDecodeError:
