@@ -70,7 +70,7 @@ spec:
           imagePullPolicy: IfNotPresent
           # The others join marram-0, which founds the cluster only if both say that they are in none.
           # If it has lost its volume it joins them, because a second cluster would be another store.
-          # A node with a new volume has no vote until `marram cluster replace OLD NEW`.
+          # After a lost volume, `marram cluster status` says how to remove the old node.
           command:
             - /bin/sh
             - -c
