@@ -34,10 +34,10 @@ SECTIONS = {
     "Batches, transactions, snapshots": [
         "WriteBatch", "Transaction", "RemoteTransaction", "AsyncTransaction", "Snapshot",
     ],
-    "Typed views": ["TypedDB", "AsyncTypedDB", "Codec"],
+    "Typed views": ["TypedDB", "AsyncTypedDB", "TypedEvent", "Codec"],
     "Queues and locks": ["Queue", "Job", "Lock", "AsyncQueue", "AsyncJob", "AsyncLock"],
     "Collections": COLLECTIONS,
-    "Values": ["Acks", "Event", "TypedEvent", "Position"],
+    "Values": ["Acks", "Event",  "Position"],
     "Redis without a server": ["redis", "redis_async", "redis_url"],
     "Redis in tests": [
         f"testing.{name}" for name in ("FakeServer", "FakeRedis", "FakeAsyncRedis", "redirected")
@@ -53,17 +53,12 @@ LIKE = {
 """Classes of which only the differences from another class are described."""
 
 INTERNAL = {
-    "DB": "commit store",
-    "RemoteDB": "by_group call each everywhere read",
-    "AsyncDB": "source",
-    "AsyncRemoteDB": "by_group call each everywhere read again pool source target",
     "AsyncJob": "keep",
     "FakeServer": "open_link",
     "Options": "sync_within_ns",
-    "Snapshot": "entries first held pin",
     "WriteBatch": "end",
 }
-"""Members that only marram's own modules use."""
+"""Members that only marram's own modules use, besides those in a class's `_hidden`."""
 
 
 def page() -> str:
@@ -143,7 +138,7 @@ def members(cls: type) -> dict[str, tuple[str, str]]:
             for name, head, text in members_of(node):
                 if text:  # an override without a docstring does what its base's says
                     found[name] = head, text
-    internal = INTERNAL.get(cls.__name__, "").split()
+    internal = {*getattr(cls, "_hidden", ()), *INTERNAL.get(cls.__name__, "").split()}
     return {name: each for name, each in found.items() if name[0] != "_" and name not in internal}
 
 

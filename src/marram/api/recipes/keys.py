@@ -154,12 +154,12 @@ def _tuple(items: list[_Item]) -> tuple[_Item, Callable[[Any], bytes]]:
 
     def encode(key: Any) -> bytes:
         if not isinstance(key, tuple) or len(key) != len(items):
-            raise InvalidType(f"the key {key!r} is no tuple of {len(items)} items")
+            raise InvalidType(f"the key {key!r} is not a tuple of {len(items)} items")
         return begin(key[:-1]) + last.encode(key[-1])
 
     def begin(key: Any) -> bytes:
         if not isinstance(key, tuple) or len(key) > len(firsts):
-            raise InvalidType(f"{key!r} is no tuple of the first items, {len(firsts)} at most")
+            raise InvalidType(f"{key!r} is not a tuple of the first items, {len(firsts)} at most")
         found = b""
         for item, value in zip(firsts, key, strict=False):
             data = item.encode(value)

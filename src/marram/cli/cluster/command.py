@@ -316,7 +316,7 @@ def rebalance(
         if not as_json:
             click.echo("OK")
     elif moves and not as_json:
-        click.echo("Say --yes to move them")
+        click.echo("Add --yes to move them")
 
 
 def _weight(text: str) -> float:
@@ -358,4 +358,4 @@ def recover(directory: str, is_sure: bool, as_json: bool) -> None:
     if is_sure:
         click.echo("OK (it is the shard's only node now; start it as before)")
         return
-    click.echo("Compare the survivors, and say --yes for the one with the newest position")
+    click.echo("Compare the survivors, and use --yes for the one with the newest position")

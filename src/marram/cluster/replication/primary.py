@@ -363,7 +363,7 @@ class ReplicaFeed:
                 return []
             return self._refuse(Code.WRONG_PASSWORD, "wrong password")
         if now_ns - self._heard_ns > self._options.silence_ns:
-            return self._refuse(Code.SILENT, "the replica says nothing")
+            return self._refuse(Code.SILENT, "the replica is silent")
         if self.phase not in _SENDS_HEARTBEATS:
             return []
         self._status = status

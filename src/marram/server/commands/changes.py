@@ -104,7 +104,7 @@ def _ranges(args: Args) -> list[KeyRange]:
 ROWS: Final[tuple[Command, ...]] = (
     Command(
         "changes", _changes, -2, flags("readonly noscript blocking no_multi"), "marram",
-        "Gives what was written after a position, in order, each change once.",
+        "Gives the changes after a position, in order, each change once.",
         since="0.3.0", complexity="O(N) for N changes since", control=True, support=Support.OWN,
         find_ranges=_ranges,
         args=(

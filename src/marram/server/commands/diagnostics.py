@@ -161,7 +161,7 @@ def _latency_doctor(context: Context, args: Args) -> Reply:
 _REMEDIES: Final = {
     "command": "SLOWLOG GET names the commands; read less at a time (SCAN, SCANRANGE with LIMIT).",
     "fast-command": "These do little work: look for a busy machine, swapping, or large values.",
-    "expire-cycle": "Many keys expire together; spread their deadlines.",
+    "expire-cycle": "Many keys expire together; spread their expiry times.",
 }
 
 
@@ -190,7 +190,7 @@ def _memory_doctor(context: Context, args: Args) -> Reply:
     figures = info.memory(context.node)
     ratio = figures[b"fragmentation"]
     if figures[b"total.allocated"] < _LITTLE_BYTES:
-        text = "The store is empty or small; there is nothing to say about its memory."
+        text = "The store is empty or small; there is no advice about its memory."
     elif ratio > _ODD_RATIO:
         text = (
             f"The process holds {ratio:.1f} times what keys and values account for: after large "
@@ -378,7 +378,7 @@ ROWS: Final[tuple[Command, ...]] = (
         "latency", "server", "Events that took long.",
         (
             _row("latency|doctor", _latency_doctor, 2, _LATENCY, since="2.8.13",
-                 summary="Reports on the samples, in words.", tips=_PER_NODE),
+                 summary="Gives a report on the latency samples.", tips=_PER_NODE),
             _row("latency|graph", _latency_graph, 3, _LATENCY, since="2.8.13",
                  summary="Draws an event's samples.", args=(_NAME,), tips=_PER_NODE),
             _row("latency|histogram", _latency_histogram, -2, _LATENCY, since="7.0.0",
@@ -408,7 +408,7 @@ ROWS: Final[tuple[Command, ...]] = (
                  summary="Gives figures about memory.",
                  tips="nondeterministic_output request_policy:all_shards response_policy:special"),
             _row("memory|doctor", _memory_doctor, 2, "", since="4.0.0",
-                 summary="Reports on memory, in words.",
+                 summary="Gives a report on memory use.",
                  tips="nondeterministic_output request_policy:all_shards response_policy:special"),
             _row("memory|malloc-stats", _memory_malloc_stats, 2, "", since="4.0.0",
                  summary="Gives the sizes of the process and of the store, as text.",

@@ -187,7 +187,7 @@ ROWS: Final[tuple[Command, ...]] = (
                  summary="Names the channels that have subscribers.",
                  complexity="O(N) for N channels", args=(_PATTERN,)),
             _row("pubsub|numsub", _numsub, -2, _ASK, since="2.8.0",
-                 summary="Counts the subscribers of channels, patterns aside.",
+                 summary="Counts the subscribers of channels, without patterns.",
                  complexity="O(N) for N channels", args=(_SOME,)),
             _row("pubsub|numpat", _numpat, 2, _ASK, since="2.8.0",
                  summary="Counts the different patterns."),

@@ -102,20 +102,20 @@ _sub: Final = partial(subcommand, since="2.6.0")
 
 ROWS: Final[tuple[Command, ...]] = (
     script_row("eval", _eval, "script", "2.6.0", "Runs a script in Lua, as one batch."),
-    script_row("evalsha", _evalsha, "sha1", "2.6.0", "Runs a script that the server has."),
+    script_row("evalsha", _evalsha, "sha1", "2.6.0", "Runs a cached script."),
     script_row("eval_ro", _eval_ro, "script", "7.0.0",
          "Runs a script that writes nothing."),
     script_row("evalsha_ro", _evalsha_ro, "sha1", "7.0.0",
-         "Runs a script that the server has, and that writes nothing."),
+         "Runs a cached script that writes nothing."),
     container(
-        "script", "scripting", "The scripts that the server has.",
+        "script", "scripting", "Manages the script cache.",
         (
             _sub("script|load", _load, 3, "noscript stale", "scripting",
                  "Keeps a script until SCRIPT FLUSH; gives its SHA1.", args=(Arg("script"),),
                  complexity="O(N) with N being the length in bytes of the script body.",
                  tips="request_policy:all_nodes response_policy:all_succeeded"),
             _sub("script|exists", _exists, -3, "noscript", "scripting",
-                 "Says of each SHA1 if the server has the script.",
+                 "Says for each SHA1 if the script is cached.",
                  args=(Arg("sha1", multiple=True),),
                  complexity="O(N) with N being the number of scripts to check.",
                  tips="request_policy:all_shards response_policy:agg_logical_and"),

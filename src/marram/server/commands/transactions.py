@@ -48,17 +48,17 @@ _WORDS: Final = flags("noscript loading stale fast allow_busy")
 ROWS: Final[tuple[Command, ...]] = (
     Command(
         "multi", _multi, 1, _WORDS, "transactions",
-        "Starts a transaction: what follows is queued.", since="1.2.0", control=True,
+        "Starts a transaction; commands are queued.", since="1.2.0", control=True,
         skips_queue=True,
     ),
     Command(
         "exec", _exec, 1, flags("noscript loading stale skip_slowlog"), "transactions",
-        "Runs the queue as one: all its changes survive a crash, or none.", since="1.2.0",
+        "Runs the transaction: all its changes survive a crash, or none.", since="1.2.0",
         complexity="Depends on commands in the transaction.", control=True, skips_queue=True,
     ),
     Command(
         "discard", _discard, 1, _WORDS, "transactions",
-        "Drops the queue and what is watched.", since="2.0.0", control=True, skips_queue=True,
+        "Discards the transaction, and unwatches.", since="2.0.0", control=True, skips_queue=True,
     ),
     Command(
         "watch", _watch, -2, _WORDS, "transactions",
@@ -68,6 +68,6 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     Command(
         "unwatch", _unwatch, 1, _WORDS, "transactions",
-        "Forgets what is watched.", since="2.2.0", control=True,
+        "Unwatches all keys.", since="2.2.0", control=True,
     ),
 )  # fmt: skip
