@@ -92,7 +92,7 @@ def members(path: str, value: Any) -> Iterator[tuple[str, Any]]:
         yield from ((f"{path} is a {base.__name__}", None) for base in value.__mro__[1:-2])
     for name in type.__dir__(value):  # dir() leaves out internal ones
         member = getattr(value, name)
-        if any(getattr(kind, name, None) is member for kind in (Exception, tuple)):
+        if any(getattr(kind, name, ...) is member for kind in (Exception, tuple)):
             continue  # Python's own
         if PROTOCOLS.fullmatch(name) and member is not None:
             yield f"{path}.{name}", None
