@@ -190,3 +190,8 @@ def test_the_log_keeps_as_many_entries_as_config_says(world: World, client: Clie
     client("CONFIG", "SET", "acllog-max-len", 3)
     ann.error("GET", "last")
     assert [each[b"object"] for each in client("ACL", "LOG")] == [b"last", b"8", b"7"]
+
+
+def test_what_redis_py_sends_when_it_connects_is_no_denial(world: World, client: Client) -> None:
+    assert "not supported" in as_user(world).error("CLIENT", "MAINT_NOTIFICATIONS", "ON")
+    assert client("ACL", "LOG") == []

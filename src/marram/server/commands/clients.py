@@ -338,7 +338,7 @@ ROWS: Final[tuple[Command, ...]] = (
                  summary="Accepted; its reads still count as uses of a key.",
                  since="7.2.0", args=(_ON_OFF,)),
             *tracking.ROWS,
-            _row("client|maint_notifications", _maint_notifications, -3, _OWN,
+            _row("client|maint_notifications", _maint_notifications, -3, _OWN, is_for_all=True,
                  summary="Turns notices about maintenance off; none are ever sent.", since="8.2.0",
                  support=Support.PARTIAL, note="OFF only.",
                  args=(_ON_OFF, Arg("option", optional=True, multiple=True))),

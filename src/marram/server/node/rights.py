@@ -160,7 +160,7 @@ class Selector:
 
     def denies(self, row: Command, args: Args) -> Denied | None:
         """Return why this selector denies a call, or None if it allows it."""
-        if "no_auth" not in row.flags and not self._has_command(row, args):
+        if not (self._has_command(row, args) or "no_auth" in row.flags or row.is_for_all):
             return Denied("command", row.name.encode())
         if self.keys is not None:
             keys = needs(row, args)
