@@ -63,6 +63,7 @@ def test_clients_and_handles_share_the_directory(data: Path) -> None:
     with marram.redis(data, decode_responses=True, single_connection_client=True) as client:
         assert isinstance(client, redis.Redis)
         assert client.connection is not None
+        assert client.connection.socket_timeout is None
         assert client.incr("n") == 1
         assert asyncio.run(increment()) == 2
         with marram.open(data, shared=True) as db:

@@ -93,6 +93,7 @@ class _OnDirectory:
         chosen = {
             "retry": cls._retry_class(NoBackoff(), _RETRIES),
             "retry_on_error": [redis.ConnectionError],  # redis-py 5 retries only what is listed
+            "socket_timeout": None,  # a slow disk must not make redis-py send a write again
             **options,
             "unix_socket_path": f"{path}/{OWNER_SOCKET}",
             "single_connection_client": False,  # that would connect before the pool is ours
