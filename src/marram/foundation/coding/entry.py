@@ -91,7 +91,8 @@ def flat(entry: Entry, pause: Pause | None = None) -> Entry:
     """The entry with a live collection replaced by its bytes. pause: see flat_values()."""
     if type(entry.value) is bytes:
         return entry
-    return entry._replace(value=flat_values([entry.value], pause)[0])
+    (value,) = flat_values((entry.value,), pause)
+    return triple(Entry, value, entry.deadline_ms, entry.type)  # type: ignore[no-any-return]
 
 
 def flat_values(values: Iterable[Any], pause: Pause | None) -> list[bytes]:

@@ -31,6 +31,7 @@ Four of the .pyx files are built from parts. Each part is a .pxd of inline C, wi
     elements.pyx  pieces.pxd  the layout of one element
                   many.pxd    the hash table of a large collection
                   scores.pxd  the score order of a large sorted set
+                  steps.pxd   elements as the items of a step, and as a reply
     entries.pyx   entry.pxd   the layout of one stream entry
     queue.pyx     blocks.pxd  memory that the copies of a list share; entries.pyx uses it too
 """

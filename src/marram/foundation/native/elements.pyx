@@ -27,25 +27,22 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memmove
 from posix.mman cimport MADV_DONTNEED, madvise
 
-from marram.foundation.native.bulks cimport Bulks, bulk_size, bulks_of, put_bulk
+from marram.foundation.native.bulks cimport Bulks
 from marram.foundation.native.items cimport fetch_line
 from marram.foundation.native.many cimport (
     ORDER_KEPT, Large, Slot, add, drop, fetch_last, fetch_slot, free_elements, free_large, hash_of,
     new_element, new_large, resize, slot_of,
 )
 from marram.foundation.native.pieces cimport (
-    Seen, byte, name_of, needs, see, sized, u32_at, value_of, write, write_u32,
+    Seen, byte, name_of, needs, see, sized, value_of, write, write_u32,
 )
 from marram.foundation.native.scores cimport (
     Order, Rated, enter, free_order, is_before, new_order, rank_of, read_score, take_out,
     write_score,
 )
+from marram.foundation.native.steps cimport put_item, reply_of, some_items, step_items
 
 cdef extern from "Python.h":
-    # The first returns a new reference, and the second steals one.
-    PyObject* new_bytes "PyBytes_FromStringAndSize"(const char* text, Py_ssize_t size) except NULL
-    void set_item "PyList_SET_ITEM"(list items, Py_ssize_t at, PyObject* item)
-    list new_list "PyList_New"(Py_ssize_t size)
     Py_ssize_t Py_REFCNT(PyObject* it) noexcept
 
 ORDERED = ORDER_KEPT
@@ -88,38 +85,9 @@ cpdef bytes step(int kind, items, Py_ssize_t first=0):
     return made
 
 
-cdef list _items(const byte* start, Py_ssize_t* at, Py_ssize_t end):
-    """Decode the items of the step at offset `at[0]`, and advance the offset past it."""
-    if end - at[0] < 5:
-        raise ValueError("a step is cut short")
-    at[0] += 5
-    return _some_items(start, at, end, u32_at(start + at[0] - 4))
-
-
-cdef inline list _some_items(const byte* start, Py_ssize_t* at, Py_ssize_t end, uint32_t count):
-    """Decode `count` items at offset `at[0]`, and advance the offset past them."""
-    cdef Py_ssize_t here = at[0], size
-    cdef uint32_t place
-    cdef list items
-    if count > (end - here) // 4:
-        raise ValueError(f"{count} items cannot fit")
-    items = new_list(count)
-    for place in range(count):
-        if end - here < 4:
-            raise ValueError("an item is cut short")
-        size = u32_at(start + here)
-        here += 4
-        if size > end - here:
-            raise ValueError("an item passes the end")
-        set_item(items, place, new_bytes(<char*>start + here, size))
-        here += size
-    at[0] = here
-    return items
-
-
 def read_items(bytes steps not None, size_t at, uint32_t count):
     cdef Py_ssize_t end = PyBytes_GET_SIZE(steps), here = min(at, <size_t>end)
-    items = _some_items(<byte*>PyBytes_AS_STRING(steps), &here, end, count)
+    items = some_items(<byte*>PyBytes_AS_STRING(steps), &here, end, count)
     return items, here
 
 
@@ -130,7 +98,7 @@ cpdef list read_steps(bytes steps):
     cdef int kind
     while at < end:
         kind = start[at]
-        found.append((kind, _items(start, &at, end)))
+        found.append((kind, step_items(start, &at, end)))
     return found
 
 
@@ -156,46 +124,13 @@ cdef class Collection:
         cdef int kind
         while at < end:
             kind = start[at]
-            self.take(kind, _items(start, &at, end))
+            self.take(kind, step_items(start, &at, end))
 
     cpdef take(self, int kind, list items):
         raise AssertionError("every type has its own")
 
     cpdef copy(self, int64_t since):
         raise AssertionError("every type has its own")
-
-
-cdef Bulks _bulks(const byte** elements, Py_ssize_t count, int halves, int kind):
-    """Encode elements as a reply, and free the array `elements`."""
-    cdef Seen it
-    cdef Py_ssize_t at
-    cdef size_t size = 0
-    cdef bytes made
-    cdef char* to
-    try:
-        for at in range(count):
-            see(elements[at], &it)
-            if halves & 1:
-                size += bulk_size(it.name_size)
-            if halves & 2:
-                size += bulk_size(it.value_size)
-        made = PyBytes_FromStringAndSize(NULL, size)
-        to = PyBytes_AS_STRING(made)
-        for at in range(count):
-            see(elements[at], &it)
-            if halves & 1:
-                to = put_bulk(to, it.name, it.name_size)
-            if halves & 2:
-                to = put_bulk(to, it.value, it.value_size)
-    finally:
-        free(elements)
-    return bulks_of(kind, count * (2 if halves == 3 else 1), made)
-
-
-cdef inline byte* _put_item(byte* to, const byte* text, size_t size) noexcept:
-    write_u32(to, size)
-    memcpy(to + 4, text, size)
-    return to + 4 + size
 
 
 cdef const byte** _elements(Table table, uint32_t start, uint32_t count) except NULL:
@@ -328,7 +263,7 @@ cdef class Table(Collection):
 
     cpdef Bulks bulks(self, int halves, int kind):
         _present(self)
-        return _bulks(_elements(self, 0, self._count), self._count, halves, kind)
+        return reply_of(_elements(self, 0, self._count), self._count, halves, kind)
 
     def encoded(self, uint32_t start, uint32_t stop):
         cdef bint is_scored = isinstance(self, Ranking), has_values = not isinstance(self, Names)
@@ -348,10 +283,10 @@ cdef class Table(Collection):
             for at in range(count):
                 see(elements[at], &it)
                 if is_scored:
-                    to = _put_item(to, it.value, it.value_size)
-                to = _put_item(to, it.name, it.name_size)
+                    to = put_item(to, it.value, it.value_size)
+                to = put_item(to, it.name, it.name_size)
                 if has_values and not is_scored:
-                    to = _put_item(to, it.value, it.value_size)
+                    to = put_item(to, it.value, it.value_size)
         finally:
             free(elements)
         return made
@@ -560,7 +495,7 @@ cdef class Ranking(Table):
 
     cpdef Bulks ranked_bulks(self, Py_ssize_t start, Py_ssize_t stop):
         cdef Py_ssize_t count = max(0, min(stop, self._count) - start)
-        return _bulks(self._ranked(start, count), count, 1, 0)
+        return reply_of(self._ranked(start, count), count, 1, 0)
 
     cpdef copy(self, int64_t since):
         cdef Ranking made = Table.copy(self, since)
@@ -829,7 +764,8 @@ def free_some():
     if not top.count:
         _unfreed = top.below
         with nogil:
-            _free_rest(top.large, top.order)
+            free_large(top.large)
+            free_order(top.order)
             free(top)
     return True
 
@@ -837,12 +773,11 @@ def free_some():
 cdef bint _free_long() except -1:
     """Free one of the long values, its pages without the GIL; return whether there was one."""
     cdef PyObject* key = _unused()
-    cdef size_t start, stop
     if key is NULL:
         return False
     data = _long.pop(<object>key)
-    start = <size_t>PyBytes_AS_STRING(data)
-    stop = (start + PyBytes_GET_SIZE(data)) // _PAGE_BYTES * _PAGE_BYTES
+    cdef size_t start = <size_t>PyBytes_AS_STRING(data)
+    cdef size_t stop = (start + PyBytes_GET_SIZE(data)) // _PAGE_BYTES * _PAGE_BYTES
     start += _PAGE_BYTES - start % _PAGE_BYTES
     with nogil:
         madvise(<void*>start, stop - start, MADV_DONTNEED)
@@ -857,14 +792,9 @@ cdef void _discard(Large* large, uint32_t count, Order* order) noexcept:
         top = <Unfreed*>malloc(sizeof(Unfreed))
     if top is NULL:
         free_elements(large, 0, count)
-        _free_rest(large, order)
+        free_large(large)
+        free_order(order)
         return
     top[0] = Unfreed(large, count, order, _unfreed)
     _unfreed = top
     _unfreed_count += count
-
-
-cdef void _free_rest(Large* large, Order* order) noexcept nogil:
-    free_large(large)
-    if order is not NULL:
-        free_order(order)

@@ -176,6 +176,8 @@ cdef inline void take_out(Order* order, double score, byte* element) noexcept no
 
 cdef inline void free_order(Order* order) noexcept nogil:
     cdef size_t at
+    if order is NULL:
+        return
     for at in range(order.count):
         free(order.runs[at].members)
     free(order.runs)
