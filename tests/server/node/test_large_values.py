@@ -86,6 +86,18 @@ def test_a_command_gets_all_its_collections_although_they_push_each_other_out_of
     assert (client("LLEN", "a"), client("LLEN", "b")) == (199, 201)
 
 
+def test_work_that_was_in_vain_is_done_again_in_the_background(
+    reopened: World, decodings: list[bool]
+) -> None:
+    client, engine = reopened.client(), reopened.store.engine
+    waiting = begin(client, "LLEN", "a")
+    reopened.machine.run_background()
+    if engine.name == "lsm":
+        engine.tables.large.drop(None)  # type: ignore[attr-defined]  # as when a blob is collected
+    reopened.settle()
+    assert (waiting.reply, decodings) == (200, [True])
+
+
 def test_what_is_written_while_a_collection_is_decoded_is_not_undone(reopened: World) -> None:
     waiting, other = begin(reopened.client(), "LLEN", "a"), reopened.client()
     other("MULTI")

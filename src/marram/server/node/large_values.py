@@ -6,8 +6,9 @@ thread does the work a slice at a time, and the command runs again from the star
 * A collection that is only stored is read and decoded once, however many commands wait for it.
 * DUMP, RENAME, MOVE and COPY get their reply or batch made from a snapshot. A batch is used only if
   the key has not changed since. So commands that would change it are held back meanwhile.
-* A command never waits twice for the same work, and one inside EXEC or a script never waits. It
-  does the work itself then.
+* Work may be in vain: a compaction may move the value, or another one push it out of the cache. A
+  command waits _TRIES times for the same work, and then does it itself. So does, at once, a command
+  inside EXEC or a script.
 
 Large collections and their bytes are freed in the background, too (native/elements.py).
 
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 
 AT_ONCE: Final = object()
 """What postpone() returns if the command has to do the work itself."""
+
+_TRIES: Final = 3
 
 _JobId = tuple[str, KeyId]  # what is done, to which key
 
@@ -86,10 +89,12 @@ class LargeValues:
             return AT_ONCE
         job = found.job, (found.keyspace, found.key)
         before = self._resumed if self._resumed and self._resumed.args is args else None
-        if before is not None and job in before.waited_for:
+        if before is not None:
             is_current = not isinstance(before.reply, Batch) or before.entry == found.entry
-            is_made = found.entry is not None and job == before.waited_for[-1]
-            return before.reply if is_made and is_current else AT_ONCE
+            if found.entry is not None and job == before.waited_for[-1] and is_current:
+                return before.reply
+            if before.waited_for.count(job) == _TRIES:
+                return AT_ONCE
         command = _Command(
             session, args, [*(before.waited_for if before else ()), job], found.entry
         )

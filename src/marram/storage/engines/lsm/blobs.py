@@ -115,6 +115,11 @@ class OpenBlobs:
         blob, pointer = self._find(refs, data)
         return blob.value(pointer)
 
+    def long_value(self, refs: Mapping[int, BlobRef], data: bytes) -> bytes:
+        """Like value(), but other threads run while it is read."""
+        blob, pointer = self._find(refs, data)
+        return blob.long_value(pointer, self._env.pause)
+
     def stored(self, refs: Mapping[int, BlobRef], entry: Stored) -> Stored | EllipsisType:
         """Return the entry with its value in place of its pointer. Raises like value().
 
@@ -128,8 +133,7 @@ class OpenBlobs:
         """Like stored(), for a large collection. keeps: whether to cache it, if it is read."""
         value = self.large.get(entry.value)
         if value is None:
-            blob, pointer = self._find(refs, entry.value)
-            value = blob.long_value(pointer, self._env.pause)
+            value = self.long_value(refs, entry.value)
             if keeps:
                 self.large.put(entry.value, value)
         return Entry(value, entry.deadline_ms, entry.type ^ POINTER)
@@ -288,7 +292,9 @@ class BlobCollector:
         moved = 0
         for row in rows:
             if is_pointer(row[4]) and pointer_of(row[2]).blob in self._refs:
-                value = self._source.value(self._refs, row[2])
+                is_long = pointer_of(row[2]).value_bytes > READ_BYTES
+                read = self._source.long_value if is_long else self._source.value
+                value = read(self._refs, row[2])
                 moved += len(value)
                 portion.append((*row[:2], self._target.add(value), *row[3:]))
             else:
