@@ -16,9 +16,11 @@ from marram.api.client.calls import Slice, Slices
 from marram.api.client.route import ClusterView, Member, SlotRange
 from marram.api.client.shards import Merge, Part, Shards, cover_all_slots, slot_of_range
 from marram.api.client.url import Target
+from marram.api.recipes.leases import Lease
 from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots, slot_of
 from tests.api.client.faces import Blocking, Face, LoopThread, awaited, url_of
 from tests.api.client.spread import address_of, await_groups, await_voters, group, take, two_groups
+from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Running, serving
 
 Two = tuple[Running, Running]
@@ -97,6 +99,29 @@ def test_keys_with_one_tag_are_together(db: Any, tag: bytes) -> None:
     with db.batch() as batch:
         batch.delete_range(tag + b"1", tag + b"3")
     assert list(db.scan()) == [(tag + b"3", b"theirs")]
+
+
+def test_a_silent_shard_does_not_delay_the_leases_of_another(
+    groups: Two, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers, renewed = threading.Event(), []
+
+    def expire_many(self: Any, keys: list[bytes], ttl: float) -> list[bool]:
+        if b"a" in keys:
+            answers.wait(DEADLINE_S)
+        renewed.extend(keys)
+        return [True] * len(keys)
+
+    monkeypatch.setattr(marram.RemoteDB, "expire_many", expire_many)
+    with marram.connect(f"marram://{address_of(groups[0])}", timeout=DEADLINE_S) as db:
+        db.put_many({b"a": b"", b"b": b""})  # so that it knows both shards
+        leases = {key: Lease(db, 0.06) for key in (b"a", b"b")}
+        for key, lease in leases.items():
+            lease.keep(key)
+        until(lambda: len(renewed) >= 3, "renewals")
+        assert set(renewed) == {b"b"}
+        leases.clear()
+        answers.set()
 
 
 def test_many_keys_with_deadlines_go_to_their_groups(db: Any) -> None:

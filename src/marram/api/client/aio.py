@@ -464,6 +464,10 @@ class AsyncRemoteDB(
 
         await self._router.by_shard(keys, self._home, run)
 
+    def _shard_of(self, key: bytes) -> object:
+        """Return a hashable that is the same for all keys of a shard, as far as is known now."""
+        return self._router.shards.route_of(key)
+
     async def _send_everywhere(self, call: Call[T]) -> list[T]:
         """Run a call at every shard, and return their values."""
         return await self._router.everywhere(call, self._home)

@@ -153,6 +153,10 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         """Run one call for each shard. call_of: makes it from the indexes of the shard's keys."""
         block_on(self._own()._send_by_shard(keys, call_of))
 
+    def _shard_of(self, key: bytes) -> object:
+        """Return a hashable that is the same for all keys of a shard, as far as is known now."""
+        return self._db._shard_of(key) if isinstance(self._db, AsyncRemoteDB) else None
+
     def _send_everywhere(self, call: Call[T]) -> list[T]:
         """Run a call at every shard, and return their values."""
         return block_on(self._own()._send_everywhere(call))

@@ -2,9 +2,9 @@
 
 A lease is renewed three times per TTL. One thread of the process keeps the time for all leases, so
 a short lease costs no thread or task. The leases of a handle that are due together are renewed in
-one call. For a blocking handle a thread of its own makes that call, so neither a long computation
-nor another handle's silent server delays it. For an asynchronous handle a task makes it, which a
-busy event loop can delay.
+one call for each shard. For a blocking handle a thread of its own makes that call, so neither a
+long computation nor another silent server delays it. For an asynchronous handle a task makes it,
+which a busy event loop can delay.
 
 * A lease ends when its owner (a lock, a job) is garbage collected: the renewer has no reference to
   the owner.
@@ -147,16 +147,17 @@ class _Renewer:
         leases = self.leases.copy()
         self._tick_s = min([_TICK_MAX_S, *(kept.ttl / _TICKS_PER_TTL for kept in leases)])
         soon_ns = posix_env().monotonic_ns() + self._tick_s * 1e9 / 2
-        due: dict[tuple[int, object, float], list[_Kept]] = {}
+        due: dict[tuple[object, ...], list[_Kept]] = {}
         for kept in leases:
             renewed_ns = kept.renewed_ns
             if renewed_ns is not None and soon_ns - renewed_ns > kept.ttl * 1e9 / _RENEWALS_PER_TTL:
-                due.setdefault((id(kept.db), kept.loop, kept.ttl), []).append(kept)
+                shard = kept.db._shard_of(kept.key) if hasattr(kept.db, "_shard_of") else None
+                due.setdefault((id(kept.db), shard, kept.loop, kept.ttl), []).append(kept)
         for group in due.values():
             self._begin(group)
 
     def _begin(self, group: list[_Kept]) -> None:
-        """Start to renew leases that have the same handle, loop and TTL."""
+        """Start to renew leases that have the same handle, shard, loop and TTL."""
         now_ns, loop = posix_env().monotonic_ns(), group[0].loop
         _mark(group, None)
         try:
