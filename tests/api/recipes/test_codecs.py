@@ -125,6 +125,8 @@ def test_timestamps_of_pandas_are_datetimes_that_keep_their_nanoseconds():
         ("str", 1), (float, math.nan), (float, 2**53 + 1), (float, True), (date, datetime.min),
         (datetime, date.min), (UUID, str(UUID(int=1))), (int, np.True_), (int, np.float64(1)),
         (Level, 2), (np.uint8, 256), (np.float32, 0.1),
+        (datetime, datetime.min.replace(tzinfo=timezone(timedelta(hours=1)))),
+        (datetime, datetime.max.replace(tzinfo=timezone(timedelta(hours=-1)))),
     ],
 )  # fmt: skip
 def test_a_key_of_another_type_is_refused(kind, key):

@@ -47,6 +47,8 @@ _TIME: Final = struct.Struct(">QH")
 _TIME_LAYOUT: Final = bytes((8, 2))
 _EPOCHS: Final = (datetime(1970, 1, 1), datetime(1970, 1, 1, tzinfo=UTC))
 _MICROSECOND: Final = timedelta(microseconds=1)
+_EARLIEST: Final = datetime.min - _EPOCHS[0]
+_LATEST: Final = datetime.max - _EPOCHS[0]
 
 
 @dataclass(frozen=True)
@@ -233,6 +235,8 @@ def _encode_timestamp(key: Any) -> bytes:
         raise _not_of(datetime, key)
     is_aware = key.utcoffset() is not None
     since = datetime.__sub__(key, _EPOCHS[is_aware])  # a subclass may have a shorter range
+    if not _EARLIEST <= since <= _LATEST:
+        raise InvalidArgument(f"{key!r} cannot be a key: in UTC it is outside the years 1 to 9999")
     return _TIME.pack(_SIGN + since // _MICROSECOND, 2 * getattr(key, "nanosecond", 0) + is_aware)
 
 
