@@ -80,6 +80,8 @@ def to_seconds(given: Any, what: str) -> float:
             return float(given.total_seconds())
         if hasattr(kind, "__index__"):  # such as numpy's integers
             return index(given)
+        if hasattr(kind, "as_integer_ratio"):  # such as Fraction and numpy's float32
+            return float(given)
     raise InvalidType(f"{what} is of type {kind.__name__}; give seconds or a timedelta")
 
 

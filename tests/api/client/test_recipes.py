@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from fractions import Fraction
 from functools import partial, wraps
 from typing import Any
 
@@ -287,6 +288,16 @@ def test_a_lock_that_does_not_wait_raises_locked_while_it_is_taken(db):
             db.lock("nightly").acquire(0, timeout_s=0)
     with db.lock("nightly", wait=False) as lock:
         assert lock.token
+
+
+def test_a_timeout_may_be_any_real_number(tmp_path):
+    with marram.open(tmp_path / "data") as db:
+        for timeout in (False, True, Fraction(1, 2)):
+            lock = db.lock("x")
+            assert lock.acquire(timeout)
+            lock.release()
+        db.put(b"k", b"", Fraction(121, 2))
+        assert 30 < db.ttl(b"k") <= 60.5
 
 
 def test_those_who_wait_get_the_lock_in_their_order(db):

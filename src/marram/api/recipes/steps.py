@@ -114,9 +114,10 @@ def finished(step: Awaitable[T]) -> T:
 def countdown(timeout: Duration | None) -> Callable[[], float]:
     """Return a function that gives the seconds left of `timeout`. Raises InvalidType.
 
-    None has no end. False counts as 0, as in threading's acquire(False).
+    None has no end. A bool counts as its number, so acquire(False) does not wait, as in threading.
     """
-    seconds = _FOR_EVER_S if timeout is None else to_seconds(timeout or 0, "timeout")
+    timeout = int(timeout) if isinstance(timeout, bool) else timeout
+    seconds = _FOR_EVER_S if timeout is None else to_seconds(timeout, "timeout")
     now_ns = posix_env().monotonic_ns
     until_ns = now_ns() + int(min(seconds, _FOR_EVER_S) * 1e9)
     return lambda: (until_ns - now_ns()) / 1e9
