@@ -119,7 +119,7 @@ def test_options_behave_as_a_frozen_dataclass():
     with pytest.raises(dataclasses.FrozenInstanceError):
         options.max_bytes = 1
     for arguments, named in ((), {"colour": 1}), (("lsm",), {"engine": "lsm"}), ((0,) * 99, {}):
-        with pytest.raises(TypeError):
+        with pytest.raises(TypeError, match=next(iter(named), "at most")):
             marram.Options(*arguments, **named)
 
 

@@ -147,8 +147,14 @@ class _Frozen:
 
     def __init__(self, *args: Any, **given: Any) -> None:
         values = dict(zip(self._defaults, args, strict=False))
-        if len(args) > len(values) or given.keys() - (self._defaults.keys() - values.keys()):
-            raise TypeError(f"{type(self).__name__}() takes once each of {list(self._defaults)}")
+        call = f"{type(self).__name__}()"
+        if len(args) > len(values):
+            raise TypeError(f"{call} takes at most {len(values)} arguments")
+        for name in given:
+            if name in values:
+                raise TypeError(f"{call} got multiple values for argument {name!r}")
+            if name not in self._defaults:
+                raise TypeError(f"{call} got an unexpected keyword argument {name!r}")
         vars(self).update(self._defaults, **values, **given)
         if hasattr(self, "__post_init__"):
             self.__post_init__()

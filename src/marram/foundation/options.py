@@ -324,7 +324,8 @@ def _number(name: str, given: Any, declared: Declaration) -> float:
         raise InvalidArgument(f"{name} must be a number of at least {minimum}, not {value!r}")
     if value > maximum:
         raise InvalidArgument(f"{name} must be at most {maximum}, not {value!r}")
-    return int(value) if type(declared.default) is int else value
+    # Rounded up, because 0 often means no limit.
+    return -int(-value // 1) if type(declared.default) is int else value
 
 
 def closest(word: str, known: Iterable[str]) -> str | None:

@@ -57,7 +57,9 @@ def test_a_damaged_compression_file_is_reported_with_its_path():
         marram.open("/db", env=env)
 
 
-@pytest.mark.parametrize(("given", "size"), [(1e9, 10**9), ("64mb", 64 << 20), ("2 GiB", 2 << 30)])
+@pytest.mark.parametrize(
+    ("given", "size"), [(1e9, 10**9), (0.5, 1), ("64mb", 64 << 20), ("2 GiB", 2 << 30)]
+)
 def test_a_size_may_be_a_float_or_text(given, size):
     found = marram.Options(max_bytes=given).max_bytes
 
