@@ -81,6 +81,29 @@ def test_a_count_after_a_range_deletion_is_kept_although_writes_came_in_between(
         assert engine_of(db).counts_at_once(0, 0)
 
 
+def test_a_count_stays_exact_if_another_begins_before_it_ends():
+    env = Pausing()
+    with open_lsm(env) as db:
+        flush(db, **{f"k{n:02}": b"v" for n in range(100)})
+        assert len(db) == 100
+        with db.batch() as batch:
+            batch.delete_range(b"k10", b"k20")
+
+        def give_up():
+            raise TimeoutError
+
+        def overwrite_and_begin_another():
+            if env.pauses == 1:
+                db.put(b"k50", b"again")
+                env.meanwhile = give_up
+                with pytest.raises(TimeoutError):
+                    count(db.store, Counted(0))
+
+        env.pauses, env.meanwhile = 0, overwrite_and_begin_another
+        assert count(db.store, Counted(0))[0] == 90
+        assert engine_of(db).counts_at_once(0, 0)
+
+
 @pytest.mark.parametrize("seed", range(deep(60)))
 def test_every_count_is_one_that_the_store_had_during_the_call(seed):
     chance, env = random.Random(seed), Pausing()

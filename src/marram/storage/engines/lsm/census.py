@@ -53,6 +53,9 @@ def next_step(engine: LsmEngine, pin: LsmPin, physical: int) -> CountingStep | N
         older = counts.exact_or_none(tree.frozen, engine.table_counts, physical)
         if older is None or not tallies[0].is_unknown:
             return None  # a frozen memtable's tally is unknown; it will soon be flushed
+        if physical in engine.editor.recounting:
+            return None  # that count relies on the keys written since its snapshot staying unsure
+        engine.editor.recounting.add(physical)
         tallies[0].make_all_sure()
         assumed = older[0] + tallies[0].keys, older[1] + tallies[0].volatile
         return partial(count_active, engine, tree, pin, physical, assumed)
@@ -116,10 +119,14 @@ def count_active(
 
     assumed: the sum of the tables' count and all tallies, at the snapshot.
     """
-    keys, volatile = count_rows(engine.tables, tree, physical, pin=pin, lock=lock, pause=pause)
-    with lock, engine.counting:
-        tally = pin.memtable.tallies[physical]
-        if tally.is_unknown and pin.has_newest_ranges():
-            tally.keys += keys - assumed[0]
-            tally.volatile += volatile - assumed[1]
-            tally.is_unknown = False
+    editor = engine.editor
+    try:
+        found = count_rows(engine.tables, tree, physical, pin=pin, lock=lock, pause=pause)
+        with lock, engine.counting:
+            tally = pin.memtable.tallies[physical]
+            if tally.is_unknown and pin.has_newest_ranges():
+                tally.keys += found[0] - assumed[0]
+                tally.volatile += found[1] - assumed[1]
+                tally.is_unknown = False
+    finally:
+        editor.recounting.discard(physical)

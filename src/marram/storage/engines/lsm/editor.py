@@ -36,6 +36,7 @@ class TreeEditor:
     generation: the number of the current manifest. next_table: the next free number for a table or
     a blob. flushed_bytes: how much flushes have written since the store was opened.
     drifts: by physical keyspace; guarded by the engine's lock `counting`.
+    recounting: the physical keyspaces for which census.count_active() is under way.
     """
 
     def __init__(self, engine: LsmEngine, generation: int, loaded: LoadedManifest) -> None:
@@ -44,6 +45,7 @@ class TreeEditor:
         self.flushed_bytes: int = 0
         self.drifts: list[counts.Drift] = []
         self.forget_drifts()
+        self.recounting: set[int] = set()
         self._engine = engine
         self._lock = threading.Lock()
         self._loaded: LoadedManifest | None = loaded  # until resume()
