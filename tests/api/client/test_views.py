@@ -270,6 +270,19 @@ def test_a_view_neither_lists_nor_clears_collections(store, db, monkeypatch):
         db.keys_of(b"{v}/")
 
 
+def test_a_view_counts_and_clears_for_a_user_who_may_only_scan(tmp_path):
+    rules = b"ACL SETUSER default -snapshot|count -snapshot|keys"
+    with opened("RemoteDB", tmp_path) as db:
+        db.call(Call([rules.split()], calls.read_ok))
+        with pytest.raises(marram.ServerError, match="NOPERM"):
+            db.keys_of("set")
+        names = view(db, str, int)
+        names.update(a=1, c=3)
+        assert len(names) == 2
+        names.clear()
+        assert list(names) == []
+
+
 def test_a_view_counts_and_clears_on_a_server_of_an_earlier_release(tmp_path, monkeypatch):
     unknown = Call([(b"SNAPSHOT", b"LATER")], calls.read_ok)
     for name in ("snapshot_count", "snapshot_keys"):

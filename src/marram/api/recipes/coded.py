@@ -183,13 +183,17 @@ class Coded(Generic[K, V]):
 
 
 class unless_server_is_older:
-    """Leaves a `with` block if the server is of a release that can't count or list a range."""
+    """Leaves a `with` block if the server is of a release that can't count or list a range.
+
+    Also if the user's ACL rules were written for such a release, and so don't allow these commands.
+    """
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
-        return isinstance(error, ServerError) and "unknown subcommand" in str(error)
+        refusals = "unknown subcommand", "no permissions to run the 'snapshot|"
+        return isinstance(error, ServerError) and any(words in str(error) for words in refusals)
 
 
 def gaps(
