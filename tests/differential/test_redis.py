@@ -99,7 +99,8 @@ def test_rows_agree_with_command_info(redis: Connection) -> None:
         (info,) = redis.ask(b"COMMAND", b"INFO", name)
         assert info is not None, name
         their_flags = {getattr(flag, "text", flag) for flag in info[2]}
-        assert (row.arity, *row.keys) == (info[1], *info[3:6]), name
+        arity = -abs(info[1]) if name in (b"zrank", b"zrevrank") else info[1]  # 7.2 adds WITHSCORE
+        assert (row.arity, *row.keys) == (arity, *info[3:6]), name
         assert row.flags == their_flags, name
         for sub in row.subcommands:
             (theirs,) = [s for s in info[9] if s[0].decode() == sub.name]

@@ -167,7 +167,8 @@ def test_a_url_refuses_no_client_while_a_killed_owner_is_replaced(
             assert client.info("server")["process_id"] == pid
     finally:
         may_start.set()
-        shutil.rmtree(path)
+        # The owner replaces a file of its own that is removed, so one pass may not be enough.
+        wait_until(lambda: shutil.rmtree(path, ignore_errors=True) or not path.exists())
         link.unlink()
     wait_until(lambda: str(path) not in keeper._keepers)
     assert not path.exists()

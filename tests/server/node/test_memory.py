@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from marram import compiled
 from marram.errors import OutOfMemory
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.storage.engines.engine import LARGE_BYTES
@@ -46,7 +47,10 @@ def test_a_hash_that_has_to_be_copied_or_enlarged(world: World, client: Client) 
 
     with world.store.lock:
         pin = world.store.engine.snapshot(world.store.last)
-    check_refused(world, client, "HSET", "h", "0", "new")
+    if compiled.state() == "compiled":  # the copy shares what does not change
+        assert client("HSET", "h", "0", "new") == 0
+    else:
+        check_refused(world, client, "HSET", "h", "0", "new")
     world.store.release(pin)
     replies = [client("HSET", "h", at, "v") for at in range(10_900, 10_930)]
     world.machine.free_memory *= 2

@@ -592,7 +592,7 @@ def test_live_logs_of_two_courses_are_not_replayed_one_behind_the_other() -> Non
     open_store(one.crash_clone(1.0, 0)).close()
     one.put_file(f"{DIRECTORY}/logfile.1", two.contents(f"{DIRECTORY}/logfile.1"))
 
-    with pytest.raises(Corruption, match="another history") as caught:
+    with pytest.raises(Corruption, match="history differs") as caught:
         open_store(one)
     assert caught.value.path == f"{DIRECTORY}/logfile.1"
     assert any("another history" in p for p in verify_directory(one, DIRECTORY).problems)
@@ -616,7 +616,7 @@ def test_a_tail_does_not_go_on_in_a_log_that_does_not_follow() -> None:
     env.put_file(path, other.contents(path))
     tail = store.history.tail(0)
     assert [frame.last_sequence for frame in tail.read(KEEP)][-1] == 2
-    with pytest.raises(Corruption, match="elsewhere") as caught:
+    with pytest.raises(Corruption, match="does not follow it") as caught:
         tail.read(KEEP)
     assert caught.value.path == path
     assert store.history.oldest == 2, "and nobody begins there any more"

@@ -33,7 +33,7 @@ from tests.simulated.disk import MemoryEnv
 
 DIRECTORY = "/db"
 STORE_ID = bytes(range(16))
-OPTIONS = Options(engine="lsm")
+OPTIONS = Options(engine="lsm", compression="none")
 
 
 def env_with_folder() -> MemoryEnv:
@@ -202,7 +202,7 @@ def test_what_a_failed_flush_left_is_replaced_and_can_be_removed() -> None:
 
 def test_a_store_made_in_bulk_has_its_rows_on_the_last_level_and_knows_its_counts() -> None:
     env = MemoryEnv()
-    options = Options(engine="lsm", memtable_bytes=64 * 1024)
+    options = Options(engine="lsm", compression="none", memtable_bytes=64 * 1024)
     origin = Origin(STORE_ID, 1, 5, 1000)
     rows = [(0, b"%05d" % n, bytes(100), 0, 0) for n in range(3000)]
     rows += [(3, b"k", b"v", 10**15, 0)]
