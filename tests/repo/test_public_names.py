@@ -48,9 +48,6 @@ LOST = {
 }
 """What is not as a release had it, by the beginning of its line, and why that was accepted."""
 
-RENAMED = {"timeout_s": "timeout", "seconds": "ttl"}
-"""Arguments whose place a new name has taken. By name they are accepted as before."""
-
 MADE_BY_PROGRAMS = {"Acks", "Batch", "Codec", "Options", "Position"}
 """Classes whose arguments are public; all others are made by functions and methods."""
 
@@ -150,7 +147,7 @@ def takes(function: Callable[..., Any], arguments: str) -> bool:
     except TypeError:
         return False
     given_as = {name: old for name, old in found.items() if isinstance(old, str)}
-    return all(name in (old, RENAMED.get(old)) for name, old in given_as.items())
+    return all(name == old for name, old in given_as.items())
 
 
 def test_the_names_of_earlier_releases_are_there(tmp_path: Path) -> None:

@@ -361,14 +361,14 @@ class RemoteMethods(ABC):
         return None if left_ms == -1 else left_ms / 1000
 
     def expire(
-        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+        self, key: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
     ) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-        seconds: the former name of `ttl`.
+        seconds: another name of `ttl`.
         """
         if self._home is None:
-            return block_on(self._db.expire(key, ttl, seconds=seconds))
+            return block_on(self._db.expire(key, seconds, ttl=ttl))
         left_ms = expiry_ms(ttl, seconds)
         key = checked_key(key)
         command = (b"PEXPIRE", key, b"%d" % left_ms)

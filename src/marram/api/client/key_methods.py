@@ -120,11 +120,11 @@ class AsyncKeyMethods(ABC):
         return None if left_ms == -1 else left_ms / 1000
 
     async def expire(
-        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+        self, key: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
     ) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-        seconds: the former name of `ttl`.
+        seconds: another name of `ttl`.
         """
         left_ms = expiry_ms(ttl, seconds)
         key = checked_key(key)

@@ -76,13 +76,13 @@ class AsyncDBKeyMethods(ABC):
         return await self._run(self._db.ttl, key)
 
     async def expire(
-        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+        self, key: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
     ) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-        seconds: the former name of `ttl`.
+        seconds: another name of `ttl`.
         """
-        return await self._run(self._db.expire, key, ttl, seconds=seconds)
+        return await self._run(self._db.expire, key, seconds, ttl=ttl)
 
     async def persist(self, key: bytes) -> bool:
         """Remove the time to live of `key`; return whether it had one."""

@@ -220,11 +220,11 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         return (deadline_ms - now_ms) / 1000 if deadline_ms else None
 
     def expire(
-        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+        self, key: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
     ) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-        seconds: the former name of `ttl`.
+        seconds: another name of `ttl`.
         """
         key = check_key(key, self._max_key)
         left_ms = expiry_ms(ttl, seconds)

@@ -119,12 +119,12 @@ def hash_increment(key: bytes, field: bytes, by: int = 1) -> Call[int]:
 
 
 def hash_expire(
-    key: bytes, field: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+    key: bytes, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
 ) -> Call[bool]:
     """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
 
     Setting the field again removes its time to live. The time is capped at a thousand years.
-    seconds: the former name of `ttl`.
+    seconds: another name of `ttl`.
     """
     left_ms = min(expiry_ms(ttl, seconds), _LONGEST_MS)
     command = [b"HPEXPIRE", key, b"%d" % left_ms, *_one(field)]

@@ -103,14 +103,14 @@ class HashMethods(Keyed[Run]):
         return self._run(calls.hash_increment(self.key, field, by))
 
     def expire(
-        self, field: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+        self, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
     ) -> bool:
         """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
 
         Setting the field again removes its time to live. The time is capped at a thousand years.
-        seconds: the former name of `ttl`.
+        seconds: another name of `ttl`.
         """
-        return self._run(calls.hash_expire(self.key, field, ttl, seconds=seconds))
+        return self._run(calls.hash_expire(self.key, field, seconds, ttl=ttl))
 
     def persist(self, field: bytes) -> bool:
         """Remove the time to live of `field`; return whether it had one."""
@@ -174,14 +174,14 @@ class AsyncHashMethods(Keyed[AsyncRun]):
         return await self._run(calls.hash_increment(self.key, field, by))
 
     async def expire(
-        self, field: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+        self, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
     ) -> bool:
         """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
 
         Setting the field again removes its time to live. The time is capped at a thousand years.
-        seconds: the former name of `ttl`.
+        seconds: another name of `ttl`.
         """
-        return await self._run(calls.hash_expire(self.key, field, ttl, seconds=seconds))
+        return await self._run(calls.hash_expire(self.key, field, seconds, ttl=ttl))
 
     async def persist(self, field: bytes) -> bool:
         """Remove the time to live of `field`; return whether it had one."""

@@ -218,7 +218,7 @@ class Lock:
         return self._waited.token
 
     def acquire(
-        self, timeout: Duration | None = NOT_GIVEN, *, timeout_s: Duration | None = NOT_GIVEN
+        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = NOT_GIVEN
     ) -> bool:
         """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 
@@ -227,7 +227,7 @@ class Lock:
 
         Raises InvalidArgument if this object already has the lock.
         """
-        return steps.finished(self._waited.acquire(timeout, timeout_s=timeout_s))
+        return steps.finished(self._waited.acquire(timeout_s, timeout=timeout))
 
     def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
@@ -276,15 +276,15 @@ class Queue(Generic[V]):
     def take(self) -> Job[V]: ...
 
     @overload
-    def take(self, timeout: Duration | None) -> Job[V] | None: ...
+    def take(self, timeout_s: Duration | None) -> Job[V] | None: ...
 
     @overload
     def take(
-        self, timeout: Duration | None = None, *, timeout_s: Duration | None
+        self, timeout_s: Duration | None = ..., *, timeout: Duration | None
     ) -> Job[V] | None: ...
 
     def take(
-        self, timeout: Duration | None = None, *, timeout_s: Duration | None = NOT_GIVEN
+        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = None
     ) -> Job[V] | None:
         """Wait for the next job and return it, or return None after `timeout` seconds.
 
@@ -293,7 +293,7 @@ class Queue(Generic[V]):
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        found = steps.finished(self._waited.take(timeout, timeout_s=timeout_s))
+        found = steps.finished(self._waited.take(timeout_s, timeout=timeout))
         return None if found is None else Job(found)
 
     def __iter__(self) -> Self:

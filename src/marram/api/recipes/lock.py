@@ -62,7 +62,7 @@ class AsyncLock:
         """The fencing token: higher than that of every earlier holder; 0 while not held."""
 
     async def acquire(
-        self, timeout: Duration | None = NOT_GIVEN, *, timeout_s: Duration | None = NOT_GIVEN
+        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = NOT_GIVEN
     ) -> bool:
         """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 

@@ -151,13 +151,13 @@ class AsyncQueue(Generic[V]):
     @overload
     async def take(self) -> AsyncJob[V]: ...
     @overload
-    async def take(self, timeout: Duration | None) -> AsyncJob[V] | None: ...
+    async def take(self, timeout_s: Duration | None) -> AsyncJob[V] | None: ...
     @overload
     async def take(
-        self, timeout: Duration | None = None, *, timeout_s: Duration | None
+        self, timeout_s: Duration | None = ..., *, timeout: Duration | None
     ) -> AsyncJob[V] | None: ...
     async def take(
-        self, timeout: Duration | None = None, *, timeout_s: Duration | None = NOT_GIVEN
+        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = None
     ) -> AsyncJob[V] | None:
         """Wait for the next job and return it, or return None after `timeout` seconds.
 

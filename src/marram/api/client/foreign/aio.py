@@ -250,11 +250,11 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return left_s
 
     async def expire(
-        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+        self, key: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
     ) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
 
-        seconds: the former name of `ttl`.
+        seconds: another name of `ttl`.
         """
         left_s = expiry_ms(ttl, seconds) / 1000
         if not left_s:
