@@ -18,10 +18,12 @@ from marram.api.client.foreign.engine import (
     Engine,
     Feed,
     Found,
+    Limits,
     Page,
     Range,
     Row,
 )
+from marram.api.handles.loading import Portion
 from marram.errors import Closed, Conflict, LogGone, Unsupported
 from marram.foundation.coding.position import Position
 
@@ -35,6 +37,7 @@ class DictEngine(Engine):
 
     name = "dict"
     lacks = LACKS
+    limits = Limits(Portion(128, 512 << 10), checked_keys=100, scans_backwards=False)
 
     def __init__(self) -> None:
         self._lock = threading.RLock()

@@ -29,6 +29,7 @@ from marram.foundation.options import options_from
 from marram.shared.opening import NEAR_BYTES
 from marram.shared.place import OwnerConnector
 from marram.storage.store.directory import prepare_directory
+from tests.api.client import postgres_server
 from tests.api.client.dict_engine import DictEngine
 from tests.api.client.etcd_server import shared_url
 from tests.api.client.spread import two_groups
@@ -42,8 +43,8 @@ FACES = ("DB", "RemoteDB", "AsyncDB", "AsyncRemoteDB")
 
 # Every method of a blocking client is that of the asynchronous one, waited for (client/sync.py), so
 # that one of the two is enough for these.
-FOREIGN = ("EtcdDB", "DictDB")
-"""The same API over etcd, and over the smallest engine that there can be."""
+FOREIGN = ("EtcdDB", "PostgresDB", "DictDB")
+"""The same API over etcd, over PostgreSQL, and over the smallest engine that there can be."""
 SHARED = ("SharedDB", "VisitedSharedDB", "AsyncSharedDB", "AsyncVisitedSharedDB")
 """marram's own in a shared directory: alone, and with a visitor who keeps a background owner."""
 APART = "GroupsDB"
@@ -238,6 +239,10 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
             return
         if face == "EtcdDB":
             yield Face(stack.enter_context(marram.connect(shared_url(), timeout_s=DEADLINE_S)))
+            return
+        if face == "PostgresDB":
+            url = postgres_server.shared().url(postgres_server.new_schema())
+            yield Face(stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S)))
             return
         if face == "GroupsDB":
             running, _ = stack.enter_context(two_groups(directory))

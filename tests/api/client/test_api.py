@@ -723,7 +723,7 @@ def test_a_closed_handle_refuses_everything_and_closes_again(face, tmp_path):
                 call()
 
 
-@pytest.mark.parametrize("face", ["DB", "RemoteDB", *SHARED[:2], "EtcdDB"])
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", *SHARED[:2], "EtcdDB", "PostgresDB"])
 def test_threads_share_a_handle(face, tmp_path):
     workers, times = 6, 5 if face == "EtcdDB" else 25
     with opened(face, tmp_path) as db:
@@ -753,7 +753,7 @@ def test_what_was_written_is_there_after_reopening(tmp_path):
         assert db.keys() == sorted(face.encode() for face in faces)
 
 
-@pytest.mark.parametrize("face", ["DB", "RemoteDB", *SHARED[:2], "EtcdDB"])
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", *SHARED[:2], "EtcdDB", "PostgresDB"])
 def test_the_blocking_faces_are_mappings(face, tmp_path):
     with opened(face, tmp_path) as found:
         check_mapping(found._db)

@@ -178,7 +178,7 @@ class History(RuleBasedStateMachine):
 
 @pytest.mark.parametrize(
     ("face", "options"),
-    [(face, {}) for face in ("DB", "AsyncDB", "RemoteDB", "DictDB", "EtcdDB")]
+    [(face, {}) for face in ("DB", "AsyncDB", "RemoteDB", "DictDB", "EtcdDB", "PostgresDB")]
     + [("DB", {"engine": "lsm", "memtable_bytes": 1000})],
 )
 def test_every_history_has_the_answers_of_a_dict(face: str, options: dict[str, Any]) -> None:

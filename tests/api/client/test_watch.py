@@ -25,7 +25,7 @@ def own(request: pytest.FixtureRequest, tmp_path: Any) -> Any:
         yield db
 
 
-@pytest.fixture(params=[*FACES, "EtcdDB"])
+@pytest.fixture(params=[*FACES, "EtcdDB", "PostgresDB"])
 def db(request: pytest.FixtureRequest, tmp_path: Any) -> Any:
     with opened(request.param, tmp_path) as db:
         yield db
@@ -97,7 +97,7 @@ def test_a_position_that_the_log_does_not_go_on_from_is_refused_or_a_snapshot_be
         db.watch(timeout_s=-1)
 
 
-@pytest.mark.parametrize("face", ["DB", "RemoteDB", "EtcdDB"])
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", "EtcdDB", "PostgresDB"])
 def test_closing_it_ends_a_wait_in_another_thread(face, tmp_path):
     with opened(face, tmp_path) as db:
         watch = db.watch()

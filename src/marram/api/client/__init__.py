@@ -49,7 +49,7 @@ Routing and connections:
     stream.py             an asyncio socket with pipelining
     tls.py                marrams://
     waiting.py            runs the client's coroutines on a plain thread
-    foreign/              the same methods over etcd
+    foreign/              the same methods over etcd and PostgreSQL
 
 Not here: the wire format (protocol/resp_client.py), and what a command does (marram.commands).
 Threading: RemoteDB from any thread; the asyncio classes on the loop that opened them.

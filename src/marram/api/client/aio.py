@@ -72,7 +72,7 @@ def connect_async(
 ) -> Opening[AsyncRemoteDB]:
     """Connect to a server: `async with marram.connect_async("marram://host:port") as db`.
 
-    url: as for connect(). An etcd:// URL gives the same methods over etcd.
+    url: as for connect(). An etcd:// or postgresql:// URL gives the same methods there.
     timeout: how long to wait for a server that sends nothing, in seconds; None for no limit.
     timeout_s: its former name.
 

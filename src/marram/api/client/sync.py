@@ -1,4 +1,4 @@
-"""connect() and RemoteDB: a handle on a server, a cluster or etcd, for threads.
+"""connect() and RemoteDB: a handle on a server, a cluster or a foreign engine, for threads.
 
 A RemoteDB wraps an asynchronous handle, and runs its coroutines on the calling thread (waiting.py).
 Most methods are generated (blocking.py). This file has the rest: how a thread runs a call, and the
@@ -56,7 +56,7 @@ def connect(
 
     For a cluster, list several nodes with commas between them; the client finds the leader.
     etcd://host[:port][/prefix] gives the same methods over etcd, except those that docs/etcd.md
-    lists.
+    lists. postgresql://user@host/database?schema=name gives them over PostgreSQL.
 
     timeout: how long to wait for a server that sends nothing, in seconds; None for no limit.
     max_connections: how many calls may be in flight at once; further threads wait. Each open
@@ -85,7 +85,7 @@ def handle(to: str | Target, timeout_s: float | None = 10.0, max_connections: in
     if isinstance(to, str) and is_foreign(to):
         from marram.api.client.foreign.aio import opened
 
-        return RemoteDB(opened(to, timeout_s), max_connections)
+        return RemoteDB(opened(to, timeout_s, max_connections), max_connections)
     target = parse_url(to) if isinstance(to, str) else to
     router = Router(target, timeout_s, partial(Pool, size=max_connections))
     return RemoteDB(AsyncRemoteDB(router, target.keyspace), max_connections)

@@ -1,10 +1,10 @@
 """Run the client's coroutines on a plain thread, without an event loop.
 
 The client's logic is written once, as coroutines. An event loop awaits them; a thread passes them
-to block_on(). That works because the shared coroutines wait only through until(), pause() and the
-transport, and all of these block the thread instead of suspending when block_on() is the driver.
+to block_on(). That works because the shared coroutines wait only through until(), pause(), Readiness
+and the transport, and all of these block the thread instead of suspending under block_on().
 
-Timeouts, the other class here, limits how long a call keeps looking for a lost server.
+Timeouts limits how long a call keeps looking for a lost server.
 
 Threading: any thread.
 """
@@ -12,6 +12,7 @@ Threading: any thread.
 from __future__ import annotations
 
 import asyncio
+import select
 import threading
 from asyncio import _get_running_loop
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -104,6 +105,38 @@ async def pause(seconds: float) -> None:
         posix_env().wait(seconds)
     else:
         await asyncio.sleep(seconds)
+
+
+class Readiness:
+    """Waits for a socket that a library reads and writes, on a thread or on an event loop."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._readable, self._either = select.poll(), select.poll()
+        self._readable.register(descriptor, select.POLLIN)
+        self._either.register(descriptor, select.POLLIN | select.POLLOUT)
+
+    def is_readable(self) -> bool:
+        """Return whether there is something to read, without waiting."""
+        return bool(self._readable.poll(0))
+
+    async def wait(self, wait_s: float | None, *, writes: bool = False) -> bool:
+        """Wait until it is readable, or with `writes` also writable; return False after wait_s."""
+        if _blocks():
+            wait_ms = None if wait_s is None else min(wait_s * 1000, 2**31 - 1)
+            return bool((self._either if writes else self._readable).poll(wait_ms))
+        loop, came = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self._descriptor, came.set)
+        if writes:
+            loop.add_writer(self._descriptor, came.set)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await came.wait()
+            return came.is_set()
+        finally:
+            loop.remove_reader(self._descriptor)
+            loop.remove_writer(self._descriptor)
 
 
 async def outcomes(

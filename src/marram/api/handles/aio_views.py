@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterable, Iterable
-from typing import Any, ClassVar, Protocol, Self, TypeVar, overload
+from typing import Any, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_watch import AsyncSource, AsyncWatch
 from marram.api.handles.hiding import Hiding
@@ -31,7 +31,10 @@ class AsyncScans(Hiding):
     __slots__ = ()
 
     _hidden = ("pool", "target")
-    _portion: ClassVar[Portion] = PORTION
+
+    @property
+    def _portion(self) -> Portion:
+        return PORTION
 
     async def load(
         self, items: Items | AsyncIterable[Pair], ttl: Duration | None = None, *, acks: Any = 0

@@ -1,4 +1,4 @@
-"""marram's API over a foreign engine, that is, a store that is not marram's. So far: etcd.
+"""marram's API over a foreign engine, that is, a store that is not marram's: etcd, PostgreSQL.
 
 These modules map the API's methods to the operations of such an engine; they don't use marram's
 wire protocols. They are imported only when a URL names the engine.
@@ -11,6 +11,13 @@ wire protocols. They are imported only when a URL names the engine.
     watch.py          the change feed
     etcd.py           the engine for etcd's v3 API
     etcd_channels.py  its connections and errors
+
+    postgres.py             the engine for PostgreSQL
+    postgres_url.py         postgresql://user@host/database?schema=name
+    postgres_sql.py         its tables and statements
+    postgres_connection.py  one connection: the session, the schema's migration, errors
+    postgres_pool.py        the pool of connections, and retries
+    postgres_feed.py        its change feed, and LISTEN
 
 To add an engine, put a file beside etcd.py, and add a row to ENGINES.
 
@@ -35,10 +42,20 @@ class Known(NamedTuple):
     port: int
 
 
-ENGINES: Final = {"etcd": Known("marram.api.client.foreign.etcd", "EtcdEngine", "grpc", 2379)}
-"""The engines by URL scheme. A scheme with an "s" appended means TLS."""
+ENGINES: Final = {
+    "etcd": Known("marram.api.client.foreign.etcd", "EtcdEngine", "grpc", 2379),
+    "postgresql": Known("marram.api.client.foreign.postgres", "PostgresEngine", "postgres", 5432),
+}
+"""The engines by URL scheme."""
+
+
+def is_postgres(url: str) -> bool:
+    """Return whether a URL names PostgreSQL."""
+    return url.startswith(("postgresql://", "postgres://"))
 
 
 def is_foreign(url: str) -> bool:
     """Return whether a URL names a foreign engine."""
-    return isinstance(url, str) and url.partition("://")[0].removesuffix("s") in ENGINES
+    return isinstance(url, str) and (
+        is_postgres(url) or url.partition("://")[0] in ("etcd", "etcds")
+    )

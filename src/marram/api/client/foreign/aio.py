@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import wraps
 from importlib import import_module
 from typing import Any, NoReturn, Self, TypeVar, overload
@@ -28,9 +29,10 @@ from marram.api.client.calls import (
     checked_key,
     checked_value,
 )
-from marram.api.client.foreign import ENGINES
+from marram.api.client.foreign import ENGINES, is_postgres
 from marram.api.client.foreign.engine import Commit, Engine, Row
 from marram.api.client.foreign.keys import Changes, Keys, Pages, View, has_room, value_of
+from marram.api.client.foreign.postgres_url import parse_postgres_url
 from marram.api.client.foreign.url import ForeignTarget, parse_foreign_url
 from marram.api.client.foreign.views import (
     AsyncForeignBatch,
@@ -63,8 +65,6 @@ from marram.storage.store.counting import type_number
 T = TypeVar("T")
 K = TypeVar("K", bound=AsyncKeyMethods)
 
-_KEYS_A_COMMIT = 100  # etcd takes 128
-
 
 def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
     """Create the engine for a target.
@@ -82,9 +82,10 @@ def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
     return engine
 
 
-def opened(url: str, timeout_s: float | None) -> AsyncForeignDB:
+def opened(url: str, timeout_s: float | None, max_connections: int = 16) -> AsyncForeignDB:
     """Return a handle that connects on first use. Raises as engine_at()."""
-    target = parse_foreign_url(url)
+    parsed = parse_postgres_url(url) if is_postgres(url) else parse_foreign_url(url)
+    target = replace(parsed, max_connections=max_connections)
     return AsyncForeignDB(target, engine_at(target, timeout_s), timeout_s)
 
 
@@ -127,8 +128,6 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     """A handle on the keys below a prefix of a foreign engine, for asyncio."""
 
     __slots__ = ("_keys", "target", "timeout_s")
-
-    _portion = Portion(128, 512 << 10)  # etcd takes 128 writes and 1.5 MiB in one commit
 
     def __init__(self, target: ForeignTarget, engine: Engine, timeout_s: float | None) -> None:
         """Use marram.connect_async()."""
@@ -327,7 +326,8 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         left_s = expiry_ms(ttl, NOT_GIVEN) / 1000
         wanted = [checked_key(key) for key in keys]
         found: list[bool] = []
-        while part := wanted[len(found) : len(found) + _KEYS_A_COMMIT]:
+        at_once = self._keys.engine.limits.checked_keys
+        while part := wanted[len(found) : len(found) + at_once]:
             rows, changes, unchanged = (await self._keys.read(part)).rows, Changes(), {}
             for key, row in zip(part, rows, strict=True):
                 if row is not None:
@@ -496,6 +496,10 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         raise Unsupported(f"{self._keys.engine.name} has no {name}")
 
     # -- private -----------------------------------------------------------------------------------
+
+    @property
+    def _portion(self) -> Portion:
+        return self._keys.engine.limits.portion
 
     def _check_acks(self, acks: int | Acks) -> None:
         if acks and checked_acks(acks).replicas:

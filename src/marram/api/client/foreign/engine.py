@@ -10,8 +10,7 @@ API refuses that.
   acknowledged before the call.
 * A commit is applied completely or not at all, and at most once. If the engine can't tell whether
   it was applied, it raises OutcomeUnknown.
-* A method waits only through until() and pause() (client/waiting.py), so that one class serves
-  threads and event loops.
+* A method waits only through client/waiting.py, so that one class serves threads and event loops.
 
 Rule engine-ranges-not-empty: a range that is passed to an engine has room for a key. Its stop is
 greater than its start, and greater than b"\0", the smallest possible key.
@@ -25,6 +24,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from marram.api.handles.loading import Portion
 from marram.foundation.coding.position import Position
 
 T = TypeVar("T")
@@ -32,6 +32,18 @@ T_co = TypeVar("T_co", covariant=True)
 
 Range = tuple[bytes, bytes | None]
 """The keys in [start, stop). A stop of None means no upper bound."""
+
+
+class Limits(NamedTuple):
+    """The sizes in which the API hands work to an engine.
+
+    portion: the size of a commit of load(). checked_keys: how many keys the API reads at once if
+    each becomes a precondition. scans_backwards: whether a page in reverse is as cheap as forwards.
+    """
+
+    portion: Portion
+    checked_keys: int
+    scans_backwards: bool
 
 
 class Row(NamedTuple):
@@ -122,6 +134,7 @@ class Engine(Protocol):
     """
 
     name: str
+    limits: Limits
     lacks: Mapping[str, str]
     """The features that it does not support, by the API's names, each with a reason or advice."""
 

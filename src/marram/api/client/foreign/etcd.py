@@ -28,6 +28,7 @@ from marram.api.client.foreign.engine import (
     Engine,
     Feed,
     Found,
+    Limits,
     Page,
     Range,
     Row,
@@ -35,6 +36,7 @@ from marram.api.client.foreign.engine import (
 from marram.api.client.foreign.etcd_channels import EtcdChannels, Failure
 from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.waiting import until
+from marram.api.handles.loading import Portion
 from marram.errors import Conflict, Error, LogGone, ServerError
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
@@ -68,6 +70,8 @@ class EtcdEngine(Engine):
 
     name = "etcd"
     lacks: Mapping[str, str] = LACKS
+    # etcd takes 128 operations and 1.5 MiB in one commit.
+    limits = Limits(Portion(128, 512 << 10), checked_keys=100, scans_backwards=False)
 
     def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
         self._channels = EtcdChannels(target, timeout_s)

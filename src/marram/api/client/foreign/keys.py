@@ -211,7 +211,7 @@ class Pages:
     out to be long, it is read forwards once, to split the rest into ranges of one page.
     """
 
-    __slots__ = ("_fetched", "_keys", "_slices", "_splits", "_view", "changed")
+    __slots__ = ("_fetched", "_keys", "_rows", "_slices", "_splits", "_view")
 
     def __init__(self, keys: Keys, slices: Slices, view: View) -> None:
         self._keys = keys
@@ -219,21 +219,26 @@ class Pages:
         self._view = view
         self._fetched = 0  # pages
         self._splits: list[bytes] = []  # ascending keys of the range that is still to be read
-        self.changed: dict[bytes, int] = {}
+        self._rows: list[Row] = []  # the last page
+
+    @property
+    def changed(self) -> dict[bytes, int]:
         """The last page's keys, with the sequence of the last change of each."""
+        return {row.key: row.changed for row in self._rows}
 
     async def fetch(self) -> list[Pair] | None:
         """The next chunk; None at the end."""
         slices, at = self._slices, self._view.at
         if slices.done:
             return None
-        if slices.reverse and self._fetched == _LONG_SCAN_PAGES:
+        is_long = slices.reverse and self._fetched == _LONG_SCAN_PAGES
+        if is_long and not self._keys.engine.limits.scans_backwards:
             self._splits = await self._find_splits()
         low = self._splits[-1] if self._splits else slices.low
         page = await self._keys.scan(slices, low, at)
         self._fetched += 1
         self._view.position = self._view.position or page.at
-        self.changed = {row.key: row.changed for row in page.rows}
+        self._rows = page.rows
         rows = [(row.key, row.value) for row in page.rows]
         onward = None
         if page.more:

@@ -1,4 +1,4 @@
-"""URLs of foreign engines: etcd://[user:password@]host[:port][,host[:port]...][/prefix].
+"""ForeignTarget, and URLs of etcd: etcd://[user:password@]host[:port][,host[:port]...][/prefix].
 
 etcds:// is the same over TLS, and may name files as marrams:// does (client/url.py). All keys of
 the handle are stored below the prefix, followed by "/". Without a prefix the handle sees all keys.
@@ -20,7 +20,7 @@ from marram.api.client.url import address_of, hosts_of, query_of, tls_of
 from marram.errors import InvalidArgument
 
 _URL = re.compile(
-    rf"(?P<scheme>{'|'.join(ENGINES)})(?P<tls>s?)://"
+    r"(?P<scheme>etcd)(?P<tls>s?)://"
     r"(?:(?P<user>[^:@/]+):(?P<password>[^@/]*)@)?"
     r"(?P<hosts>[^/@?#\s]+)"
     r"(?:/(?P<prefix>[^?#\s]*))?"
@@ -30,7 +30,10 @@ _URL = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class ForeignTarget:
-    """A parsed URL of a foreign engine. hosts: host:port of each node that it names."""
+    """A parsed URL of a foreign engine. hosts: host:port of each node that it names.
+
+    max_connections: the handle's, for an engine that needs a connection for each call in flight.
+    """
 
     scheme: str
     hosts: tuple[str, ...]
@@ -38,6 +41,7 @@ class ForeignTarget:
     user: str = ""
     password: str = field(default="", repr=False)
     tls: Tls | None = None
+    max_connections: int = 16
 
     @property
     def url(self) -> str:

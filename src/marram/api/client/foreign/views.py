@@ -20,9 +20,6 @@ from marram.api.handles.pending import Overlay
 from marram.foundation.arguments import ended, to_bytes
 from marram.foundation.coding.position import Position
 
-_CHECKED_ROWS = 100
-"""The rows that a transaction's scan fetches at once. Each one becomes a check in the commit."""
-
 
 class AsyncForeignBatch(AsyncBatch):
     """A batch for a foreign engine."""
@@ -152,7 +149,8 @@ class AsyncForeignTransaction(AsyncTransaction):
         return value_of(row)
 
     def _chunks(self, wanted: ScanArguments) -> _Noted:
-        rest = Slices(*wanted._replace(chunk=min(wanted.chunk, _CHECKED_ROWS)))
+        at_once = self._keys.engine.limits.checked_keys  # each row becomes a check in the commit
+        rest = Slices(*wanted._replace(chunk=min(wanted.chunk, at_once)))
         pages = Pages(self._keys, rest.without_limit(), self._snapshot.view)
         overlay = self._log.read_range(rest.low, rest.high)
         return _Noted(pages, Overlaid(pages, overlay, rest), self._shown, overlay)

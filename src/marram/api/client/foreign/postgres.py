@@ -1,0 +1,259 @@
+"""PostgreSQL as an engine: three tables, which docs/formats/postgres.md describes.
+
+* A position is (the schema's random epoch, sequence). A commit that conflicts or changes nothing
+  uses up a sequence too.
+* A read at a past position reads the newest state first, and asks the history only for what may
+  have changed since. So a snapshot holds no connection and no transaction open.
+* A lease is a key's deadline in ms since 1970, by the server's clock. grant() returns the time to
+  live as a negative number instead, which the commit converts; that saves a round trip.
+* An expired key is invisible at once. Handles that write or watch remove expired keys and old
+  history, in bounded steps; there is no background process.
+
+Not here: the SQL (postgres_sql.py), retries (postgres_pool.py), and the feed (postgres_feed.py).
+Threading: any thread, any event loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from psycopg.pq.abc import PGresult
+
+from marram.api.client.foreign import postgres_sql as sql
+from marram.api.client.foreign.engine import (
+    Commit,
+    Count,
+    Done,
+    Engine,
+    Found,
+    Limits,
+    Page,
+    Range,
+    Row,
+)
+from marram.api.client.foreign.postgres_connection import Statement, rows_of
+from marram.api.client.foreign.postgres_feed import Listener, PostgresFeed, check_kept
+from marram.api.client.foreign.postgres_pool import Pool
+from marram.api.client.foreign.postgres_sql import bigint, bigints, byteas
+from marram.api.client.foreign.postgres_url import PostgresTarget
+from marram.api.handles.loading import PORTION
+from marram.errors import Conflict, InvalidArgument, ReadOnly, ServerError, StoreFull
+from marram.foundation.coding.position import Position
+from marram.foundation.env import posix_env
+
+LACKS: Final = {
+    "acks": "the server's synchronous_commit and synchronous_standby_names decide that",
+    "backup": "use pg_dump or `marram dump`",
+    "call": "it is for marram's own servers",
+    "checkpoint": "the server makes its own",
+    "collections": "its values are strings; so no hash(), list(), set(), sorted_set()",
+    "compact": "autovacuum does that",
+    "follow": "use the server's own replication",
+    "keyspace": "connect with another schema instead",
+    "promote": "use the server's own failover",
+    "verify": "use pg_amcheck",
+}
+"""What PostgreSQL cannot do, or does by itself."""
+
+MAX_KEY_BYTES: Final = 2048  # an entry of a B-tree has at most 2,704
+MAX_COMMIT_BYTES: Final = 256 << 20  # a message has at most 1 GiB
+_PAST_ALL_KEYS: Final = b"\xff" * (MAX_KEY_BYTES + 1)
+_NEWEST: Final = 2**63 - 1
+_MAX_TTL_MS: Final = 2**62
+_RECENT_COMMITS: Final = 256  # up to here, reading all their changes beats a range's whole history
+_UPKEEP_NS: Final = 200 * 10**6
+_UPKEEP_ROWS: Final = 2 * PORTION.rows  # more than a commit of load() adds, so that it keeps up
+
+_row: Final = partial(tuple.__new__, Row)  # HOT: Row._make() without a Python frame
+
+
+class PostgresEngine(Engine):
+    """PostgreSQL. See engine.py for what each method promises."""
+
+    name = "PostgreSQL"
+    lacks: Mapping[str, str] = LACKS
+    limits = Limits(PORTION, checked_keys=1000, scans_backwards=True)
+
+    def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
+        self._pool = Pool(target, timeout_s)
+        self._listener = Listener(self._pool)
+        self._now_ns = posix_env().monotonic_ns
+        self._upkeep_at_ns = 0
+
+    async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
+        if len(keys) == 1:
+            (result,) = await self._pool.run((sql.GET, keys))
+            position, value = _position(result), result.get_value(0, 2)
+            rows: list[Row | None] = [None]
+            if value is not None:
+                rows[0] = _row((keys[0], value, _number(result, 3), _number(result, 4)))
+        else:
+            head, found = await self._rows((sql.GET_MANY, [byteas(keys)]))
+            position, rows = Position(head.lease, head.changed), _in_order(keys, found)
+        if not at or at >= position.sequence:
+            return Found(position, rows)
+        known = [row for row in rows if row is not None and row.changed <= at]
+        if len(known) < len(keys):
+            others = [*set(keys).difference(row.key for row in known)]
+            head, replaced = await self._rows((sql.GET_PAST, [byteas(others), bigint(at)]))
+            check_kept(at, head.changed)
+            rows = _in_order(keys, known + replaced)
+        return Found(position, rows)
+
+    async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
+        low, high = _bounds(within)
+        rest = bigint(limit + 1), bigint(at or _NEWEST)
+        head, rows = await self._rows((sql.SCAN[reverse], (low, high, *rest)))
+        newest = head.changed
+        if at and at < newest:
+            if len(rows) > limit:  # what lies beyond these rows is for a later page
+                low, high = (rows[-1].key, high) if reverse else (low, rows[-1].key)
+            text = sql.SCAN_PAST[reverse, newest - at <= _RECENT_COMMITS]
+            past, replaced = await self._rows((text, (low, high, *rest, bigint(newest))))
+            check_kept(at, past.changed)
+            if replaced:
+                rows = sorted(rows + replaced, reverse=reverse)
+        return Page(Position(head.lease, newest), rows[:limit], len(rows) > limit)
+
+    async def count(self, within: Range) -> Count:
+        (result,) = await self._pool.run((sql.COUNT, _bounds(within)))
+        return Count(_position(result), _number(result, 2))
+
+    async def unchanged(self, within: Range, since: int) -> Position | None:
+        (result,) = await self._pool.run((sql.UNCHANGED, (*_bounds(within), bigint(since))))
+        check_kept(since, _number(result, 2))
+        return _position(result) if result.get_value(0, 3) is None else None
+
+    async def commit(self, commit: Commit) -> Done:
+        puts = commit.puts
+        _check_size(puts)
+        await self._upkeep()  # first, so that its failure says nothing about this commit
+        if len(puts) == 1 and not (commit.deletes or commit.unchanged or commit.quiet):
+            ((key, value, lease),) = puts
+            put = sql.PUT, (key, value, bigint(lease))
+            head, _ = await self._pool.run(self._advance(), put, writes=True)
+            return Done(_position(head), 0)
+        head, checked, *_ = await self._pool.run(self._advance(), *_statements(commit), writes=True)
+        if not checked.ntuples:
+            raise Conflict("something that was read has changed or expired since")
+        return Done(_position(head), _number(checked, 0))
+
+    async def grant(self, ttl_ms: int) -> int:
+        return -min(ttl_ms, _MAX_TTL_MS)
+
+    async def left_s(self, lease: int) -> float | None:
+        left_ms = lease - await self.now_ms()
+        return left_ms / 1000 if left_ms > 0 else None
+
+    async def now_ms(self) -> int:
+        """Return the server's time, in ms since 1970."""
+        return _number((await self._pool.run((sql.NOW, ())))[0], 0)
+
+    async def watch(self, within: Range, after: int) -> PostgresFeed:
+        return PostgresFeed(self._pool, self._listener, self._upkeep, _bounds(within), after)
+
+    async def stats(self) -> dict[str, Any]:
+        (result,) = await self._pool.run((sql.STATS, ()))
+        return {
+            "durability": "sync",
+            "version": self._pool.version,
+            "history": {"oldest_sequence": _number(result, 0), "kept_s": _number(result, 1)},
+        }
+
+    def check_open(self) -> None:
+        self._pool.check_open()
+
+    def close(self) -> None:
+        self._pool.close()
+
+    async def _rows(self, statement: Statement) -> tuple[Row, list[Row]]:
+        """Return the row with the head's two columns (as changed and lease), and the other rows."""
+        rows = rows_of((await self._pool.run(statement))[0], _row)
+        return rows.pop(-1 if rows[0].key else 0), rows
+
+    def _advance(self) -> Statement:
+        return sql.ADVANCE_AND_NOTIFY if self._pool.notifies else sql.ADVANCE, ()
+
+    async def _upkeep(self) -> None:
+        """Remove some expired keys and old history, if it is time to look for them."""
+        if self._now_ns() < self._upkeep_at_ns:
+            return
+        self._upkeep_at_ns = self._now_ns() + _UPKEEP_NS
+        run, most = self._pool.run, [bigint(_UPKEEP_ROWS)]
+        ((has_expired, has_old),) = rows_of((await run((sql.DUE, ())))[0])
+        removed = []
+        with suppress(ReadOnly, ServerError, StoreFull):  # a role that only reads can still watch
+            if has_expired:
+                removed.append(
+                    (await run(self._advance(), (sql.EXPIRE, most), (sql.REMOVE, ())))[1]
+                )
+            if has_old:
+                await run((sql.RAISE_OLDEST, most))  # by itself, to hold the head row briefly
+                removed += await run((sql.TRIM, most))
+        if any(result.command_tuples == _UPKEEP_ROWS for result in removed):
+            self._upkeep_at_ns = 0  # there is more
+
+
+def _statements(commit: Commit) -> list[Statement]:
+    """Return the statements that follow ADVANCE. The first has a row if the checks passed."""
+    puts, deletes, unchanged, quiet = commit.puts, commit.deletes, commit.unchanged, commit.quiet
+    parameters: list[bytes] = []
+    if puts:
+        keys, values, leases = zip(*puts, strict=True)
+        parameters += byteas(keys), byteas(values), bigints(leases)
+    if deletes:
+        parameters += _disjoint(deletes)
+    if unchanged:
+        parameters += byteas([*unchanged]), bigints([*unchanged.values()])
+    if quiet:
+        parameters += *_disjoint(quiet), bigint(commit.since)
+    first = sql.commit(bool(puts), bool(deletes), bool(unchanged), bool(quiet)), parameters
+    return [first, (sql.REMOVE, ())] if deletes else [first]
+
+
+def _disjoint(ranges: Sequence[Range]) -> tuple[bytes, bytes]:
+    """Merge the ranges that overlap, and return the arrays of their starts and stops."""
+    lows: list[bytes] = []
+    highs: list[bytes] = []
+    for low, high in sorted(map(_bounds, ranges)):
+        if highs and low <= highs[-1]:
+            highs[-1] = max(highs[-1], high)
+        else:
+            lows.append(low)
+            highs.append(high)
+    return byteas(lows), byteas(highs)
+
+
+def _check_size(puts: Sequence[tuple[bytes, bytes, int]]) -> None:
+    size_bytes = 0
+    for key, value, _ in puts:
+        if len(key) > MAX_KEY_BYTES:
+            raise InvalidArgument(
+                f"a key has {len(key)} bytes, and PostgreSQL takes {MAX_KEY_BYTES}; use its hash"
+            )
+        size_bytes += len(key) + len(value)
+    if size_bytes > MAX_COMMIT_BYTES:
+        raise InvalidArgument(f"PostgreSQL takes {MAX_COMMIT_BYTES >> 20} MiB at once; split it")
+
+
+def _bounds(within: Range) -> tuple[bytes, bytes]:
+    start, stop = within
+    return start, _PAST_ALL_KEYS if stop is None else stop
+
+
+def _in_order(keys: Sequence[bytes], rows: list[Row]) -> list[Row | None]:
+    by_key = {row.key: row for row in rows}
+    return [by_key.get(key) for key in keys]
+
+
+def _number(result: PGresult, column: int) -> int:
+    """Return a bigint of the first row that is not negative."""
+    return int.from_bytes(result.get_value(0, column) or b"")
+
+
+def _position(result: PGresult) -> Position:
+    """Return the position in the first two columns."""
+    return Position(_number(result, 0), _number(result, 1))

@@ -1,0 +1,283 @@
+"""One connection to PostgreSQL: its session, the schema's migration, and what its errors mean.
+
+psycopg connects; statements then go through its wrapper of libpq, which never blocks. So one class
+serves threads and event loops. The statements of one run() are sent together, and are one
+transaction: it takes one round trip, and no lock is held while the server waits for the client.
+
+Not here: which connection a call gets, and retries (postgres_pool.py).
+Threading: a connection is used by one thread or task at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import ceil
+from typing import Any, Final
+
+import psycopg
+from psycopg import pq
+from psycopg.adapt import Transformer
+from psycopg.pq.abc import PGresult
+
+from marram.api.client.foreign import postgres_sql as sql
+from marram.api.client.foreign.postgres_url import PostgresTarget
+from marram.api.client.waiting import Readiness, block_on
+from marram.errors import (
+    ConnectionLost,
+    Error,
+    InvalidArgument,
+    ReadOnly,
+    ServerError,
+    StoreFull,
+    UnsupportedFormat,
+)
+from marram.foundation.env import posix_env
+
+Statement = tuple[str, Sequence[bytes]]
+"""SQL, and its parameters in binary format."""
+
+_SETTINGS: Final = {
+    # Stricter levels are correct too, but a commit that waited for the head row must start again.
+    "default_transaction_isolation": "read committed",
+    # Every statement is written for an index. A plan is kept, and must still fit when a table that
+    # was empty has grown.
+    "plan_cache_mode": "force_generic_plan",
+    "enable_seqscan": "off",
+    "enable_bitmapscan": "off",
+    "enable_hashjoin": "off",
+    "enable_mergejoin": "off",
+    "max_parallel_workers_per_gather": "0",
+    "jit": "off",
+    # A client whose machine fails while it sends a large commit holds the head row until then.
+    "tcp_keepalives_idle": "10",
+    "tcp_keepalives_interval": "2",
+    "tcp_keepalives_count": "3",
+}
+"""Settings of the session, for PostgreSQL and for YugabyteDB, which has its planner."""
+
+_GRACE_S: Final = 1.0  # the server's own timeout comes first, because its outcome is known
+_CREATE_TRIES: Final = 10
+_EPOCHS: Final = 2**31
+
+_RETRIED: Final = ("40001", "40P01")  # serialization failure, deadlock
+_CREATED_MEANWHILE: Final = ("23505", "42P06", "42P07", "42710", *_RETRIED)
+_IN_DOUBT: Final = ("08", "40003", "57P", "58", "XX")
+_REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba", "permission")
+
+_SYNC: Final = int(pq.ExecStatus.PIPELINE_SYNC)
+_FAILED: Final = int(pq.ExecStatus.FATAL_ERROR)
+_BINARY: Final = [[1] * count for count in range(11)]
+
+
+class Refused(Exception):
+    """The server has rolled the transaction back. state: the SQLSTATE."""
+
+    def __init__(self, state: str, text: str) -> None:
+        super().__init__(f"PostgreSQL: {text} (SQLSTATE {state})")
+        self.state: str = state
+        self.is_transient: bool = state in _RETRIED
+
+    def error(self) -> Error:
+        """Return the exception for the caller."""
+        if self.state == "53100":
+            return StoreFull(f"{self}; free some space on the server")
+        if self.state == "25006":
+            return ReadOnly(f"{self}; connect to the primary")
+        if self.state == "57014":
+            return ServerError(f"{self}; nothing has changed; connect with a longer timeout")
+        return InvalidArgument(str(self)) if self.state[:2] == "54" else ServerError(str(self))
+
+
+class _Session(psycopg.Connection[Any]):
+    def __del__(self) -> None:
+        """Don't warn: after fork() the child drops its parent's connections without closing."""
+
+
+class Connection:
+    """A session whose search path is the store's schema."""
+
+    def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
+        """Connect, and create or migrate the tables. This blocks.
+
+        Raises ConnectionLost, UnsupportedFormat, and ServerError for a refused login.
+        """
+        self._session = _connect(target, timeout_s)
+        self._wait_s = None if timeout_s is None else timeout_s + _GRACE_S
+        self._libpq = self._session.pgconn
+        self._socket = Readiness(self._libpq.socket)
+        self._prepared: dict[str, bytes] = {}
+        self.version: str = ""
+        self.notifies: bool = False
+        try:
+            self._libpq.enter_pipeline_mode()
+            block_on(self._set_up(target, timeout_s))
+        except BaseException as error:
+            self.close()
+            if isinstance(error, Refused):
+                raise error.error() from None
+            raise
+
+    async def run(self, statements: Sequence[Statement]) -> list[PGresult]:
+        """Run statements as one transaction, and return their results.
+
+        Raises Refused; or ConnectionLost, and then the transaction may have committed.
+        """
+        libpq, prepared = self._libpq, self._prepared
+        try:
+            for text, _ in statements:
+                if text not in prepared:
+                    name = b"marram%d" % len(prepared)
+                    libpq.send_prepare(name, text.encode())
+                    await self._results()
+                    prepared[text] = name
+            for text, parameters in statements:
+                libpq.send_query_prepared(prepared[text], parameters, _BINARY[len(parameters)], 1)
+            return await self._results()
+        except psycopg.OperationalError as error:
+            raise ConnectionLost(f"PostgreSQL: {_first_line(error)}") from None
+
+    async def is_notified(self, wait_s: float) -> bool:
+        """Wait for notifications; return whether any came. Raises ConnectionLost."""
+        came = False
+        try:
+            if await self._socket.wait(wait_s):
+                self._libpq.consume_input()
+            while self._libpq.notifies():
+                came = True
+        except psycopg.OperationalError as error:
+            raise ConnectionLost(f"PostgreSQL: {_first_line(error)}") from None
+        return came
+
+    def is_stale(self) -> bool:
+        """Return whether the server has sent something unasked, as it does when it hangs up."""
+        return self._socket.is_readable()
+
+    def close(self) -> None:
+        """Close the connection; idempotent."""
+        self._session.close()
+
+    async def _results(self) -> list[PGresult]:
+        """End the transaction, and wait for the results of what was sent."""
+        libpq, results = self._libpq, []
+        libpq.pipeline_sync()
+        while libpq.flush():
+            await self._wait(writes=True)
+            libpq.consume_input()
+        failure = None
+        while True:
+            while libpq.is_busy():
+                await self._wait(writes=False)
+                libpq.consume_input()
+            result = libpq.get_result()
+            if result is None:  # between the results of two statements
+                if libpq.status:
+                    raise ConnectionLost("PostgreSQL closed the connection")
+            elif (status := result.status) == _SYNC:
+                break
+            elif status == _FAILED:
+                failure = failure or _refusal(result)
+            else:
+                results.append(result)
+        if failure is not None:
+            raise failure
+        return results
+
+    async def _wait(self, *, writes: bool) -> None:
+        if not await self._socket.wait(self._wait_s, writes=writes):
+            raise ConnectionLost(f"PostgreSQL has not answered for {self._wait_s:g} s")
+
+    async def _rows(self, text: str, *parameters: bytes) -> list[Any]:
+        return rows_of((await self.run([(text, parameters)]))[0])
+
+    async def _set_up(self, target: PostgresTarget, timeout_s: float | None) -> None:
+        ((self.version,),) = await self._rows("SELECT version()")
+        is_yugabyte = "-YB-" in self.version
+        self.notifies = target.listens and not is_yugabyte and "CockroachDB" not in self.version
+        timeout_ms = min(ceil(1000 * (timeout_s or 0)), 2**31 - 1)
+        settings = {"search_path": f'"{target.schema}"', "statement_timeout": str(timeout_ms)}
+        if "CockroachDB" not in self.version:
+            settings |= _SETTINGS
+        await self.run([(sql.SET, (k.encode(), v.encode())) for k, v in settings.items()])
+        for left in reversed(range(_CREATE_TRIES)):
+            try:
+                return await self._migrate(target.schema, " ASC" if is_yugabyte else "")
+            except Refused as refused:
+                # IF NOT EXISTS does not wait for another session that creates the same.
+                if not left or refused.state not in _CREATED_MEANWHILE:
+                    raise
+                if self._libpq.transaction_status != pq.TransactionStatus.IDLE:
+                    await self._rows("ROLLBACK")
+
+    async def _migrate(self, schema: str, ascending: str) -> None:
+        """Bring the tables to this release's layout. If they have it, this only reads."""
+        newest = len(sql.MIGRATIONS)
+        if not await self._rows(sql.HAS_HEAD, schema.encode()):
+            if not await self._rows(sql.HAS_SCHEMA, schema.encode()):
+                await self._rows(f'CREATE SCHEMA IF NOT EXISTS "{schema}"')
+            await self._rows(sql.CREATE_HEAD)
+        if await self._rows(sql.LAYOUT) == [(newest,)]:
+            return
+        epoch = 1 + int.from_bytes(posix_env().random_bytes(4), "big") % (_EPOCHS - 1)
+        await self._rows(sql.INSERT_HEAD, sql.bigint(epoch))
+        await self._rows("BEGIN")
+        ((layout,),) = await self._rows(f"{sql.LAYOUT} FOR UPDATE")
+        if layout > newest:
+            raise UnsupportedFormat(
+                f"the schema {schema} has layout {layout}, and this release knows only {newest}; "
+                "upgrade marram"
+            )
+        for migration in sql.MIGRATIONS[layout:]:
+            for text in migration:
+                await self._rows(text.format(ascending=ascending))
+        await self._rows(sql.SET_LAYOUT, sql.bigint(newest))
+        await self._rows("COMMIT")
+
+
+def rows_of(result: PGresult, make: Callable[[Any], Any] = tuple) -> list[Any]:
+    """Decode the rows of a result. make: makes a row from the tuple of its columns."""
+    decoder = Transformer()
+    decoder.set_pgresult(result)
+    return decoder.load_rows(0, result.ntuples, make)
+
+
+def check_options(target: PostgresTarget) -> None:
+    """Raise InvalidArgument if the URL has an option that libpq does not know."""
+    known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
+    if not known.issuperset(name for name, _ in target.options):
+        # Not named, because it may be the rest of a password with an "&" in it.
+        raise InvalidArgument(
+            "the URL has an unknown option; it takes schema, listen, and libpq's, such as sslmode"
+        )
+
+
+def _connect(target: PostgresTarget, timeout_s: float | None) -> _Session:
+    parameters: dict[str, Any] = {
+        "fallback_application_name": "marram",
+        "target_session_attrs": "read-write",  # a standby lacks writes that were acknowledged
+        "connect_timeout": min(ceil(timeout_s or 0), 2**31 - 1),
+    }
+    try:
+        return _Session.connect(**parameters | target.parameters())
+    except (psycopg.Error, UnicodeError) as error:
+        text = f"can't connect to {target}: {_first_line(error)}"
+        is_refused = "FATAL" in text or "fe_sendauth" in text
+        if is_refused and any(part in _first_line(error) for part in _REFUSED_LOGIN):
+            raise ServerError(text) from None
+        is_lost = isinstance(error, psycopg.OperationalError)
+        raise (ConnectionLost if is_lost else InvalidArgument)(text) from None
+
+
+def _refusal(result: PGresult) -> Refused:
+    """Return the error of a result. Raises ConnectionLost if it leaves the outcome open."""
+    fields = pq.DiagnosticField
+    state, text, severity = (
+        (result.error_field(field) or b"").decode(errors="replace")
+        for field in (fields.SQLSTATE, fields.MESSAGE_PRIMARY, fields.SEVERITY_NONLOCALIZED)
+    )
+    if not state or state.startswith(_IN_DOUBT) or severity in ("FATAL", "PANIC"):
+        raise ConnectionLost(f"PostgreSQL: {text or 'the connection broke'}")
+    return Refused(state, text)
+
+
+def _first_line(error: Exception) -> str:
+    return str(error).strip().partition("\n")[0]

@@ -1,0 +1,153 @@
+"""The change feed of the PostgreSQL engine: it reads the history in the order of the sequences.
+
+It has no gaps, because sequences become visible in order (rule head-row-orders-commits). A feed
+polls; a notification only ends the pause between two polls, so a lost one delays and loses nothing.
+
+Threading: a feed's more() by one thread or task at a time, its close() from any thread. One thread
+for each engine receives the notifications, while feeds are waiting.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future, InvalidStateError
+from contextlib import closing, contextmanager, suppress
+from threading import Lock
+from typing import Final
+
+from marram.api.client.foreign import postgres_sql as sql
+from marram.api.client.foreign.engine import Change, Feed
+from marram.api.client.foreign.postgres_connection import Refused, rows_of
+from marram.api.client.foreign.postgres_pool import Pool
+from marram.api.client.waiting import Timeouts, block_on, until
+from marram.errors import Error, LogGone
+from marram.foundation.env import posix_env
+
+_POLL_S: Final = 0.05
+_LISTENING_POLL_S: Final = 0.25  # an expiry sends no notification until a poll has removed the key
+_LINGER_NS: Final = 5 * 10**9  # how long the listener stays after the last wait
+
+
+def check_kept(sequence: int, oldest: int) -> None:
+    """Raise LogGone if the history no longer reaches back to a sequence."""
+    if sequence < oldest:
+        raise LogGone(
+            f"the history starts at sequence {oldest}, after {sequence}; start again from a new "
+            "snapshot, or keep more with UPDATE marram_head SET history_s = ..."
+        )
+
+
+class Listener:
+    """Wakes the waiting feeds of an engine when a commit is announced."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._start_empty()
+
+    def _start_empty(self) -> None:
+        self._lock = Lock()
+        self._alarms: set[Future[None]] = set()  # guarded by _lock
+        self._is_running = False  # guarded by _lock
+        self._used_ns = 0
+        self._pid = posix_env().pid()
+
+    @contextmanager
+    def alarm(self) -> Iterator[Future[None]]:
+        """Yield a future that completes at the next notification."""
+        if self._pid != posix_env().pid():
+            self._start_empty()
+        alarm: Future[None] = Future()
+        with self._lock:
+            self._alarms.add(alarm)
+            self._used_ns = posix_env().monotonic_ns()
+        try:
+            yield alarm
+        finally:
+            with self._lock:
+                self._alarms.discard(alarm)
+
+    def start(self) -> None:
+        """Start listening, unless that has been done or the server has no LISTEN."""
+        with self._lock:
+            if self._pool.notifies and not self._is_running:
+                posix_env().start("marram-listen", self._listen)
+                self._is_running = True
+
+    def _listen(self) -> None:
+        pool, now_ns = self._pool, posix_env().monotonic_ns
+        try:
+            with suppress(Error, Refused), closing(pool.connect()) as connection:
+                block_on(connection.run([(f'LISTEN "{pool.target.schema}"', ())]))
+                self._wake()  # for the commits before LISTEN
+                while not pool.is_closed and now_ns() - self._used_ns < _LINGER_NS:
+                    if block_on(connection.is_notified(_LISTENING_POLL_S)):
+                        self._wake()
+        finally:
+            with self._lock:
+                self._is_running = False
+
+    def _wake(self) -> None:
+        with self._lock:
+            alarms = list(self._alarms)
+        for alarm in alarms:
+            _ring(alarm)
+
+
+class PostgresFeed(Feed):
+    """The changes in a range after a sequence. upkeep: removes expired keys, if it is time to."""
+
+    def __init__(
+        self,
+        pool: Pool,
+        listener: Listener,
+        upkeep: Callable[[], Awaitable[None]],
+        bounds: tuple[bytes, bytes],
+        after: int,
+    ) -> None:
+        self._pool = pool
+        self._listener = listener
+        self._upkeep = upkeep
+        self._bounds = bounds
+        self._after = after
+        self._is_open = True
+        self._alarm: Future[None] = Future()
+
+    async def more(self, wait_s: float | None) -> list[Change]:
+        timeouts = Timeouts(None)
+        until_ns = timeouts.end_of(wait_s)
+        while True:
+            with self._listener.alarm() as self._alarm:  # before the read, to miss no commit
+                if not self._is_open:
+                    return []
+                await self._upkeep()
+                changes = await self._read()
+                if changes or timeouts.is_over(until_ns):
+                    return changes
+                self._listener.start()
+                poll_s = _LISTENING_POLL_S if self._pool.notifies else _POLL_S
+                left_s = timeouts.left_s(until_ns)
+                with suppress(TimeoutError):
+                    await until(self._alarm, poll_s if left_s is None else min(poll_s, left_s))
+
+    def close(self) -> None:
+        self._is_open = False
+        _ring(self._alarm)
+
+    async def _read(self) -> list[Change]:
+        """Return the next changes; [] only if there are none up to the newest commit."""
+        while True:
+            (result,) = await self._pool.run(
+                (sql.CHANGES, (*self._bounds, sql.bigint(self._after)))
+            )
+            rows = rows_of(result)
+            oldest, last, newest = rows[0][:3]
+            check_kept(self._after, oldest)
+            self._after = last
+            changes = [Change(key, value, at) for *_, at, key, value in rows if key is not None]
+            if changes or last == newest:
+                return changes
+
+
+def _ring(alarm: Future[None]) -> None:
+    with suppress(InvalidStateError):
+        alarm.set_result(None)

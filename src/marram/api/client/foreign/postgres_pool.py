@@ -1,0 +1,182 @@
+"""The connections of a PostgreSQL engine, and the rules for sending a transaction again.
+
+* A transaction that the server rolled back for a serialization failure or a deadlock is sent again
+  until the handle's timeout has passed.
+* If a connection breaks, a read is sent once more. A write is not (rule write-sent-once).
+* A connection whose call was cancelled or timed out is closed, because its results are still due.
+
+Threading: any thread, any event loop. After fork() the child opens its own connections.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from concurrent.futures import Future
+from threading import Lock
+
+from psycopg.pq.abc import PGresult
+
+from marram.api.client.foreign.postgres_connection import (
+    Connection,
+    Refused,
+    Statement,
+    check_options,
+)
+from marram.api.client.foreign.postgres_url import PostgresTarget
+from marram.api.client.waiting import Timeouts, pause, until
+from marram.api.recipes.steps import backoff
+from marram.errors import Closed, ConnectionLost, OutcomeUnknown
+from marram.foundation.env import posix_env
+
+
+class Pool:
+    """At most target.max_connections connections; further calls wait for one."""
+
+    def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
+        check_options(target)
+        self.target: PostgresTarget = target
+        self.is_closed: bool = False
+        self.version: str = ""
+        """The server's version(), once a connection has been opened."""
+        self.notifies: bool = False
+        """Whether commits are announced with NOTIFY, once a connection has been opened."""
+        self._timeout_s = timeout_s
+        self._current_pid = posix_env().pid
+        self._start_empty()
+
+    def _start_empty(self) -> None:
+        self._lock = Lock()
+        self._idle: list[Connection] = []  # guarded by _lock
+        self._room = self.target.max_connections  # for calls; guarded by _lock
+        self._waiting: deque[Future[None]] = deque()  # guarded by _lock
+        self._pid = self._current_pid()
+
+    async def run(self, *statements: Statement, writes: bool = False) -> list[PGresult]:
+        """Run statements as one transaction, and return their results.
+
+        writes: whether it would do harm to run them twice. Then this may raise OutcomeUnknown.
+        """
+        try:
+            return await self._run_once(statements, writes)
+        except Refused as refused:
+            if not refused.is_transient:
+                raise refused.error() from None
+        timeouts, pause_s = Timeouts(self._timeout_s), backoff(0.002, 0.2)
+        while True:
+            await pause(pause_s())
+            try:
+                return await self._run_once(statements, writes)
+            except Refused as refused:
+                if not refused.is_transient:
+                    raise refused.error() from None
+                timeouts.lost(refused.error())
+
+    def connect(self) -> Connection:
+        """Open a connection that the caller owns. This blocks."""
+        connection = Connection(self.target, self._timeout_s)
+        self.version, self.notifies = connection.version, connection.notifies
+        return connection
+
+    def check_open(self) -> None:
+        """Raise Closed."""
+        if self.is_closed:
+            raise Closed("the handle was closed")
+        if self._pid != self._current_pid():
+            self._start_empty()  # psycopg does not close a connection of another process
+
+    def close(self) -> None:
+        """Close the idle connections now, and the others when their calls end; idempotent."""
+        if not self.is_closed:
+            self.check_open()
+            self.is_closed = True
+            self._close_idle()
+
+    async def _run_once(self, statements: Sequence[Statement], writes: bool) -> list[PGresult]:
+        self.check_open()
+        with self._lock:
+            turn: Future[None] | None = None
+            if self._room:
+                self._room -= 1
+            else:
+                self._waiting.append(turn := Future())
+        connection = None
+        try:
+            if turn is not None:
+                await until(turn)
+                self.check_open()
+            while True:
+                taken = self._take_idle()
+                used = taken or await self._open()
+                try:
+                    results = await used.run(statements)
+                    connection = used
+                    return results
+                except Refused as refused:
+                    # After a failover the old primary may be a standby; look for the new one.
+                    connection = None if refused.state == "25006" else used
+                    raise
+                except ConnectionLost as error:
+                    self._close_idle()  # they lead to the same server
+                    if writes:
+                        raise OutcomeUnknown(
+                            f"{error}; the write may or may not have happened"
+                        ) from None
+                    if taken is None:
+                        raise
+                finally:
+                    if connection is None:
+                        used.close()
+        finally:
+            self._leave(connection, turn)
+
+    def _take_idle(self) -> Connection | None:
+        while True:
+            with self._lock:
+                if not self._idle:
+                    return None
+                connection = self._idle.pop()
+            if not connection.is_stale():
+                return connection
+            connection.close()
+
+    async def _open(self) -> Connection:
+        """Connect on a thread, because resolving a name blocks."""
+        opened: Future[Connection] = Future()
+
+        def work() -> None:
+            try:
+                opened.set_result(self.connect())
+            except Exception as error:
+                opened.set_exception(error)
+
+        def discard(_: object) -> None:
+            if opened.exception() is None:
+                opened.result().close()
+
+        posix_env().start("marram-connect", work)
+        try:
+            return await until(opened)
+        except BaseException:
+            opened.add_done_callback(discard)
+            raise
+
+    def _leave(self, connection: Connection | None, turn: Future[None] | None) -> None:
+        """End a call: keep its connection, and pass its place to the call that has waited longest."""
+        with self._lock:
+            if connection is not None:
+                self._idle.append(connection)
+            if turn is not None and not turn.done():  # it was cancelled before it had a place
+                self._waiting.remove(turn)
+            elif self._waiting:
+                self._waiting.popleft().set_result(None)
+            else:
+                self._room += 1
+        if self.is_closed:
+            self._close_idle()
+
+    def _close_idle(self) -> None:
+        with self._lock:
+            idle, self._idle = self._idle, []
+        for connection in idle:
+            connection.close()

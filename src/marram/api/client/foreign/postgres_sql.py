@@ -1,0 +1,265 @@
+"""The tables and statements of the PostgreSQL engine. docs/formats/postgres.md explains them.
+
+marram_keys has the newest state, marram_history what each commit replaced, and the one row of
+marram_head the newest sequence.
+
+Rule head-row-orders-commits: a transaction that changes keys begins with ADVANCE, and so holds the
+lock of the head row until it ends. Sequences therefore become visible in order, and the later
+statements of the transaction see every earlier commit.
+
+The statements keep to what CockroachDB and YugabyteDB document too: no functions, triggers,
+advisory locks or transaction ids, and no statement changes one table twice. A statement that reads
+returns the head's columns with its rows, so that both are of one point in time.
+
+Threading: constants and pure functions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from struct import Struct
+from typing import Final
+
+# -- the layout ------------------------------------------------------------------------------------
+
+CREATE_HEAD: Final = """
+CREATE TABLE IF NOT EXISTS marram_head (
+    id bigint PRIMARY KEY CHECK (id = 1),
+    layout bigint NOT NULL,
+    epoch bigint NOT NULL,
+    sequence bigint NOT NULL,
+    oldest bigint NOT NULL,
+    history_s bigint NOT NULL CHECK (history_s BETWEEN 0 AND 1000000000)
+)"""
+INSERT_HEAD: Final = (
+    "INSERT INTO marram_head VALUES (1, 0, $1::bigint, 1, 1, 3600) ON CONFLICT DO NOTHING"
+)
+MIGRATIONS: Final = (
+    (
+        """
+CREATE TABLE IF NOT EXISTS marram_keys (
+    key bytea NOT NULL,
+    value bytea NOT NULL,
+    changed bigint NOT NULL,
+    deadline_ms bigint NOT NULL,
+    PRIMARY KEY (key{ascending})
+)""",
+        """
+CREATE INDEX IF NOT EXISTS marram_keys_deadline ON marram_keys (deadline_ms ASC)
+    WHERE deadline_ms > 0""",
+        """
+CREATE TABLE IF NOT EXISTS marram_history (
+    key bytea NOT NULL,
+    sequence bigint NOT NULL,
+    made_ms bigint NOT NULL,
+    is_delete boolean NOT NULL,
+    value bytea,
+    changed bigint,
+    deadline_ms bigint,
+    PRIMARY KEY (key{ascending}, sequence{ascending})
+)""",
+        """
+CREATE INDEX IF NOT EXISTS marram_history_sequence ON marram_history (sequence ASC)""",
+    ),
+)
+"""MIGRATIONS[n] turns layout n into n + 1. {ascending}: YugabyteDB hashes a key without ASC."""
+
+HAS_SCHEMA: Final = "SELECT 1 FROM pg_namespace WHERE nspname = $1::text"
+HAS_HEAD: Final = (
+    "SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = 'marram_head'"
+)
+LAYOUT: Final = "SELECT layout FROM marram_head WHERE id = 1"
+SET_LAYOUT: Final = "UPDATE marram_head SET layout = $1::bigint WHERE id = 1"
+SET: Final = "SELECT set_config($1::text, $2::text, false)"
+
+# -- parts -----------------------------------------------------------------------------------------
+
+_NOW: Final = "(SELECT (extract(epoch FROM statement_timestamp()) * 1000)::bigint)"
+_ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_NOW})"
+_WAS_ALIVE: Final = "(deadline_ms = 0 OR deadline_ms > made_ms)"
+_HEAD: Final = "FROM marram_head WHERE id = 1"
+_ROW: Final = "key, value, changed, deadline_ms"
+_IN_RANGE: Final = "key >= $1::bytea AND key < $2::bytea"
+# No index has this expression, so the planner has to find the rows by their sequence. The index by
+# key would lead it through the range's whole history.
+_RECENT_KEY: Final = "(key || ''::bytea)"
+_RECENT_IN_RANGE: Final = f"{_RECENT_KEY} >= $1::bytea AND {_RECENT_KEY} < $2::bytea"
+
+
+def _with_head(rows: str, order: str = "", columns: str = "sequence, epoch") -> str:
+    """Add two columns of the head to a query's rows, as a row with the empty key."""
+    head = f"SELECT ''::bytea AS key, ''::bytea, {columns} {_HEAD}"
+    return f"{head} UNION ALL ({rows}) ORDER BY key {order}"
+
+
+def _next_change(key: str, after: str) -> str:
+    """The history's first row after a key and sequence. The caller checks that it has that key."""
+    return f"""SELECT * FROM marram_history WHERE (key, sequence) > ({key}, {after})
+        ORDER BY key, sequence LIMIT 1"""
+
+
+# -- reads of the newest state ---------------------------------------------------------------------
+
+NOW: Final = f"SELECT {_NOW}"
+GET: Final = f"""SELECT epoch, sequence, value, changed, deadline_ms
+    FROM marram_head LEFT JOIN marram_keys ON key = $1::bytea AND {_ALIVE} WHERE id = 1"""
+GET_MANY: Final = _with_head(
+    f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}"
+)
+SCAN: Final = tuple(
+    _with_head(
+        f"""SELECT {_ROW} FROM marram_keys WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE}
+        ORDER BY key {order} LIMIT $3::bigint""",
+        order,
+    )
+    for order in ("ASC", "DESC")
+)
+"""By `reverse`. $3: the limit. $4: rows that changed after this sequence are left out."""
+COUNT: Final = f"""SELECT epoch, sequence,
+    (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE}) {_HEAD}"""
+STATS: Final = f"SELECT oldest, history_s {_HEAD}"
+
+# -- reads of the history: the head row has `oldest` -----------------------------------------------
+
+GET_PAST: Final = _with_head(
+    f"""SELECT key, value, changed, deadline_ms FROM unnest($1::bytea[]) AS asked (name),
+    LATERAL ({_next_change("name", "$2::bigint")}) AS replaced WHERE key = name AND {_WAS_ALIVE}""",
+    columns="oldest, epoch",
+)
+"""The rows that these keys had at the sequence $2, and that have been replaced since."""
+SCAN_PAST: Final = {
+    (reverse, is_recent): _with_head(
+        f"""SELECT {_ROW} FROM marram_history WHERE {_RECENT_IN_RANGE if is_recent else _IN_RANGE}
+        AND changed <= $4::bigint AND sequence > $4::bigint AND sequence <= $5::bigint
+        AND {_WAS_ALIVE} ORDER BY {_RECENT_KEY if is_recent else "key"} {order} LIMIT $3::bigint""",
+        order,
+        "oldest, epoch",
+    )
+    for reverse, order in enumerate(("ASC", "DESC"))
+    for is_recent in (False, True)
+}
+"""The rows that a range had at the sequence $4, and that were replaced up to $5."""
+UNCHANGED: Final = f"""SELECT epoch, sequence, oldest, (SELECT sequence FROM marram_history
+    WHERE sequence > $3::bigint AND {_RECENT_IN_RANGE} ORDER BY sequence LIMIT 1) {_HEAD}"""
+CHANGES: Final = f"""
+    WITH part AS (SELECT oldest, coalesce((SELECT sequence FROM marram_history
+        WHERE sequence > $3::bigint ORDER BY sequence LIMIT 1 OFFSET 1000), sequence) AS last,
+        sequence AS newest {_HEAD})
+    SELECT oldest, last, newest, made.sequence, made.key, CASE WHEN NOT made.is_delete THEN coalesce(
+        (SELECT value FROM ({_next_change("made.key", "made.sequence")}) AS replaced
+            WHERE key = made.key),
+        (SELECT value FROM marram_keys WHERE key = made.key)) END
+    FROM part LEFT JOIN LATERAL (SELECT key, sequence, is_delete FROM marram_history
+        WHERE sequence > $3::bigint AND sequence <= last AND {_RECENT_IN_RANGE}) AS made ON true
+    ORDER BY made.sequence, made.is_delete DESC, made.key"""
+"""The changes in a range by the commits after $3, up to `last`: whole commits, about 1,000 rows.
+
+The value that a change put is the one that the key's next change replaced, or else its newest.
+"""
+
+# -- commits ---------------------------------------------------------------------------------------
+
+ADVANCE: Final = (
+    "UPDATE marram_head SET sequence = sequence + 1 WHERE id = 1 RETURNING epoch, sequence"
+)
+ADVANCE_AND_NOTIFY: Final = f"{ADVANCE}, pg_notify(current_schema(), '')"
+
+_THIS: Final = f"SELECT sequence, {_NOW} AS now_ms {_HEAD}"
+_UPSERT: Final = """ON CONFLICT (key) DO UPDATE
+    SET value = excluded.value, changed = excluded.changed, deadline_ms = excluded.deadline_ms"""
+
+
+def _deadline(lease: str) -> str:
+    """A negative lease is a time to live, which starts at the commit."""
+    return f"CASE WHEN {lease} < 0 THEN now_ms - {lease} ELSE {lease} END"
+
+
+PUT: Final = f"""WITH this AS ({_THIS}), noted AS (
+        INSERT INTO marram_history SELECT $1::bytea, sequence, now_ms, false, value, changed,
+        deadline_ms FROM this LEFT JOIN marram_keys ON key = $1::bytea RETURNING 1)
+    INSERT INTO marram_keys SELECT $1::bytea, $2::bytea, sequence, {_deadline("$3::bigint")}
+    FROM this {_UPSERT}"""
+"""One put without preconditions: what commit() does for it, with less to set up."""
+
+
+@cache
+def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
+    """Return the statement that checks a commit, writes its history and puts its keys.
+
+    The arguments say which parts the commit has. The parameters are those of these parts, in order:
+    keys, values and leases; starts and stops; keys and sequences; starts, stops and `since`.
+    The statement returns how many live keys REMOVE will delete, or no row if a check fails.
+    """
+    numbers = iter(range(1, 11))
+
+    def arrays(*types: str) -> str:
+        return f"unnest({', '.join(f'${next(numbers)}::{each}[]' for each in types)})"
+
+    this, history, put = _THIS, [], ""
+    if puts:
+        given = f"{arrays('bytea', 'bytea', 'bigint')} AS given (name, data, lease)"
+        history.append(f"""SELECT name, sequence, now_ms, false, value, changed, deadline_ms
+            FROM this CROSS JOIN {given} LEFT JOIN marram_keys ON key = name""")
+        put = f""", put AS (INSERT INTO marram_keys SELECT name, data, sequence,
+            {_deadline("lease")} FROM this CROSS JOIN {given} {_UPSERT} RETURNING 1)"""
+    if deletes:
+        history.append(f"""SELECT key, sequence, now_ms, true, value, changed, deadline_ms
+            FROM this CROSS JOIN {arrays("bytea", "bytea")} AS ranges (low, high)
+            JOIN marram_keys ON key >= low AND key < high""")
+    if unchanged:
+        this += f""" AND NOT EXISTS (SELECT 1 FROM {arrays("bytea", "bigint")} AS seen (name, was)
+            WHERE was <> coalesce((SELECT changed FROM marram_keys WHERE key = name AND {_ALIVE}), 0))"""
+    if quiet:
+        ranges, since = arrays("bytea", "bytea"), f"${next(numbers)}::bigint"
+        this += f""" AND oldest <= {since} AND NOT EXISTS (SELECT 1 FROM marram_history
+            JOIN {ranges} AS ranges (low, high) ON {_RECENT_KEY} >= low AND {_RECENT_KEY} < high
+            WHERE sequence > {since} AND NOT is_delete)"""
+    if not history:
+        return f"SELECT 0::bigint FROM ({this}) AS this"
+    return f"""WITH this AS ({this}), noted AS (
+            INSERT INTO marram_history {" UNION ALL ".join(history)}
+            RETURNING is_delete AND {_WAS_ALIVE} AS is_removed){put}
+        SELECT (SELECT count(*) FROM noted WHERE is_removed) FROM this"""
+
+
+REMOVE: Final = f"""DELETE FROM marram_keys WHERE key IN (
+    SELECT {_RECENT_KEY} FROM marram_history WHERE sequence = (SELECT sequence {_HEAD}) AND is_delete)"""
+"""Delete the keys whose deletion this commit has written to the history."""
+
+# -- upkeep: $1 is the most rows to remove ---------------------------------------------------------
+
+_EXPIRED: Final = f"FROM marram_keys WHERE deadline_ms > 0 AND deadline_ms <= {_NOW}"
+_TOO_OLD: Final = f"made_ms <= {_NOW} - 1000 * history_s"
+
+DUE: Final = f"""SELECT (SELECT deadline_ms {_EXPIRED} ORDER BY deadline_ms LIMIT 1) IS NOT NULL,
+    (SELECT {_TOO_OLD} FROM marram_history ORDER BY sequence LIMIT 1) {_HEAD}"""
+EXPIRE: Final = f"""INSERT INTO marram_history
+    SELECT key, (SELECT sequence {_HEAD}), {_NOW}, true, value, changed, deadline_ms
+    {_EXPIRED} ORDER BY deadline_ms LIMIT $1::bigint"""
+RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (SELECT max(sequence) FROM
+    (SELECT sequence, made_ms FROM marram_history ORDER BY sequence LIMIT $1::bigint) AS earliest
+    WHERE {_TOO_OLD})) WHERE id = 1"""
+TRIM: Final = f"""DELETE FROM marram_history WHERE (key, sequence) IN (
+    SELECT key, sequence FROM marram_history WHERE sequence <= (SELECT oldest {_HEAD})
+    ORDER BY sequence LIMIT $1::bigint)"""
+
+# -- parameters, in PostgreSQL's binary format -----------------------------------------------------
+
+bigint: Final = Struct("!q").pack
+_length: Final = Struct("!i").pack
+_array_header: Final = Struct("!5i").pack  # dimensions, has nulls, type, length, first index
+_BYTEA, _BIGINT = 17, 20
+
+
+def byteas(items: Sequence[bytes], type_: int = _BYTEA) -> bytes:
+    """Encode a bytea[]."""
+    parts = [_array_header(1, 0, type_, len(items), 1)]
+    for item in items:
+        parts += _length(len(item)), item
+    return b"".join(parts)
+
+
+def bigints(items: Sequence[int]) -> bytes:
+    """Encode a bigint[]."""
+    return byteas([*map(bigint, items)], _BIGINT)

@@ -1,0 +1,105 @@
+"""URLs of PostgreSQL: postgresql://[user[:password]@][host[:port][,host...]][/database][?options].
+
+The options are libpq's (sslmode, host, ...), and two of marram's: `schema`, and `listen=off`.
+This module parses the URL itself, because libpq repeats a bad URL in its error, password included.
+
+Threading: frozen values.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Final
+from urllib.parse import quote, unquote
+
+from marram.api.client.foreign.url import ForeignTarget
+from marram.errors import InvalidArgument
+
+_URL: Final = re.compile(
+    r"postgres(?:ql)?://(?:(?P<user>[^:@/?]*)(?::(?P<password>[^@/]*))?@)?"
+    r"(?P<hosts>[^@/?#\s]*)(?:/(?P<database>[^@?#\s]*))?(?:\?(?P<query>[^@#\s]*))?"
+)
+_HOST: Final = re.compile(r"(?:\[(?P<ipv6>[^]]+)\]|(?P<name>[^:\[\]]*))(?::(?P<port>[0-9]{1,5}))?")
+_SCHEMA: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,62}")
+_SECRETS: Final = ("password", "secret", "_key")  # how the names of libpq's secret options end
+
+
+@dataclass(frozen=True, slots=True)
+class PostgresTarget(ForeignTarget):
+    """A parsed URL of PostgreSQL. options: those for libpq, without user and password."""
+
+    database: str = ""
+    schema: str = "marram"
+    listens: bool = True
+    options: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+
+    @property
+    def url(self) -> str:
+        return self._text(masks=False)
+
+    def __str__(self) -> str:
+        return self._text(masks=True)
+
+    def parameters(self) -> dict[str, str]:
+        """Return libpq's connection parameters. Those left out come from its PG* variables."""
+        hosts = [match for host in self.hosts if (match := _HOST.fullmatch(host))]
+        named = {
+            "host": ",".join(unquote(host["ipv6"] or host["name"]) for host in hosts),
+            "port": ",".join(host["port"] or "" for host in hosts),
+            "dbname": self.database,
+            "user": self.user,
+            "password": self.password,
+        }
+        return {name: value for name, value in named.items() if value} | dict(self.options)
+
+    def _text(self, *, masks: bool) -> str:
+        def shown(name: str, value: str) -> str:
+            return "***" if masks and name.endswith(_SECRETS) else quote(value, safe="")
+
+        login = shown("user", self.user)
+        login += f":{shown('password', self.password)}" if self.password else ""
+        options = [("schema", self.schema), *self.options]
+        options += [] if self.listens else [("listen", "off")]
+        query = "&".join(f"{name}={shown(name, value)}" for name, value in options)
+        place = f"{','.join(self.hosts)}/{quote(self.database, safe='')}"
+        return f"postgresql://{login}{'@' if login else ''}{place}?{query}"
+
+
+def parse_postgres_url(url: str) -> PostgresTarget:
+    """Parse a URL. Raises InvalidArgument, without repeating any part of it.
+
+    >>> str(parse_postgres_url("postgres://me:secret@one,two:5433/shop?sslmode=require"))
+    'postgresql://me:***@one,two:5433/shop?schema=marram&sslmode=require'
+    """
+    match = _URL.fullmatch(url) if "\0" not in unquote(url) else None
+    hosts = tuple(match["hosts"].split(",")) if match else ()
+    pairs = [each.partition("=") for each in (match and match["query"] or "").split("&") if each]
+    if match is None or not all(map(_is_host, hosts)) or not all(sign for _, sign, _ in pairs):
+        raise InvalidArgument(
+            "the URL is not postgresql://[user[:password]@]host[:port][,host...]/database"
+            "[?schema=NAME&option=value...]; write @ / & in a password as %40 %2F %26"
+        )
+    options = {name: unquote(value) for name, _, value in pairs}
+    schema, listen = options.pop("schema", "marram"), options.pop("listen", "on")
+    if not _SCHEMA.fullmatch(schema):
+        raise InvalidArgument(
+            "the schema's name must be 1 to 63 of a-z, 0-9 and _, and not start with a digit or pg_"
+        )
+    if listen not in ("on", "off"):
+        raise InvalidArgument("listen in the URL must be on or off")
+    return PostgresTarget(
+        "postgresql",
+        hosts,
+        user=options.pop("user", unquote(match["user"] or "")),
+        password=options.pop("password", unquote(match["password"] or "")),
+        database=unquote(match["database"] or ""),
+        schema=schema,
+        listens=listen == "on",
+        options=tuple(options.items()),
+    )
+
+
+def _is_host(text: str) -> bool:
+    match = _HOST.fullmatch(text)
+    return match is not None and 1 <= int(match["port"] or 1) <= 65535
