@@ -15,6 +15,7 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted.
     doctor.py     doctor, and its health checks
     transfer.py   dump, load
     sink.py       bulk writes to a directory or a server, for load, import and migrate
+    postgres.py   rows from and to PostgreSQL
     serve.py      serve
     run.py        run: a program with a directory as its Redis
     render.py     replies and values as text that is safe to print

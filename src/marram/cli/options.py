@@ -13,7 +13,7 @@ import os
 import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
@@ -81,9 +81,17 @@ class Location:
 
     def connect(self) -> RemoteDB:
         """Connect to the server."""
+        from marram.api.client.foreign import is_postgres
         from marram.api.client.sync import connect
 
-        return connect(self.target().url)
+        if self.address is None or not is_postgres(self.address):
+            return connect(self.target().url)
+        from marram.api.client.foreign.postgres_url import parse_postgres_url
+
+        if self.keyspace:
+            raise click.UsageError("PostgreSQL has no keyspaces; name another schema in the URL")
+        target = parse_postgres_url(self.address)
+        return connect(replace(target, password=target.password or self.password).url)
 
     def target(self) -> Target:
         """The server's parsed address. Raises click.BadParameter."""

@@ -219,7 +219,12 @@ def sink_for(db: DB | RemoteDB) -> Sink:
     """Return the Sink that writes through this handle."""
     from marram.api.embedded.db import DB
 
-    return StoreSink(db) if isinstance(db, DB) else ServerSink(db)
+    if isinstance(db, DB):
+        return StoreSink(db)
+    from marram.cli.postgres import PostgresSink, engine_of
+
+    engine = engine_of(db)
+    return ServerSink(db) if engine is None else PostgresSink(engine)
 
 
 def _limits() -> Call[dict[bytes, int]]:

@@ -69,16 +69,11 @@ def dump(location: Location, only: int | None, file: str) -> None:
     "value_base64" where the bytes are not UTF-8. Users and functions are left out; a backup has
     them.
     """
-    from marram.api.embedded.db import DB
-
     with ExitStack() as stack:
         on_progress = stack.enter_context(progress.show("dump"))
         db = location.open(read_only=True)
         stack.callback(db.close)
-        if isinstance(db, DB):
-            rows = stack.enter_context(closing(_store_rows(db, only, on_progress)))
-        else:
-            rows = stack.enter_context(closing(_server_rows(db, only, on_progress)))
+        rows = stack.enter_context(closing(all_rows(db, only, on_progress)))
         if file == "-":
             _write(sys.stdout.buffer, rows)
             return
@@ -123,6 +118,20 @@ def load(location: Location, no_create: bool, engine: str | None, as_json: bool,
 
 
 # -- dump ------------------------------------------------------------------------------------------
+
+
+def all_rows(db: DB | RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
+    """Yield the rows of a store, in slices. only: a keyspace, or None for all."""
+    from marram.api.embedded.db import DB
+
+    if isinstance(db, DB):
+        return _store_rows(db, only, on_progress)
+    from marram.cli.postgres import engine_of, postgres_rows
+
+    engine = engine_of(db)
+    if engine is not None and only:
+        raise click.UsageError("PostgreSQL has no keyspaces; name another schema in the URL")
+    return _server_rows(db, only, on_progress) if engine is None else postgres_rows(engine)
 
 
 def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:

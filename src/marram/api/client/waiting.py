@@ -1,8 +1,8 @@
 """Run the client's coroutines on a plain thread, without an event loop.
 
 The client's logic is written once, as coroutines. An event loop awaits them; a thread passes them
-to block_on(). That works because the shared coroutines wait only through until(), pause(), Readiness
-and the transport, and all of these block the thread instead of suspending under block_on().
+to block_on(). That works because the shared coroutines wait only through until(), pause(),
+Readiness and the transport, which block the thread instead of suspending under block_on().
 
 Timeouts limits how long a call keeps looking for a lost server.
 

@@ -14,9 +14,10 @@ Threading: the main thread.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any
 
 import click
@@ -36,8 +37,10 @@ from marram.cli.options import (
 from marram.cli.progress import Callback
 from marram.cli.render import size_text
 from marram.cli.sink import Batches, Sink, sink_for
+from marram.cli.transfer import Rows, all_rows
 from marram.errors import Error
 from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.env import layout
 
 _PROGRESS_KEYS = 1000  # keys between two updates of the progress bar
 
@@ -95,6 +98,9 @@ def migrate(
 ) -> None:
     """Copy the diskcache, sqlitedict, shelve or dbm store at SOURCE.
 
+    SOURCE may also be a marram directory, or a marram:// or postgresql:// URL: its strings in
+    keyspace 0 are copied, and other keys are reported.
+
     Copies keys, values and times to live. The packages need not be installed, and SOURCE is not
     changed. Existing keys are overwritten. Without --allow-pickle, pickled values are skipped and
     reported, and the command fails.
@@ -103,23 +109,49 @@ def migrate(
         raise click.UsageError("--allow-pickle needs --value: how are the values to be written?")
     if location.directory is None and engine is not None:
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
-    kind = kind_of(source)
+    own = _own_store(source)
+    kind = kind_of(source) if own is None else "marram"
+    if own is not None and codec is not None:
+        raise click.UsageError("--value is for other stores; marram's values are copied unchanged")
     if table is not None and kind != "sqlitedict":
-        raise click.UsageError(f"--table is for sqlitedict, and {source} is of {kind}")
+        raise click.UsageError(f"--table is for sqlitedict, and SOURCE is of {kind}")
     values = None if codec is None else value_codec(codec)
     plan = _Plan(location.keyspace, os.fsencode(prefix), values, allow_pickle)
     tally = _Tally()
     with ExitStack() as stack:
+        if own is None:
+            items = read(source, table)
+        else:
+            origin = stack.enter_context(own.open(read_only=True))
+            items = _strings(stack.enter_context(closing(all_rows(origin, None, None))), tally)
         db = location.open(create=not no_create, engine=engine)
         stack.callback(db.close)
         sink = sink_for(db)
         on_progress = stack.enter_context(progress.show("migrate"))
         try:
-            _copy(read(source, table), sink, plan, tally, on_progress)
+            _copy(items, sink, plan, tally, on_progress)
         except (Error, OSError) as error:
             done = number_of(tally.copied, "key")
             raise click.ClickException(f"{error}; {done} copied so far") from error
     _report(kind, tally, as_json)
+
+
+def _own_store(source: str) -> Location | None:
+    """Return the Location of a source that marram's API reads; None for any other."""
+    if "://" in source:
+        return Location(None, source, 0)
+    is_store = os.path.isfile(os.path.join(source, layout.VERSION))
+    return Location(source, None, 0) if is_store else None
+
+
+def _strings(slices: Rows, tally: _Tally) -> Iterator[Item]:
+    """Yield the strings of keyspace 0, and count the other rows as skipped."""
+    for keyspace, key, value, deadline_ms, type_ in chain.from_iterable(slices):
+        if keyspace or type_ != TYPE_STRING:
+            reason = "in another keyspace" if keyspace else "with a collection"
+            tally.skipped.setdefault(reason, SkippedKeys()).add(keyspace, key)
+        else:  # half a millisecond more, so that rounding down gives the same deadline
+            yield Item(key, value, (deadline_ms + 0.5) / 1000 if deadline_ms else None)
 
 
 def _copy(

@@ -151,8 +151,9 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         at_least: every read sees the newest state, so this only raises Behind if the position is
         not one of this engine's.
         """
-        (value,) = await self.get_many([key], at_least=at_least)
-        return default if value is None else value
+        position, (row,) = await self._keys.read([to_bytes(key, "key")])
+        _check_reached(position, at_least)
+        return default if row is None else row.value
 
     async def put(
         self,

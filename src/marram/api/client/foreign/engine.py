@@ -70,6 +70,14 @@ class Page(NamedTuple):
     more: bool
 
 
+class Pairs(NamedTuple):
+    """A Page with only the key and the value of each row."""
+
+    at: Position
+    rows: list[tuple[bytes, bytes]]
+    more: bool
+
+
 class Count(NamedTuple):
     """How many keys a range has."""
 
@@ -145,6 +153,13 @@ class Engine(Protocol):
     async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
         """Return at most `limit` rows in key order. Raises as read()."""
         ...
+
+    async def pairs(
+        self, within: Range, limit: int, *, reverse: bool = False, at: int = 0
+    ) -> Pairs:
+        """As scan(). An engine overrides this if it can read less."""
+        page = await self.scan(within, limit, reverse=reverse, at=at)
+        return Pairs(page.at, [row[:2] for row in page.rows], page.more)
 
     async def count(self, within: Range) -> Count:
         """Count the keys in a range."""

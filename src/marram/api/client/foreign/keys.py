@@ -14,7 +14,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_value
-from marram.api.client.foreign.engine import Commit, Count, Done, Engine, Found, Page, Range, Row
+from marram.api.client.foreign.engine import (
+    Commit,
+    Count,
+    Done,
+    Engine,
+    Found,
+    Page,
+    Pairs,
+    Range,
+    Row,
+)
 from marram.api.handles.opening import CHUNK_ROWS
 from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.arguments import Duration, check_no_ttl, check_seconds, to_bytes
@@ -53,20 +63,31 @@ class Keys:
 
     async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
         """Engine.read() for this handle's keys. The empty key is always missing."""
+        if not self.prefix and all(keys):
+            return await self.engine.read(keys, at)
         found = await self.engine.read([self.prefix + key for key in keys if key], at)
         rows = iter(found.rows)
         return Found(found.at, [next(rows) if key else None for key in keys])
 
-    async def scan(self, slices: Slices, low: bytes, at: int) -> Page:
-        """Engine.scan() for the next slice, without the keys below `low`."""
-        within = self.within(low, slices.high)
+    async def scan(
+        self, slices: Slices, low: bytes, at: int, changed: dict[bytes, int] | None
+    ) -> Pairs:
+        """Engine.pairs() for the next slice, without the keys below `low`.
+
+        changed: if given, receives the sequence of the last change of each key.
+        """
+        within, bare = self.within(low, slices.high), len(self.prefix)
         if not has_room(within):
-            return Page((await self.read([b"\0"], at)).at, [], more=False)
-        page = await self.engine.scan(within, slices.wanted, reverse=slices.reverse, at=at)
-        if not self.prefix:
-            return page
-        bare = len(self.prefix)
-        return page._replace(rows=[row._replace(key=row.key[bare:]) for row in page.rows])
+            return Pairs((await self.read([b"\0"], at)).at, [], more=False)
+        found: Page | Pairs
+        if changed is None:
+            found = await self.engine.pairs(within, slices.wanted, reverse=slices.reverse, at=at)
+            if not bare:
+                return found
+        else:
+            found = await self.engine.scan(within, slices.wanted, reverse=slices.reverse, at=at)
+            changed.update((row.key[bare:], row.changed) for row in found.rows)
+        return Pairs(found.at, [(row[0][bare:], row[1]) for row in found.rows], found.more)
 
     async def count(self) -> Count:
         """Engine.count()."""
@@ -211,20 +232,19 @@ class Pages:
     out to be long, it is read forwards once, to split the rest into ranges of one page.
     """
 
-    __slots__ = ("_fetched", "_keys", "_rows", "_slices", "_splits", "_view")
+    __slots__ = ("_fetched", "_keys", "_notes", "_slices", "_splits", "_view", "changed")
 
-    def __init__(self, keys: Keys, slices: Slices, view: View) -> None:
+    def __init__(
+        self, keys: Keys, slices: Slices, view: View, *, notes_changes: bool = False
+    ) -> None:
         self._keys = keys
+        self._notes = notes_changes
         self._slices = slices
         self._view = view
         self._fetched = 0  # pages
         self._splits: list[bytes] = []  # ascending keys of the range that is still to be read
-        self._rows: list[Row] = []  # the last page
-
-    @property
-    def changed(self) -> dict[bytes, int]:
-        """The last page's keys, with the sequence of the last change of each."""
-        return {row.key: row.changed for row in self._rows}
+        self.changed: dict[bytes, int] = {}
+        """With notes_changes: the last page's keys, with the sequence of each one's last change."""
 
     async def fetch(self) -> list[Pair] | None:
         """The next chunk; None at the end."""
@@ -235,12 +255,11 @@ class Pages:
         if is_long and not self._keys.engine.limits.scans_backwards:
             self._splits = await self._find_splits()
         low = self._splits[-1] if self._splits else slices.low
-        page = await self._keys.scan(slices, low, at)
+        self.changed = {}
+        page = await self._keys.scan(slices, low, at, self.changed if self._notes else None)
         self._fetched += 1
         self._view.position = self._view.position or page.at
-        self._rows = page.rows
-        rows = [(row.key, row.value) for row in page.rows]
-        onward = None
+        rows, onward = page.rows, None
         if page.more:
             onward = rows[-1][0] if slices.reverse else rows[-1][0] + b"\0"
         elif self._splits:

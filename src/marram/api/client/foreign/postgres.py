@@ -31,6 +31,7 @@ from marram.api.client.foreign.engine import (
     Found,
     Limits,
     Page,
+    Pairs,
     Range,
     Row,
 )
@@ -91,32 +92,24 @@ class PostgresEngine(Engine):
             if value is not None:
                 rows[0] = _row((keys[0], value, _number(result, 3), _number(result, 4)))
         else:
-            head, found = await self._rows((sql.GET_MANY, [byteas(keys)]))
-            position, rows = Position(head.lease, head.changed), _in_order(keys, found)
+            position, found = await self._rows(sql.GET_MANY, [byteas(keys)])
+            rows = _in_order(keys, found)
         if not at or at >= position.sequence:
             return Found(position, rows)
         known = [row for row in rows if row is not None and row.changed <= at]
         if len(known) < len(keys):
             others = [*set(keys).difference(row.key for row in known)]
-            head, replaced = await self._rows((sql.GET_PAST, [byteas(others), bigint(at)]))
-            check_kept(at, head.changed)
+            _, replaced = await self._rows(sql.GET_PAST, [byteas(others), bigint(at)], at)
             rows = _in_order(keys, known + replaced)
         return Found(position, rows)
 
     async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
-        low, high = _bounds(within)
-        rest = bigint(limit + 1), bigint(at or _NEWEST)
-        head, rows = await self._rows((sql.SCAN[reverse], (low, high, *rest)))
-        newest = head.changed
-        if at and at < newest:
-            if len(rows) > limit:  # what lies beyond these rows is for a later page
-                low, high = (rows[-1].key, high) if reverse else (low, rows[-1].key)
-            text = sql.SCAN_PAST[reverse, newest - at <= _RECENT_COMMITS]
-            past, replaced = await self._rows((text, (low, high, *rest, bigint(newest))))
-            check_kept(at, past.changed)
-            if replaced:
-                rows = sorted(rows + replaced, reverse=reverse)
-        return Page(Position(head.lease, newest), rows[:limit], len(rows) > limit)
+        return Page(*await self._scan(within, limit, reverse, at, is_bare=False))
+
+    async def pairs(
+        self, within: Range, limit: int, *, reverse: bool = False, at: int = 0
+    ) -> Pairs:
+        return Pairs(*await self._scan(within, limit, reverse, at, is_bare=True))
 
     async def count(self, within: Range) -> Count:
         (result,) = await self._pool.run((sql.COUNT, _bounds(within)))
@@ -169,10 +162,30 @@ class PostgresEngine(Engine):
     def close(self) -> None:
         self._pool.close()
 
-    async def _rows(self, statement: Statement) -> tuple[Row, list[Row]]:
-        """Return the row with the head's two columns (as changed and lease), and the other rows."""
-        rows = rows_of((await self._pool.run(statement))[0], _row)
-        return rows.pop(-1 if rows[0].key else 0), rows
+    async def _scan(
+        self, within: Range, limit: int, reverse: bool, at: int, *, is_bare: bool
+    ) -> tuple[Position, list[Any], bool]:
+        low, high = _bounds(within)
+        rest = bigint(limit + 1), bigint(at or _NEWEST)
+        position, rows = await self._rows(sql.scan(reverse, is_bare), (low, high, *rest))
+        if at and at < position.sequence:
+            if len(rows) > limit:  # what lies beyond these rows is for a later page
+                low, high = (rows[-1][0], high) if reverse else (low, rows[-1][0])
+            text = sql.scan_past(reverse, is_bare, position.sequence - at <= _RECENT_COMMITS)
+            _, replaced = await self._rows(text, (low, high, *rest, bigint(position.sequence)), at)
+            if replaced:
+                rows = sorted(rows + replaced, reverse=reverse)
+        return position, rows[:limit], len(rows) > limit
+
+    async def _rows(
+        self, text: str, parameters: Sequence[bytes], at: int = _NEWEST
+    ) -> tuple[Position, list[Any]]:
+        """Run a query that has the head among its rows. Raises LogGone if `at` is too old."""
+        (result,) = await self._pool.run((text, parameters))
+        rows = rows_of(result, tuple if result.nfields == 2 else _row)
+        epoch, sequence, oldest = map(int, rows.pop(-1 if rows[0][0] else 0)[1].split())
+        check_kept(at, oldest)
+        return Position(epoch, sequence), rows
 
     def _advance(self) -> Statement:
         return sql.ADVANCE_AND_NOTIFY if self._pool.notifies else sql.ADVANCE, ()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import ceil
+from threading import local
 from typing import Any, Final
 
 import psycopg
@@ -91,6 +92,16 @@ class Refused(Exception):
 class _Session(psycopg.Connection[Any]):
     def __del__(self) -> None:
         """Don't warn: after fork() the child drops its parent's connections without closing."""
+
+
+class _Decoder(local):
+    """A Transformer for each thread: it takes longer to make one than to decode a few rows."""
+
+    def __init__(self) -> None:
+        self.transformer = Transformer()
+
+
+_decoder: Final = _Decoder()
 
 
 class Connection:
@@ -200,7 +211,8 @@ class Connection:
         await self.run([(sql.SET, (k.encode(), v.encode())) for k, v in settings.items()])
         for left in reversed(range(_CREATE_TRIES)):
             try:
-                return await self._migrate(target.schema, " ASC" if is_yugabyte else "")
+                await self._migrate(target.schema, " ASC" if is_yugabyte else "")
+                return
             except Refused as refused:
                 # IF NOT EXISTS does not wait for another session that creates the same.
                 if not left or refused.state not in _CREATED_MEANWHILE:
@@ -235,9 +247,11 @@ class Connection:
 
 def rows_of(result: PGresult, make: Callable[[Any], Any] = tuple) -> list[Any]:
     """Decode the rows of a result. make: makes a row from the tuple of its columns."""
-    decoder = Transformer()
-    decoder.set_pgresult(result)
-    return decoder.load_rows(0, result.ntuples, make)
+    transformer = _decoder.transformer
+    transformer.set_pgresult(result)
+    rows = transformer.load_rows(0, result.ntuples, make)
+    transformer.set_pgresult(None)
+    return rows
 
 
 def check_options(target: PostgresTarget) -> None:

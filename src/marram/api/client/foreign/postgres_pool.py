@@ -106,7 +106,7 @@ class Pool:
                 await until(turn)
                 self.check_open()
             while True:
-                taken = self._take_idle()
+                taken = self._take_idle(writes)
                 used = taken or await self._open()
                 try:
                     results = await used.run(statements)
@@ -130,13 +130,13 @@ class Pool:
         finally:
             self._leave(connection, turn)
 
-    def _take_idle(self) -> Connection | None:
+    def _take_idle(self, writes: bool) -> Connection | None:
         while True:
             with self._lock:
                 if not self._idle:
                     return None
                 connection = self._idle.pop()
-            if not connection.is_stale():
+            if not (writes and connection.is_stale()):  # a read can be sent again
                 return connection
             connection.close()
 
@@ -162,7 +162,7 @@ class Pool:
             raise
 
     def _leave(self, connection: Connection | None, turn: Future[None] | None) -> None:
-        """End a call: keep its connection, and pass its place to the call that has waited longest."""
+        """End a call: keep its connection, and pass its place to the first waiting call."""
         with self._lock:
             if connection is not None:
                 self._idle.append(connection)

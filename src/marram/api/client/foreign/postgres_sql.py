@@ -87,9 +87,10 @@ _RECENT_KEY: Final = "(key || ''::bytea)"
 _RECENT_IN_RANGE: Final = f"{_RECENT_KEY} >= $1::bytea AND {_RECENT_KEY} < $2::bytea"
 
 
-def _with_head(rows: str, order: str = "", columns: str = "sequence, epoch") -> str:
-    """Add two columns of the head to a query's rows, as a row with the empty key."""
-    head = f"SELECT ''::bytea AS key, ''::bytea, {columns} {_HEAD}"
+def _with_head(rows: str, order: str = "", *, is_bare: bool = False) -> str:
+    """Add the head to a query's rows: a row with the empty key, and "epoch sequence oldest"."""
+    numbers = "(epoch::text || ' ' || sequence::text || ' ' || oldest::text)::bytea"
+    head = f"SELECT ''::bytea AS key, {numbers}{'' if is_bare else ', 0, 0'} {_HEAD}"
     return f"{head} UNION ALL ({rows}) ORDER BY key {order}"
 
 
@@ -107,46 +108,25 @@ GET: Final = f"""SELECT epoch, sequence, value, changed, deadline_ms
 GET_MANY: Final = _with_head(
     f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}"
 )
-SCAN: Final = tuple(
-    _with_head(
-        f"""SELECT {_ROW} FROM marram_keys WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE}
-        ORDER BY key {order} LIMIT $3::bigint""",
-        order,
-    )
-    for order in ("ASC", "DESC")
-)
-"""By `reverse`. $3: the limit. $4: rows that changed after this sequence are left out."""
 COUNT: Final = f"""SELECT epoch, sequence,
     (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE}) {_HEAD}"""
 STATS: Final = f"SELECT oldest, history_s {_HEAD}"
 
-# -- reads of the history: the head row has `oldest` -----------------------------------------------
+# -- reads of the history --------------------------------------------------------------------------
 
 GET_PAST: Final = _with_head(
     f"""SELECT key, value, changed, deadline_ms FROM unnest($1::bytea[]) AS asked (name),
-    LATERAL ({_next_change("name", "$2::bigint")}) AS replaced WHERE key = name AND {_WAS_ALIVE}""",
-    columns="oldest, epoch",
+    LATERAL ({_next_change("name", "$2::bigint")}) AS replaced WHERE key = name AND {_WAS_ALIVE}"""
 )
 """The rows that these keys had at the sequence $2, and that have been replaced since."""
-SCAN_PAST: Final = {
-    (reverse, is_recent): _with_head(
-        f"""SELECT {_ROW} FROM marram_history WHERE {_RECENT_IN_RANGE if is_recent else _IN_RANGE}
-        AND changed <= $4::bigint AND sequence > $4::bigint AND sequence <= $5::bigint
-        AND {_WAS_ALIVE} ORDER BY {_RECENT_KEY if is_recent else "key"} {order} LIMIT $3::bigint""",
-        order,
-        "oldest, epoch",
-    )
-    for reverse, order in enumerate(("ASC", "DESC"))
-    for is_recent in (False, True)
-}
-"""The rows that a range had at the sequence $4, and that were replaced up to $5."""
 UNCHANGED: Final = f"""SELECT epoch, sequence, oldest, (SELECT sequence FROM marram_history
     WHERE sequence > $3::bigint AND {_RECENT_IN_RANGE} ORDER BY sequence LIMIT 1) {_HEAD}"""
 CHANGES: Final = f"""
     WITH part AS (SELECT oldest, coalesce((SELECT sequence FROM marram_history
         WHERE sequence > $3::bigint ORDER BY sequence LIMIT 1 OFFSET 1000), sequence) AS last,
         sequence AS newest {_HEAD})
-    SELECT oldest, last, newest, made.sequence, made.key, CASE WHEN NOT made.is_delete THEN coalesce(
+    SELECT oldest, last, newest, made.sequence, made.key,
+        CASE WHEN NOT made.is_delete THEN coalesce(
         (SELECT value FROM ({_next_change("made.key", "made.sequence")}) AS replaced
             WHERE key = made.key),
         (SELECT value FROM marram_keys WHERE key = made.key)) END
@@ -157,6 +137,31 @@ CHANGES: Final = f"""
 
 The value that a change put is the one that the key's next change replaced, or else its newest.
 """
+
+# -- scans: $3 is the limit, and $4 the sequence to read at; is_bare: only keys and values ---------
+
+
+@cache
+def scan(reverse: bool, is_bare: bool) -> str:
+    """Return the query for the rows that a range had at $4, and still has."""
+    order = "DESC" if reverse else "ASC"
+    rows = f"""SELECT {"key, value" if is_bare else _ROW} FROM marram_keys
+        WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE}
+        ORDER BY key {order} LIMIT $3::bigint"""
+    return _with_head(rows, order, is_bare=is_bare)
+
+
+@cache
+def scan_past(reverse: bool, is_bare: bool, is_recent: bool) -> str:
+    """Return the query for the rows that a range had at $4, and that were replaced up to $5."""
+    order = "DESC" if reverse else "ASC"
+    key, in_range = (_RECENT_KEY, _RECENT_IN_RANGE) if is_recent else ("key", _IN_RANGE)
+    rows = f"""SELECT {"key, value" if is_bare else _ROW} FROM marram_history
+        WHERE {in_range} AND changed <= $4::bigint AND {_WAS_ALIVE}
+        AND sequence > $4::bigint AND sequence <= $5::bigint
+        ORDER BY {key} {order} LIMIT $3::bigint"""
+    return _with_head(rows, order, is_bare=is_bare)
+
 
 # -- commits ---------------------------------------------------------------------------------------
 
@@ -209,7 +214,8 @@ def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
             JOIN marram_keys ON key >= low AND key < high""")
     if unchanged:
         this += f""" AND NOT EXISTS (SELECT 1 FROM {arrays("bytea", "bigint")} AS seen (name, was)
-            WHERE was <> coalesce((SELECT changed FROM marram_keys WHERE key = name AND {_ALIVE}), 0))"""
+            WHERE was <> coalesce(
+                (SELECT changed FROM marram_keys WHERE key = name AND {_ALIVE}), 0))"""
     if quiet:
         ranges, since = arrays("bytea", "bytea"), f"${next(numbers)}::bigint"
         this += f""" AND oldest <= {since} AND NOT EXISTS (SELECT 1 FROM marram_history
@@ -224,7 +230,8 @@ def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
 
 
 REMOVE: Final = f"""DELETE FROM marram_keys WHERE key IN (
-    SELECT {_RECENT_KEY} FROM marram_history WHERE sequence = (SELECT sequence {_HEAD}) AND is_delete)"""
+    SELECT {_RECENT_KEY} FROM marram_history
+    WHERE sequence = (SELECT sequence {_HEAD}) AND is_delete)"""
 """Delete the keys whose deletion this commit has written to the history."""
 
 # -- upkeep: $1 is the most rows to remove ---------------------------------------------------------
@@ -237,7 +244,8 @@ DUE: Final = f"""SELECT (SELECT deadline_ms {_EXPIRED} ORDER BY deadline_ms LIMI
 EXPIRE: Final = f"""INSERT INTO marram_history
     SELECT key, (SELECT sequence {_HEAD}), {_NOW}, true, value, changed, deadline_ms
     {_EXPIRED} ORDER BY deadline_ms LIMIT $1::bigint"""
-RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (SELECT max(sequence) FROM
+RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (
+    SELECT max(sequence) FROM
     (SELECT sequence, made_ms FROM marram_history ORDER BY sequence LIMIT $1::bigint) AS earliest
     WHERE {_TOO_OLD})) WHERE id = 1"""
 TRIM: Final = f"""DELETE FROM marram_history WHERE (key, sequence) IN (

@@ -74,7 +74,8 @@ def parse_postgres_url(url: str) -> PostgresTarget:
     """
     match = _URL.fullmatch(url) if "\0" not in unquote(url) else None
     hosts = tuple(match["hosts"].split(",")) if match else ()
-    pairs = [each.partition("=") for each in (match and match["query"] or "").split("&") if each]
+    query = match["query"] if match else None
+    pairs = [each.partition("=") for each in (query or "").split("&") if each]
     if match is None or not all(map(_is_host, hosts)) or not all(sign for _, sign, _ in pairs):
         raise InvalidArgument(
             "the URL is not postgresql://[user[:password]@]host[:port][,host...]/database"

@@ -151,6 +151,6 @@ class AsyncForeignTransaction(AsyncTransaction):
     def _chunks(self, wanted: ScanArguments) -> _Noted:
         at_once = self._keys.engine.limits.checked_keys  # each row becomes a check in the commit
         rest = Slices(*wanted._replace(chunk=min(wanted.chunk, at_once)))
-        pages = Pages(self._keys, rest.without_limit(), self._snapshot.view)
+        pages = Pages(self._keys, rest.without_limit(), self._snapshot.view, notes_changes=True)
         overlay = self._log.read_range(rest.low, rest.high)
         return _Noted(pages, Overlaid(pages, overlay, rest), self._shown, overlay)

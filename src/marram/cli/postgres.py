@@ -1,0 +1,96 @@
+"""Rows from and to PostgreSQL, with their deadlines: for dump, load, import and migrate.
+
+PostgreSQL has one keyspace, and only strings. Any other row is refused before its batch is written.
+
+Not here: the commands (transfer.py, imports/), and the engine (api/client/foreign/postgres.py).
+Threading: one thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from marram.api.client.foreign import is_postgres
+from marram.api.client.foreign.engine import Commit
+from marram.api.client.waiting import block_on
+from marram.errors import Conflict, Unsupported
+from marram.foundation.coding.entry import TYPE_STRING
+from marram.storage.interchange.dump import Row
+
+if TYPE_CHECKING:
+    from marram.api.client.foreign.postgres import PostgresEngine
+    from marram.api.client.sync import RemoteDB
+
+_PAGE_ROWS = 1000
+
+
+def engine_of(db: RemoteDB) -> PostgresEngine | None:
+    """Return the engine of a handle on PostgreSQL; None for any other handle."""
+    if not is_postgres(str(db._db.target)):
+        return None
+    engine: PostgresEngine = db._db._keys.engine  # type: ignore[union-attr, assignment]
+    return engine
+
+
+def postgres_rows(engine: PostgresEngine) -> Generator[list[Row], None, None]:
+    """Yield all rows, as of one position. Raises LogGone if the history ends before the scan."""
+    start, at = b"", 0
+    while True:
+        page = block_on(engine.scan((start, None), _PAGE_ROWS, at=at))
+        yield [(0, row.key, row.value, row.lease, TYPE_STRING) for row in page.rows]
+        if not page.more:
+            return
+        start, at = page.rows[-1].key + b"\0", at or page.at.sequence
+
+
+class PostgresSink:
+    """A Sink (sink.py) for PostgreSQL. A batch is atomic, unless it is too large for one commit."""
+
+    def __init__(self, engine: PostgresEngine) -> None:
+        from marram.api.client.foreign.postgres import MAX_COMMIT_BYTES, MAX_KEY_BYTES
+
+        self._engine = engine
+        self.max_key_bytes: int = MAX_KEY_BYTES
+        self.max_value_bytes: int = MAX_COMMIT_BYTES - MAX_KEY_BYTES
+        self.max_collection_bytes: int = self.max_value_bytes
+
+    def now_ms(self) -> int:
+        """The server's time."""
+        return block_on(self._engine.now_ms())
+
+    def apply(self, rows: list[Row]) -> None:
+        """See Sink.apply(). Raises Unsupported."""
+        for part in self._parts(rows):
+            block_on(self._engine.commit(Commit(puts=[row[1:4] for row in part])))
+
+    def missing(self, keyspace: int, keys: Sequence[bytes]) -> list[bytes]:
+        """See Sink.missing()."""
+        found = block_on(self._engine.read(keys)).rows
+        return [key for key, row in zip(keys, found, strict=True) if row is None]
+
+    def apply_new(self, rows: list[Row]) -> list[Row]:
+        """See Sink.apply_new(). Raises Unsupported."""
+        return [row for part in self._parts(rows) for row in self._commit_new(part)]
+
+    def _commit_new(self, rows: list[Row]) -> list[Row]:
+        while True:
+            absent = dict.fromkeys(self.missing(0, [row[1] for row in rows]), 0)
+            new = [row for row in rows if row[1] in absent]
+            with suppress(Conflict):  # another client has created one of them
+                block_on(self._engine.commit(Commit([row[1:4] for row in new], unchanged=absent)))
+                return new
+
+    def _parts(self, rows: list[Row]) -> list[list[Row]]:
+        """Split a batch into commits, with only the last row of each key. Raises Unsupported."""
+        for keyspace, key, _, _, type_ in rows:
+            if keyspace or type_ != TYPE_STRING:
+                what = f"in keyspace {keyspace}" if keyspace else "a collection"
+                raise Unsupported(
+                    f"{key!r} is {what}, and PostgreSQL takes only strings in keyspace 0; "
+                    "`marram migrate` copies those and lists the rest"
+                )
+        rows = list({row[1]: row for row in rows}.values())
+        fits = sum(len(row[1]) + len(row[2]) for row in rows) <= self.max_value_bytes
+        return [rows] if fits else [[row] for row in rows]

@@ -1,0 +1,350 @@
+"""What is particular to PostgreSQL. The API's contract on it is tested with the other faces."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pickle
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+import marram
+from marram.api.client.foreign import postgres as engine
+from marram.api.client.foreign.postgres_url import parse_postgres_url
+from marram.cli import app
+from marram.foundation.coding.event import read_feed_position
+from tests.api.client.postgres_server import new_schema, postgres, shared
+from tests.server.serving import DEADLINE_S
+
+
+@pytest.fixture
+def schema() -> str:
+    return new_schema()
+
+
+@pytest.fixture
+def url(schema: str) -> str:
+    return shared().url(schema)
+
+
+@pytest.fixture
+def db(url: str) -> Iterator[marram.RemoteDB]:
+    with marram.connect(url, timeout=DEADLINE_S) as handle:
+        yield handle
+
+
+@pytest.fixture
+def sql(db: Any, schema: str) -> Iterator[Any]:
+    with shared().session() as session:
+        session.execute(f"SET search_path = {schema}")
+        yield session
+
+
+def eventually(holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + DEADLINE_S
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.005)
+
+
+def blocked(sql: Any) -> list[int]:
+    return [pid for (pid,) in sql.execute("SELECT pid FROM pg_locks WHERE NOT granted")]
+
+
+# -- the tables ------------------------------------------------------------------------------------
+
+
+def test_sql_reads_the_keys_and_what_they_replaced(db, sql):
+    db[b"user:1"] = b"Ada"
+    db[b"user:1"] = b"Grace"
+    assert sql.execute("TABLE marram_keys").fetchall() == [(b"user:1", b"Grace", 3, 0)]
+    history = sql.execute("SELECT sequence, value FROM marram_history ORDER BY 1").fetchall()
+    assert history == [(2, None), (3, b"Ada")]
+
+
+def test_clients_that_start_together_create_one_store(url):
+    def first_write(number: int) -> int:
+        with marram.connect(url, timeout=DEADLINE_S) as db:
+            db.put(b"%d" % number, b"")
+            return db.position.epoch
+
+    with ThreadPoolExecutor(6) as threads:
+        assert len(set(threads.map(first_write, range(6)))) == 1
+
+
+def test_a_later_layout_is_refused(url, sql):
+    sql.execute("UPDATE marram_head SET layout = layout + 1")
+    with pytest.raises(marram.UnsupportedFormat, match="upgrade marram"):
+        marram.connect(url)
+
+
+def test_the_limits_are_its_own_and_not_etcds(db):
+    pairs = {b"%05d" % number: b"v" for number in range(3000)}
+    db.put_many(pairs)
+    with db.transaction() as t:
+        t.put(b"\xff" * 2048, b"%d" % len(list(t.scan())))
+    assert next(db.scan(reverse=True)) == (b"\xff" * 2048, b"3000")
+    with pytest.raises(marram.InvalidArgument, match="2048"):
+        db.put(b"k" * 2049, b"")
+    large = os.urandom(3 << 20)
+    db.put(b"large", large)
+    assert db.get(b"large") == large
+
+
+@pytest.mark.parametrize("recent", [0, 256])
+def test_every_snapshot_and_the_feed_agree_with_a_dict(db, monkeypatch, recent):
+    monkeypatch.setattr(engine, "_RECENT_COMMITS", recent)
+    rng, keys = random.Random(recent), [b"%02d" % number for number in range(12)]
+    begin, model, past = db.position, {}, []
+    for step in range(30):
+        with db.batch() as batch:
+            for _ in range(3):
+                low, high = sorted(rng.sample(keys, 2))
+                if rng.random() < 0.75:
+                    batch.put(low, b"%d" % step)
+                    model[low] = b"%d" % step
+                else:
+                    batch.delete_range(low, high)
+                    model = {key: value for key, value in model.items() if not low <= key < high}
+        past.append((db.snapshot(), dict(model)))
+    events, replayed = list(db.watch(after=begin, timeout=0)), {}
+    for snapshot, state in past:
+        assert snapshot.get_many(keys) == [state.get(key) for key in keys]
+        for reverse in (False, True):
+            rows = [row for rows in snapshot.scan_chunks(reverse=reverse, chunk=2) for row in rows]
+            assert rows == sorted(state.items(), reverse=reverse)
+        while events and read_feed_position(events[0].position)[1] <= snapshot.position[1]:
+            event = events.pop(0)
+            replayed[event.key] = event.value
+        assert {key: value for key, value in replayed.items() if value} == state
+
+
+def test_writers_remove_expired_keys_and_old_history(db, sql, monkeypatch):
+    monkeypatch.setattr(engine, "_UPKEEP_ROWS", 3)
+    begin, snapshot = db.position, db.snapshot()
+    db.put_many({b"%d" % number: b"" for number in range(10)}, ttl=0.001)
+    sql.execute("UPDATE marram_head SET history_s = 0")
+    left = "SELECT key FROM marram_keys UNION SELECT key FROM marram_history"
+    eventually(lambda: db.put(b"k", b"") or sql.execute(left).fetchall() == [(b"k",)])
+    for read in (
+        lambda: snapshot.get(b"k"),
+        lambda: list(snapshot.scan()),
+        lambda: list(db.watch(after=begin, timeout=0)),
+    ):
+        with pytest.raises(marram.LogGone, match="history_s"):
+            read()
+
+
+def test_a_range_whose_history_is_gone_conflicts(db, sql):
+    with pytest.raises(marram.Conflict), db.transaction() as t:
+        t.put(b"count", b"%d" % len(list(t.scan(b"user:"))))
+        db.put(b"user:1", b"")
+        sql.execute("DELETE FROM marram_history; UPDATE marram_head SET oldest = sequence")
+
+
+# -- concurrency -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("listen", ["on", "off"])
+def test_a_feed_misses_nothing_of_concurrent_writers(url, listen):
+    db = marram.connect(f"{url}&listen={listen}", timeout=DEADLINE_S, max_connections=3)
+    with db, db.watch(timeout=DEADLINE_S) as feed, ThreadPoolExecutor(5) as threads:
+        counts = threads.map(lambda _: db.increment(b"n"), range(40))
+        assert [int(next(feed).value) for _ in range(40)] == list(range(1, 41))
+        assert sorted(counts) == list(range(1, 41))
+        db.put(b"short", b"", ttl=0.05)
+        assert [next(feed).kind for _ in range(2)] == ["put", "delete"]
+
+
+def test_a_notification_wakes_a_feed_without_polling(db, sql, monkeypatch):
+    monkeypatch.setattr("marram.api.client.foreign.postgres_feed._LISTENING_POLL_S", 3600)
+    listening = f"SELECT FROM pg_stat_activity WHERE query = 'LISTEN \"{db._db.target.schema}\"'"
+    with db.watch() as feed, ThreadPoolExecutor(1) as thread:
+        event = thread.submit(next, feed)
+        eventually(lambda: sql.execute(listening).rowcount)
+        db.put(b"k", b"v")
+        assert event.result(DEADLINE_S).key == b"k"
+    sql.execute(listening.replace("SELECT", "SELECT pg_terminate_backend(pid)"))
+
+
+def test_a_serialization_failure_is_retried(db, sql):
+    sql.execute("""CREATE SEQUENCE tries;
+        CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF nextval('tries') <= 3 THEN RAISE serialization_failure; END IF; RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER fail AFTER INSERT ON marram_history INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION fail()""")
+    assert db.increment(b"n") == 1
+    assert sql.execute("SELECT last_value FROM tries").fetchall() == [(4,)]
+    assert db.get(b"n") == b"1"
+
+
+def test_tasks_share_a_few_connections_and_survive_cancellation(url, sql):
+    async def main() -> None:
+        async with marram.connect_async(url, timeout=DEADLINE_S) as db:
+            with sql.transaction():
+                sql.execute("SELECT FROM marram_head FOR UPDATE")
+                puts = [asyncio.create_task(db.put(b"%02d" % n, b"")) for n in range(40)]
+                async with asyncio.timeout(DEADLINE_S):
+                    while len(blocked(sql)) < 16:
+                        await asyncio.sleep(0.01)
+                for put in puts[::2]:
+                    put.cancel()
+            await asyncio.gather(*puts[1::2])
+            assert None not in await db.get_many([b"%02d" % n for n in range(1, 40, 2)])
+            async with db.watch(b"job") as feed:
+                waiting = asyncio.ensure_future(anext(feed))
+                await db.put(b"job", large := bytes(2 << 20))
+                assert (await waiting).value == large
+
+    asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_child_process_and_an_unpickled_handle_connect_by_themselves(db):
+    if not (child := os.fork()):
+        try:
+            db.put(b"k", b"child")
+            db.close()
+        finally:
+            os._exit(0)
+    os.waitpid(child, 0)
+    db.put(b"other", b"parent")
+    with pickle.loads(pickle.dumps(db)) as copy:
+        assert copy.get(b"k") == b"child"
+
+
+# -- failures --------------------------------------------------------------------------------------
+
+
+def test_a_write_that_times_out_at_the_server_has_not_happened(url, db, sql):
+    with marram.connect(url, timeout=2) as hasty:
+        hasty.put(b"k", b"1")
+        with sql.transaction(), pytest.raises((marram.ServerError, marram.OutcomeUnknown)):
+            sql.execute("SELECT FROM marram_head FOR UPDATE")
+            hasty.put(b"k", b"2")
+        assert db.get(b"k") == b"1"
+
+
+def test_a_server_killed_in_a_write_leaves_it_in_doubt_and_counts_nothing_twice():
+    with postgres() as server, marram.connect(server.url("app"), timeout=DEADLINE_S) as db:
+        begin, counted, errors = db.position, [], []
+
+        def count() -> None:
+            try:
+                while True:
+                    counted.append(db.increment(b"n"))
+            except marram.Error as error:
+                errors.append(error)
+
+        thread = threading.Thread(target=count)
+        thread.start()
+        eventually(lambda: len(counted) > 5)
+        with server.session() as sql:
+            sql.execute("BEGIN; SELECT FROM app.marram_head FOR UPDATE")
+            eventually(lambda: blocked(sql))
+            server.kill()
+            sql.close()
+        thread.join(DEADLINE_S)
+        assert [type(error) for error in errors] == [marram.OutcomeUnknown]
+        with pytest.raises(marram.ConnectionLost):
+            db.put(b"unsent", b"")
+        server.start()
+        assert db.increment(b"n") == len(counted) + 1
+        values = [int(event.value) for event in db.watch(after=begin, timeout=0)]
+        assert values == [*counted, len(counted) + 1]
+
+
+def test_an_idle_connection_that_the_server_ended_is_replaced(db, sql):
+    others = "FROM pg_stat_activity WHERE application_name = 'marram'"
+    for call in (lambda: db.put(b"k", b"v"), lambda: db[b"k"]):
+        sql.execute(f"SELECT pg_terminate_backend(pid, 60000) {others}")
+        call()
+    assert db.get(b"k") == b"v"
+
+
+def test_a_role_that_may_only_read_can_get_and_watch(db, sql, schema):
+    db.put(b"gone", b"", ttl=0.001)
+    db.put(b"k", b"v")
+    sql.execute(f"""CREATE ROLE {schema} LOGIN PASSWORD 's3@cret';
+        GRANT USAGE ON SCHEMA {schema} TO {schema};
+        GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO {schema}""")
+    with marram.connect(shared().url(schema, f"{schema}:s3%40cret")) as reader:
+        assert "cret" not in repr(reader) + repr(reader._db) + repr(reader._db.target)
+        assert list(reader.watch(b"k", snapshot=True, timeout=0))[-1].value == b"v"
+        with pytest.raises(marram.ServerError, match="permission denied"):
+            reader.put(b"k", b"")
+    with pytest.raises(marram.ServerError, match="password") as refused:
+        marram.connect(shared().url(schema, f"{schema}:s3cret"))
+    assert "cret" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "rest",
+    ["me:s3/cret@/db?", "me:s3@cret@/db?", "me:s3cret@:0/db?", "/db?password=s3&cret=&",
+     "/db?password=s3&cret&", "me:s3cret@/db?schema=a;b&", "me:s3cret%00@/db?"],
+)  # fmt: skip
+def test_a_bad_url_is_refused_without_its_password(rest, tmp_path):
+    with pytest.raises(marram.InvalidArgument) as refused:
+        marram.connect(f"postgresql://{rest}host={tmp_path}")
+    assert "cret" not in str(refused.value)
+
+
+def test_a_url_keeps_its_meaning_and_masks_its_secrets():
+    target = parse_postgres_url("postgres://me@a,[::1]:7/d%20b?password=cret&sslpassword=cret")
+    assert parse_postgres_url(target.url) == target
+    assert "cret" not in str(target) + repr(target)
+    assert [target.parameters()[name] for name in ("host", "port", "dbname")] == [
+        "a,::1",
+        ",7",
+        "d b",
+    ]
+
+
+# -- the command line ------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def run(capsys: pytest.CaptureFixture[str], tmp_path_factory: pytest.TempPathFactory) -> Any:
+    def output_of(*arguments: Any, given: str | None = None, status: int = 0) -> str:
+        if given is not None:
+            file = tmp_path_factory.mktemp("input") / "dump"
+            file.write_text(given)
+            arguments += (file,)
+        found = app.run(list(map(str, arguments)))
+        output = "".join(capsys.readouterr())
+        assert found == status, output
+        return output
+
+    return output_of
+
+
+def test_a_store_moves_there_and_back_with_its_deadlines(run, url, tmp_path):
+    with marram.open(tmp_path / "a") as db:
+        db.put_many({b"%04d" % number: b"\xff" for number in range(1500)})
+        db.put(b"session", b"token", ttl=3600)
+    original = sorted(run("dump", "--dir", tmp_path / "a").splitlines())
+    run("migrate", tmp_path / "a", "--connect", url)
+    dumped = run("dump", "--connect", url)
+    assert sorted(dumped.splitlines()) == original
+    other = shared().url(new_schema())
+    run("load", "--connect", other, given=dumped + dumped.splitlines()[-1])
+    run("migrate", other, "--dir", tmp_path / "b")
+    assert sorted(run("dump", "--dir", tmp_path / "b").splitlines()) == original
+
+
+def test_a_collection_is_reported_and_not_dropped_silently(run, url, db, tmp_path):
+    with marram.open(tmp_path) as source:
+        source[b"plain"] = b"v"
+        source.hash(b"fields")[b"f"] = b"v"
+    dumped = run("dump", "--dir", tmp_path)
+    assert "only strings" in run("load", "--connect", url, given=dumped, status=1)
+    report = run("migrate", tmp_path, "--connect", url, "--json", status=1)
+    assert list(json.loads(report.splitlines()[0])["left"]) == ["with a collection"]
+    assert dict(db.items()) == {b"plain": b"v"}
