@@ -13,6 +13,9 @@ import argparse
 import random
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -23,6 +26,8 @@ from tests.api.client.postgres_server import Postgres, postgres
 Work = Callable[[], object]
 VALUE = b"v" * 100
 ROUNDS = 15
+THREADS = 8
+UPSERT = "INSERT INTO kv VALUES (%s, %s) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
 _KEYS = (
     "SELECT convert_to('k' || lpad(n::text, 9, '0'), 'UTF8'), %s{} FROM generate_series(0, %s) n"
 )
@@ -70,7 +75,6 @@ def by_hand(sql: Any, rows: int) -> dict[str, Work]:
     sql.execute("VACUUM ANALYZE kv")
     sql.execute("CREATE TABLE jobs (id bigserial PRIMARY KEY, value bytea, until timestamptz)")
     run = sql.cursor(binary=True).execute
-    upsert = "INSERT INTO kv VALUES (%s, %s) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
     scan = "SELECT key, value FROM kv WHERE key >= %s ORDER BY key LIMIT %s"
     take = """UPDATE jobs SET until = now() + interval '30 s' WHERE id = (SELECT id FROM jobs
         WHERE until IS NULL OR until < now() ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)
@@ -88,12 +92,27 @@ def by_hand(sql: Any, rows: int) -> dict[str, Work]:
 
     return {
         "get": lambda: run("SELECT value FROM kv WHERE key = %s", (any_key(rows),)).fetchone(),
-        "put": lambda: run(upsert, (any_key(rows), VALUE)),
+        "put": lambda: run(UPSERT, (any_key(rows), VALUE)),
         "scan of 100": lambda: run(scan, (any_key(rows - 100), 100)).fetchall(),
         "scan of 5,000": lambda: run(scan, (any_key(rows - 5000), 5000)).fetchall(),
         "transaction": transaction,
         "queue job": job,
     }
+
+
+def upsert(sql: Any, key: bytes) -> None:
+    sql.execute(UPSERT, (key, VALUE))
+
+
+def together(puts: list[Callable[[bytes], object]]) -> Work:
+    """Ten puts by each of several threads."""
+
+    def work() -> None:
+        with ThreadPoolExecutor(len(puts)) as threads:
+            list(threads.map(lambda put: [put(any_key(100_000)) for _ in range(10)], puts))
+
+    work()  # opens the connections
+    return work
 
 
 def compare(server: Postgres, ours: dict[str, Work], theirs: dict[str, Work]) -> None:
@@ -113,7 +132,7 @@ def compare(server: Postgres, ours: dict[str, Work], theirs: dict[str, Work]) ->
         return [(end - begin) / times * 1e6 for begin, end in zip(before, clocks(), strict=True)]
 
     for name, work in theirs.items():
-        times = {"get": 500, "scan of 5,000": 10, "queue job": 30}.get(name, 100)
+        times = {"get": 500, "scan of 5,000": 10, "queue job": 30, "8 x 10 puts": 2}.get(name, 100)
         rounds = [(timed_us(ours[name], times), timed_us(work, times)) for _ in range(ROUNDS + 1)]
         line = f"{name:14}"
         for at, clock in enumerate(("elapsed", "processor")):
@@ -131,8 +150,12 @@ def main() -> None:
     with postgres() as server, server.session() as sql:
         print(sql.execute("SELECT version()").fetchall()[0][0])
         if sizes is None:
-            with filled(server, "a", 100_000) as db:
-                compare(server, with_marram(db, 100_000), by_hand(sql, 100_000))
+            with filled(server, "a", 100_000) as db, ExitStack() as stack:
+                ours, theirs = with_marram(db, 100_000), by_hand(sql, 100_000)
+                sessions = [stack.enter_context(server.session()) for _ in range(THREADS)]
+                ours["8 x 10 puts"] = together([partial(db.put, value=VALUE)] * THREADS)
+                theirs["8 x 10 puts"] = together([partial(upsert, each) for each in sessions])
+                compare(server, ours, theirs)
             return
         with filled(server, "a", sizes[0]) as first, filled(server, "b", sizes[1]) as second:
             reads = with_marram(second, sizes[1])

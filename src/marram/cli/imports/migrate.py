@@ -122,7 +122,8 @@ def migrate(
         if own is None:
             items = read(source, table)
         else:
-            origin = stack.enter_context(own.open(read_only=True))
+            origin = own.open(read_only=True)
+            stack.callback(origin.close)
             items = _strings(stack.enter_context(closing(all_rows(origin, None, None))), tally)
         db = location.open(create=not no_create, engine=engine)
         stack.callback(db.close)

@@ -151,7 +151,7 @@ class PostgresEngine(Engine):
     async def stats(self) -> dict[str, Any]:
         (result,) = await self._pool.run((sql.STATS, ()))
         return {
-            "durability": "sync",
+            "durability": "interval" if result.get_value(0, 2) == b"off" else "sync",
             "version": self._pool.version,
             "history": {"oldest_sequence": _number(result, 0), "kept_s": _number(result, 1)},
         }

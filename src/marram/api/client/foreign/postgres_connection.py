@@ -90,7 +90,7 @@ class Refused(Exception):
 
 
 class _Session(psycopg.Connection[Any]):
-    def __del__(self) -> None:
+    def __del__(self, *_: Any) -> None:
         """Don't warn: after fork() the child drops its parent's connections without closing."""
 
 
@@ -270,8 +270,9 @@ def _connect(target: PostgresTarget, timeout_s: float | None) -> _Session:
         "target_session_attrs": "read-write",  # a standby lacks writes that were acknowledged
         "connect_timeout": min(ceil(timeout_s or 0), 2**31 - 1),
     }
+    parameters.update(target.parameters())
     try:
-        return _Session.connect(**parameters | target.parameters())
+        return _Session.connect(**parameters)
     except (psycopg.Error, UnicodeError) as error:
         text = f"can't connect to {target}: {_first_line(error)}"
         is_refused = "FATAL" in text or "fe_sendauth" in text

@@ -110,7 +110,7 @@ GET_MANY: Final = _with_head(
 )
 COUNT: Final = f"""SELECT epoch, sequence,
     (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE}) {_HEAD}"""
-STATS: Final = f"SELECT oldest, history_s {_HEAD}"
+STATS: Final = f"SELECT oldest, history_s, current_setting('synchronous_commit') {_HEAD}"
 
 # -- reads of the history --------------------------------------------------------------------------
 
@@ -237,17 +237,23 @@ REMOVE: Final = f"""DELETE FROM marram_keys WHERE key IN (
 # -- upkeep: $1 is the most rows to remove ---------------------------------------------------------
 
 _EXPIRED: Final = f"FROM marram_keys WHERE deadline_ms > 0 AND deadline_ms <= {_NOW}"
-_TOO_OLD: Final = f"made_ms <= {_NOW} - 1000 * history_s"
 
-DUE: Final = f"""SELECT (SELECT deadline_ms {_EXPIRED} ORDER BY deadline_ms LIMIT 1) IS NOT NULL,
-    (SELECT {_TOO_OLD} FROM marram_history ORDER BY sequence LIMIT 1) {_HEAD}"""
+DUE: Final = f"""SELECT
+    (SELECT deadline_ms + 200 <= {_NOW} {_EXPIRED} ORDER BY deadline_ms LIMIT 1),
+    (SELECT made_ms <= {_NOW} - 1010 * history_s FROM marram_history ORDER BY sequence LIMIT 1)
+    {_HEAD}"""
+"""Whether a key is 200 ms overdue, and whether the history is 1 % too long.
+
+Without these margins every handle of a busy store would find a little to do each time it looks,
+and their upkeep would compete with the commits for the head row.
+"""
 EXPIRE: Final = f"""INSERT INTO marram_history
     SELECT key, (SELECT sequence {_HEAD}), {_NOW}, true, value, changed, deadline_ms
     {_EXPIRED} ORDER BY deadline_ms LIMIT $1::bigint"""
 RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (
     SELECT max(sequence) FROM
     (SELECT sequence, made_ms FROM marram_history ORDER BY sequence LIMIT $1::bigint) AS earliest
-    WHERE {_TOO_OLD})) WHERE id = 1"""
+    WHERE made_ms <= {_NOW} - 1000 * history_s)) WHERE id = 1"""
 TRIM: Final = f"""DELETE FROM marram_history WHERE (key, sequence) IN (
     SELECT key, sequence FROM marram_history WHERE sequence <= (SELECT oldest {_HEAD})
     ORDER BY sequence LIMIT $1::bigint)"""
