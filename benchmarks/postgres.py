@@ -4,7 +4,7 @@ It starts a server of its own with the default settings (POSTGRES_BIN selects th
 alternates between the two sides. Each figure is the median of the rounds' ratios, in elapsed time
 and in the processor time of client and server together; above 1, marram is faster. Linux only.
 
---rows A B instead compares marram's get and scan at two sizes of the table.
+--rows A B instead compares marram's get and scan at two sizes of the table; above 1, B is slower.
 """
 
 from __future__ import annotations

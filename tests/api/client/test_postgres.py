@@ -233,7 +233,10 @@ def test_a_write_that_times_out_at_the_server_has_not_happened(url, db, sql):
 
 
 def test_a_server_killed_in_a_write_leaves_it_in_doubt_and_counts_nothing_twice():
-    with postgres() as server, marram.connect(server.url("app"), timeout=DEADLINE_S) as db:
+    with (
+        postgres("fsync=off") as server,
+        marram.connect(server.url("app"), timeout=DEADLINE_S) as db,
+    ):
         begin, counted, errors = db.position, [], []
 
         def count() -> None:

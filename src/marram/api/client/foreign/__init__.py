@@ -19,7 +19,7 @@ wire protocols. They are imported only when a URL names the engine.
     postgres_pool.py        the pool of connections, and retries
     postgres_feed.py        its change feed, and LISTEN
 
-To add an engine, put a file beside etcd.py, and add a row to ENGINES.
+To add an engine, put a file beside etcd.py, add a row to ENGINES, and its URLs to is_foreign().
 
 Threading: constants and pure functions.
 """

@@ -63,7 +63,6 @@ MAX_KEY_BYTES: Final = 2048  # an entry of a B-tree has at most 2,704
 MAX_COMMIT_BYTES: Final = 256 << 20  # a message has at most 1 GiB
 _PAST_ALL_KEYS: Final = b"\xff" * (MAX_KEY_BYTES + 1)
 _NEWEST: Final = 2**63 - 1
-_MAX_TTL_MS: Final = 2**62
 _RECENT_COMMITS: Final = 256  # up to here, reading all their changes beats a range's whole history
 _UPKEEP_NS: Final = 200 * 10**6
 _UPKEEP_ROWS: Final = 2 * PORTION.rows  # more than a commit of load() adds, so that it keeps up
@@ -135,7 +134,7 @@ class PostgresEngine(Engine):
         return Done(_position(head), _number(checked, 0))
 
     async def grant(self, ttl_ms: int) -> int:
-        return -min(ttl_ms, _MAX_TTL_MS)
+        return -ttl_ms
 
     async def left_s(self, lease: int) -> float | None:
         left_ms = lease - await self.now_ms()
