@@ -223,13 +223,16 @@ def test_a_child_process_and_an_unpickled_handle_connect_by_themselves(db):
 # -- failures --------------------------------------------------------------------------------------
 
 
-def test_a_write_that_times_out_at_the_server_has_not_happened(url, db, sql):
-    with marram.connect(url, timeout=2) as hasty:
-        hasty.put(b"k", b"1")
-        with sql.transaction(), pytest.raises((marram.ServerError, marram.OutcomeUnknown)):
-            sql.execute("SELECT FROM marram_head FOR UPDATE")
-            hasty.put(b"k", b"2")
-        assert db.get(b"k") == b"1"
+def test_a_write_that_the_server_cancels_has_not_happened(db, sql):
+    db.put(b"k", b"1")
+    with ThreadPoolExecutor(1) as thread, sql.transaction():
+        sql.execute("SELECT FROM marram_head FOR UPDATE")
+        put = thread.submit(db.put, b"k", b"2")
+        eventually(lambda: blocked(sql))
+        sql.execute("SELECT pg_cancel_backend(%s)", blocked(sql))
+        with pytest.raises(marram.ServerError, match="nothing has changed"):
+            put.result(DEADLINE_S)
+    assert db.get(b"k") == b"1"
 
 
 def test_a_server_killed_in_a_write_leaves_it_in_doubt_and_counts_nothing_twice():

@@ -67,7 +67,7 @@ _RECENT_COMMITS: Final = 256  # up to here, reading all their changes beats a ra
 _UPKEEP_NS: Final = 200 * 10**6
 _UPKEEP_ROWS: Final = 2 * PORTION.rows  # more than a commit of load() adds, so that it keeps up
 
-_row: Final = partial(tuple.__new__, Row)  # HOT: Row._make() without a Python frame
+_row: Final = partial(tuple.__new__, Row)  # HOT: makes a Row without a Python frame
 
 
 class PostgresEngine(Engine):
