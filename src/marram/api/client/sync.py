@@ -141,6 +141,12 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         except LOST as error:
             return block_on(self._own()._send_again(call, error))
 
+    def _transaction_with(self, keys: Sequence[bytes]) -> RemoteTransaction:
+        """Open a transaction that will get these keys. A foreign engine fetches them at once."""
+        if isinstance(self._db, AsyncRemoteDB):
+            return self.transaction()
+        return RemoteTransaction(block_on(self._db._transaction_with(keys)))
+
     def _send_each(
         self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
     ) -> list[Reply]:

@@ -145,7 +145,7 @@ class AsyncJob(Generic[V]):
 
     async def _end(self, step: Any) -> None:
         try:
-            await run(self._db, step, _FOR_EVER)
+            await run(self._db, step, _FOR_EVER, (self._keys.taken + self._id,))
         except JobLost:
             self._end_lease()
             raise

@@ -357,7 +357,7 @@ class AsyncQueue(Generic[V]):
             return data, deliveries
 
         try:
-            found = await run(self._db, work, 1)
+            found = await run(self._db, work, 1, (keys.ready + id_, keys.job + id_))
         except Conflict:
             return None
         except BaseException:  # cancelled, or the outcome is unknown: it may have committed

@@ -9,7 +9,7 @@ Threading: as the handle; run() is a step (steps.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from marram.api.recipes.steps import backoff, done, pause
@@ -19,8 +19,12 @@ _PAUSE_S: Final = 0.001
 _PAUSE_MAX_S: Final = 0.1
 
 
-async def run(db: Any, function: Callable[[Any], Any], attempts: int) -> Any:
+async def run(
+    db: Any, function: Callable[[Any], Any], attempts: int, reads: Sequence[bytes] = ()
+) -> Any:
     """Return the function's result once its transaction has committed.
+
+    reads: keys that the function will get. A handle may fetch them as it opens the transaction.
 
     Raises Conflict if all `attempts` conflict. If the function raises, the transaction is rolled
     back and the exception is passed on.
@@ -30,9 +34,10 @@ async def run(db: Any, function: Callable[[Any], Any], attempts: int) -> Any:
     if attempts < 1:
         raise InvalidArgument(f"attempts must be at least 1, not {attempts!r}")
     pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
+    prefetches = reads and hasattr(db, "_transaction_with")
     while True:
         attempts -= 1
-        transaction = await done(db.transaction())
+        transaction = await done(db._transaction_with(reads) if prefetches else db.transaction())
         try:
             result = await done(function(transaction))
             await done(transaction.commit())

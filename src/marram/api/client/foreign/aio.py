@@ -399,9 +399,14 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         self._check_acks(acks)
 
         async def opened() -> AsyncTransaction:
-            return AsyncForeignTransaction(self._keys, await self._keys.position())
+            return AsyncForeignTransaction(self._keys, await self._keys.position(), {})
 
         return Opening(opened)
+
+    async def _transaction_with(self, keys: Sequence[bytes]) -> AsyncTransaction:
+        """Open a transaction that will get these keys; one read gives them and its position."""
+        position, rows = await self._keys.read(keys)
+        return AsyncForeignTransaction(self._keys, position, dict(zip(keys, rows, strict=True)))
 
     def _watch_source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool

@@ -8,9 +8,10 @@ Threading: each object by one task or thread at a time.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from marram.api.client.calls import Pair, Slices
+from marram.api.client.foreign.engine import Row
 from marram.api.client.foreign.keys import Changes, Keys, Pages, View, value_of
 from marram.api.client.reads import ReadsAndWrites
 from marram.api.client.views import Overlaid
@@ -104,10 +105,11 @@ class _Noted:
 class AsyncForeignTransaction(AsyncTransaction):
     """A transaction that records the revisions of what it reads, and checks them in its commit."""
 
-    __slots__ = ("_has_ended", "_keys", "_log", "_shown", "_snapshot")
+    __slots__ = ("_fetched", "_has_ended", "_keys", "_log", "_shown", "_snapshot")
 
-    def __init__(self, keys: Keys, position: Position) -> None:
-        """Use AsyncForeignDB.transaction()."""
+    def __init__(self, keys: Keys, position: Position, fetched: Mapping[bytes, Row | None]) -> None:
+        """Use AsyncForeignDB.transaction(). fetched: rows that were read at that position."""
+        self._fetched = fetched
         self._keys = keys
         self._snapshot = AsyncForeignSnapshot(keys, position)
         self._log = ReadsAndWrites(Changes())
@@ -144,7 +146,11 @@ class AsyncForeignTransaction(AsyncTransaction):
         key = to_bytes(key, "key")
         if not self._log.read_key(key):
             return self._log.written.newest[key]
-        (row,) = (await self._keys.read([key], self._snapshot.view.at)).rows
+        at = self._snapshot.view.at  # raises once the transaction has ended
+        if key in self._fetched:
+            row = self._fetched[key]
+        else:
+            (row,) = (await self._keys.read([key], at)).rows
         self._shown[key] = 0 if row is None else row.changed
         return value_of(row)
 
