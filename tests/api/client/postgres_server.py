@@ -33,15 +33,19 @@ def programs() -> Path | None:
 
 
 class Postgres:
-    """A server. The user `marram` needs no password; other users do."""
+    """A server. The user `marram` needs no password; other users do.
 
-    def __init__(self, directory: Path, *settings: str) -> None:
+    port: also listen on this port of loopback.
+    """
+
+    def __init__(self, directory: Path, *settings: str, port: int | None = None) -> None:
         found = programs()
         if found is None:
             import pytest
 
             pytest.skip("PostgreSQL is not installed (Debian: apt-get install postgresql)")
         self._programs, self._directory, self._settings = found, directory, settings
+        self._address, self._port = ("", 5432) if port is None else ("127.0.0.1", port)
         self._process: subprocess.Popen[bytes] | None = None
         self._how: dict[str, Any] = {"cwd": directory}
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root
@@ -52,23 +56,25 @@ class Postgres:
         command += ["--locale=C", "-E", "UTF8"]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, **self._how)
         rules = "local all marram trust\nlocal all all scram-sha-256\n"
+        rules += "host all marram 127.0.0.1/32 trust\n"
         (directory / "data" / "pg_hba.conf").write_text(rules)
 
     def url(self, schema: str, login: str = "marram") -> str:
         """The URL of a store."""
-        return f"postgresql://{login}@/postgres?host={self._directory}&port=5432&schema={schema}"
+        where = f"host={self._directory}&port={self._port}"
+        return f"postgresql://{login}@/postgres?{where}&schema={schema}"
 
     def session(self) -> psycopg.Connection[Any]:
         """A connection for SQL."""
         host = str(self._directory)
         return psycopg.connect(
-            host=host, port=5432, user="marram", dbname="postgres", autocommit=True
+            host=host, port=self._port, user="marram", dbname="postgres", autocommit=True
         )
 
     def start(self) -> None:
         """Start it, and wait until it accepts connections."""
         command = [str(self._programs / "postgres"), "-D", "data", "-k", str(self._directory)]
-        for setting in ("listen_addresses=", "port=5432", *self._settings):
+        for setting in (f"listen_addresses={self._address}", f"port={self._port}", *self._settings):
             command += ["-c", setting]
         with (self._directory / "log").open("ab") as log:
             self._process = subprocess.Popen(command, stdout=log, stderr=log, **self._how)
@@ -89,10 +95,10 @@ class Postgres:
 
 
 @contextmanager
-def postgres(*settings: str) -> Iterator[Postgres]:
+def postgres(*settings: str, port: int | None = None) -> Iterator[Postgres]:
     """A running one."""
     with tempfile.TemporaryDirectory(prefix="pg-") as directory:
-        server = Postgres(Path(directory), *settings)
+        server = Postgres(Path(directory), *settings, port=port)
         try:
             server.start()
             yield server

@@ -7,20 +7,27 @@ import json
 import os
 import pickle
 import random
+import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import pytest
 
 import marram
 from marram.api.client.foreign import postgres as engine
+from marram.api.client.foreign import postgres_group
+from marram.api.client.foreign.postgres_connection import Connection
 from marram.api.client.foreign.postgres_url import parse_postgres_url
 from marram.cli import app
 from marram.foundation.coding.event import read_feed_position
 from tests.api.client.postgres_server import new_schema, postgres, shared
+from tests.e2e.relay import Relay
+from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
 
 
@@ -185,7 +192,9 @@ def test_a_serialization_failure_is_retried(db, sql):
     assert db.get(b"n") == b"1"
 
 
-def test_tasks_share_a_few_connections_and_survive_cancellation(url, sql):
+def test_tasks_share_a_few_connections_and_survive_cancellation(url, sql, monkeypatch):
+    monkeypatch.setattr(postgres_group, "_SMALL_BYTES", 0)
+
     async def main() -> None:
         async with marram.connect_async(url, timeout=DEADLINE_S) as db:
             with sql.transaction():
@@ -218,6 +227,121 @@ def test_a_child_process_and_an_unpickled_handle_connect_by_themselves(db):
     db.put(b"other", b"parent")
     with pickle.loads(pickle.dumps(db)) as copy:
         assert copy.get(b"k") == b"child"
+
+
+def test_a_queue_job_takes_six_round_trips(db, monkeypatch):
+    queue, run, sent = db.queue("jobs", bytes), Connection.run, []
+    assert queue.take(timeout=0) is None
+    queue._waited._requeue_at_ns = db._db._keys.engine._upkeep_at_ns = 2**63
+    monkeypatch.setattr(Connection, "run", lambda *given: sent.append(given) or run(*given))
+    queue.put(b"job")
+    queue.take().done()
+    assert len(sent) == 6
+
+
+# -- group commit ----------------------------------------------------------------------------------
+
+
+def queued(db: Any) -> int:
+    return len(getattr(db, "_db", db)._keys.engine._commits._queue)
+
+
+@contextmanager
+def grouped(db: Any, sql: Any, *calls: Callable[[], object]) -> Iterator[list[Future[Any]]]:
+    """Queue the commits of these calls in order. They are sent as one group after the block."""
+    with ThreadPoolExecutor(2 + len(calls)) as threads, sql.transaction():
+        sql.execute("SELECT FROM marram_head FOR UPDATE")
+        for count in (1, 2):  # one that its caller sends, and one that occupies the thread
+            threads.submit(db.put, b"ahead", b"")
+            eventually(lambda count=count: len(blocked(sql)) == count)
+        futures = []
+        for call in calls:
+            futures.append(threads.submit(call))
+            eventually(lambda: queued(db) == len(futures))
+        yield futures
+
+
+def test_each_commit_of_a_group_has_its_own_sequence_and_outcome(db, sql):
+    db.put(b"old", b"")
+    stale, begin = db.transaction(), db.position
+    stale.put(b"copy", stale.get(b"z") or b"")
+    put, delete = partial(db.put, b"z"), partial(db.delete, b"old")
+    calls = partial(put, b"1"), stale.commit, delete, delete, partial(put, b"2")
+    with grouped(db, sql, *calls) as futures:
+        pass
+    assert isinstance(futures.pop(1).exception(), marram.Conflict)
+    assert [future.result() for future in futures] == [None, True, False, None]
+    events = list(db.watch(after=begin, timeout=0))[2:]
+    assert [event[1:3] for event in events] == [(b"z", b"1"), (b"old", None), (b"z", b"2")]
+    assert [read_feed_position(event.position)[1] - begin[1] for event in events] == [3, 5, 7]
+    transactions = "SELECT DISTINCT xmin::text FROM marram_history WHERE sequence > %s"
+    assert sql.execute(transactions, [begin[1] + 2]).rowcount == 1
+
+
+def test_a_commit_that_is_refused_does_not_fail_its_group(db, sql):
+    sql.execute("ALTER TABLE marram_keys ADD CHECK (key <> 'b')")
+    with grouped(db, sql, *(partial(db.increment, key) for key in (b"a", b"b", b"c"))) as futures:
+        pass
+    assert isinstance(futures.pop(1).exception(), marram.ServerError)
+    assert [future.result() for future in futures] == [1, 1]
+    assert db.get_many([b"a", b"b", b"c"]) == [b"1", None, b"1"]
+
+
+def test_closing_the_handle_refuses_its_queued_commits(db, sql):
+    with grouped(db, sql, partial(db.put, b"k", b"")) as (put,):
+        db.close()
+    assert isinstance(put.exception(), marram.Closed)
+    assert sql.execute("SELECT key FROM marram_keys").fetchall() == [(b"ahead",)]
+
+
+def test_ctrl_c_withdraws_only_the_callers_queued_commit(db, sql, monkeypatch):
+    def interrupted(*_: object) -> None:
+        signal.default_int_handler(signal.SIGINT, None)
+
+    with grouped(db, sql, partial(db.put, b"other", b"")), monkeypatch.context() as patch:
+        patch.setattr(postgres_group, "until", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            db.put(b"interrupted", b"")
+    db.put(b"later", b"")
+    assert list(db) == [b"ahead", b"later", b"other"]
+
+
+def test_a_cancelled_task_leaves_the_other_commits_alone(url, sql):
+    async def main() -> None:
+        async with marram.connect_async(url, timeout=DEADLINE_S) as db:
+            with sql.transaction():
+                sql.execute("SELECT FROM marram_head FOR UPDATE")
+                puts = []
+                for key in (b"alone", b"sent", b"queued", b"kept"):
+                    puts.append(asyncio.create_task(db.put(key, b"")))
+                    async with asyncio.timeout(DEADLINE_S):
+                        while (len(blocked(sql)), queued(db)) != (
+                            min(len(puts), 2),
+                            len(puts[2:]),
+                        ):
+                            await asyncio.sleep(0.005)
+                for put in puts[:3]:
+                    put.cancel()
+                await asyncio.wait(puts[:3])
+            await puts[3]
+            assert await db.get_many([b"queued", b"kept"]) == [None, b""]
+
+    asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_child_process_does_not_send_its_parents_queue(db, sql):
+    begin = db.position
+    with grouped(db, sql, partial(db.put, b"parent", b"")):
+        if not (child := os.fork()):
+            try:
+                signal.alarm(int(DEADLINE_S))
+                db.put(b"child", b"")
+            finally:
+                os._exit(0)
+    os.waitpid(child, 0)
+    keys = sorted(event.key for event in db.watch(after=begin, timeout=0))
+    assert keys == [b"ahead", b"ahead", b"child", b"parent"]
 
 
 # -- failures --------------------------------------------------------------------------------------
@@ -265,6 +389,45 @@ def test_a_server_killed_in_a_write_leaves_it_in_doubt_and_counts_nothing_twice(
         assert db.increment(b"n") == len(counted) + 1
         values = [int(event.value) for event in db.watch(after=begin, timeout=0)]
         assert values == [*counted, len(counted) + 1]
+
+
+@pytest.mark.parametrize("count", [1, 3], ids=["alone", "group"])
+def test_a_reply_lost_after_the_commit_is_in_doubt_and_counts_nothing_twice(count, monkeypatch):
+    port, run = free_port(), Connection.run
+    url = "postgresql://marram@127.0.0.1:{}/postgres?schema=app"
+    with (
+        postgres("fsync=off", port=port) as server,
+        server.session() as sql,
+        Relay(port) as relay,
+        marram.connect(url.format(relay.port), timeout=DEADLINE_S) as db,
+        ThreadPoolExecutor(count + 1) as threads,
+    ):
+        sql.execute("SET search_path = app")
+
+        begin, names = db.position, [b"lost %d" % number for number in range(count)]
+        commits = db._db._keys.engine._commits
+        db.increment(b"n")  # prepares the statements
+
+        async def lossy(connection: Connection, statements: Any) -> Any:
+            if any(b"lost" in each for _, given in statements[1:] for each in given):
+                relay.lose("down")
+            return await run(connection, statements)
+
+        monkeypatch.setattr(Connection, "run", lossy)
+        commits._has_thread = count > 1  # so the commits stay queued until all are there
+        calls = []
+        for name in names:
+            calls.append(threads.submit(db.increment, name))
+            eventually(lambda: count == 1 or queued(db) == len(calls))
+        if count > 1:
+            threads.submit(commits._send_queue)
+        eventually(lambda: sql.execute("TABLE marram_keys").rowcount == 1 + count)
+        monkeypatch.undo()
+        relay.heal()  # ends the connection whose reply was lost
+        assert [type(call.exception()) for call in calls] == [marram.OutcomeUnknown] * count
+        assert db.increment(names[0]) == 2
+        events = [event[1:3] for event in db.watch(b"lost", after=begin, timeout=0)]
+        assert events == [*((name, b"1") for name in names), (names[0], b"2")]
 
 
 def test_an_idle_connection_that_the_server_ended_is_replaced(db, sql):

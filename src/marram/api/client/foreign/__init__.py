@@ -17,6 +17,7 @@ wire protocols. They are imported only when a URL names the engine.
     postgres_sql.py         its tables and statements
     postgres_connection.py  one connection: the session, the schema's migration, errors
     postgres_pool.py        the pool of connections, and retries
+    postgres_group.py       group commit: concurrent commits share a transaction
     postgres_feed.py        its change feed, and LISTEN
 
 To add an engine, put a file beside etcd.py, add a row to ENGINES, and its URLs to is_foreign().

@@ -9,7 +9,8 @@
 * An expired key is invisible at once. Handles that write or watch remove expired keys and old
   history, in bounded steps; there is no background process.
 
-Not here: the SQL (postgres_sql.py), retries (postgres_pool.py), and the feed (postgres_feed.py).
+Not here: the SQL (postgres_sql.py), retries (postgres_pool.py), group commit (postgres_group.py),
+and the feed (postgres_feed.py).
 Threading: any thread, any event loop.
 """
 
@@ -37,6 +38,7 @@ from marram.api.client.foreign.engine import (
 )
 from marram.api.client.foreign.postgres_connection import Statement, rows_of
 from marram.api.client.foreign.postgres_feed import Listener, PostgresFeed, check_kept
+from marram.api.client.foreign.postgres_group import GroupCommit
 from marram.api.client.foreign.postgres_pool import Pool
 from marram.api.client.foreign.postgres_sql import bigint, bigints, byteas
 from marram.api.client.foreign.postgres_url import PostgresTarget
@@ -79,6 +81,7 @@ class PostgresEngine(Engine):
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
         self._pool = Pool(target, timeout_s)
+        self._commits = GroupCommit(self._pool)
         self._listener = Listener(self._pool)
         self._now_ns = posix_env().monotonic_ns
         self._upkeep_at_ns = 0
@@ -126,9 +129,9 @@ class PostgresEngine(Engine):
         if len(puts) == 1 and not (commit.deletes or commit.unchanged or commit.quiet):
             ((key, value, lease),) = puts
             put = sql.PUT, (key, value, bigint(lease))
-            head, _ = await self._pool.run(self._advance(), put, writes=True)
+            head, _ = await self._commits.run(self._advance(), put)
             return Done(_position(head), 0)
-        head, checked, *_ = await self._pool.run(self._advance(), *_statements(commit), writes=True)
+        head, checked, *_ = await self._commits.run(self._advance(), *_statements(commit))
         if not checked.ntuples:
             raise Conflict("something that was read has changed or expired since")
         return Done(_position(head), _number(checked, 0))

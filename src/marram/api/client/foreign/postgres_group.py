@@ -1,0 +1,113 @@
+"""Group commit: the concurrent commits of a PostgreSQL engine share one transaction, and one sync.
+
+A caller sends its commit itself if no other is in flight. Otherwise the commit is queued, and a
+thread sends the queue in groups. So no caller sends for another, and an interrupted caller affects
+only its own commit: that is withdrawn if it is still queued.
+
+* Each commit of a group has its own sequence and its own checks, and sees the commits before it.
+  A failed check does not end the transaction.
+* If the server refuses a group, each caller sends its commit alone and gets its own answer.
+* If the outcome of a group is unknown, each of its callers gets OutcomeUnknown.
+
+Not here: the statements of a commit (postgres.py), connections and retries (postgres_pool.py).
+Threading: any thread, any event loop. After fork() the child drops its parent's queue.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from concurrent.futures import Future
+from itertools import islice
+from threading import Lock
+from typing import Final, NamedTuple
+
+from psycopg.pq.abc import PGresult
+
+from marram.api.client.foreign.postgres_connection import Statement
+from marram.api.client.foreign.postgres_pool import Pool
+from marram.api.client.waiting import block_on, until
+from marram.errors import Error, OutcomeUnknown
+from marram.foundation.env import posix_env
+
+_GROUP_COMMITS: Final = 64
+_SMALL_BYTES: Final = 64 << 10  # a larger commit is sent alone, which bounds the size of a group
+
+
+class _Queued(NamedTuple):
+    """A commit. results: None if it was not applied, and its caller has to send it."""
+
+    statements: Sequence[Statement]
+    results: Future[list[PGresult] | None]
+
+
+class GroupCommit:
+    """Sends the commits of an engine."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
+        self._current_pid = posix_env().pid
+        self._start_empty()
+
+    def _start_empty(self) -> None:
+        self._lock = Lock()
+        self._queue: deque[_Queued] = deque()  # guarded by _lock
+        self._has_thread = False  # guarded by _lock
+        self._is_caller_sending = False  # a hint: a wrong value only costs time
+        self._pid = self._current_pid()
+
+    async def run(self, *statements: Statement) -> list[PGresult]:
+        """Run the statements of one commit, and return their results. Raises as Pool.run()."""
+        if self._pid != self._current_pid():
+            self._start_empty()
+        if (self._is_caller_sending or self._has_thread) and _is_small(statements):
+            results = await self._in_group(statements)
+            if results is not None:
+                return results
+        try:
+            self._is_caller_sending = True
+            return await self._pool.run(*statements, writes=True)
+        finally:
+            self._is_caller_sending = False
+
+    async def _in_group(self, statements: Sequence[Statement]) -> list[PGresult] | None:
+        queued = _Queued(statements, Future())
+        try:
+            with self._lock:
+                if not self._has_thread:
+                    posix_env().start("marram-commit", self._send_queue)
+                    self._has_thread = True
+                self._queue.append(queued)
+            return await until(queued.results)
+        except BaseException:
+            queued.results.cancel()  # has no effect once the thread has taken it
+            raise
+
+    def _send_queue(self) -> None:
+        while True:
+            with self._lock:
+                if not self._queue:
+                    self._has_thread = False
+                    return
+                taken = [self._queue.popleft() for _ in range(len(self._queue))[:_GROUP_COMMITS]]
+            if group := [each for each in taken if each.results.set_running_or_notify_cancel()]:
+                self._send(group)
+
+    def _send(self, group: list[_Queued]) -> None:
+        statements = [statement for each in group for statement in each.statements]
+        try:
+            results = iter(block_on(self._pool.run(*statements, writes=True)))
+        except Exception as error:
+            is_unapplied = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
+            for each in group:
+                if is_unapplied:
+                    each.results.set_result(None)
+                else:
+                    each.results.set_exception(OutcomeUnknown(str(error)))
+        else:
+            for each in group:
+                each.results.set_result([*islice(results, len(each.statements))])
+
+
+def _is_small(statements: Sequence[Statement]) -> bool:
+    return sum(len(each) for _, parameters in statements for each in parameters) <= _SMALL_BYTES
