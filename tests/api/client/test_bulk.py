@@ -12,7 +12,7 @@ from marram.api.handles import loading
 from marram.server.commands import snapshots
 from tests.api.client.faces import APART, FACES, FOREIGN, SHARED, opened
 
-ROWS = 5000  # more than one batch
+ROWS = 9000  # more than one batch
 
 
 @pytest.fixture(scope="module", params=[*FACES, *SHARED[1::2], *FOREIGN, APART, "DB-lsm"])

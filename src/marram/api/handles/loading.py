@@ -22,47 +22,64 @@ class Portion(NamedTuple):
     size_bytes: int
 
 
-PORTION: Final = Portion(4096, 1 << 20)
+PORTION: Final = Portion(8192, 1 << 20)
 """Large enough that a sync or a round trip costs little, and applied within a few milliseconds."""
 
 
-def batches(items: Items, portion: Portion) -> Iterator[list[Pair]]:
-    """Group pairs into lists. Raises InvalidType."""
-    most_rows, most_bytes = portion
-    batch: list[Pair] = []
-    size_bytes = 0
-    for key, value in items.items() if isinstance(items, Mapping) else items:
-        pair = (key, value) if type(key) is type(value) is bytes else _copied(key, value)
-        batch.append(pair)
-        size_bytes += len(pair[0]) + len(pair[1])
-        if size_bytes >= most_bytes or len(batch) >= most_rows:
-            yield batch
-            batch, size_bytes = [], 0
-    if batch:
+class Columns:
+    """The pairs of a batch, as two lists.
+
+    Thousands of tuples that stay alive would start the garbage collector again and again.
+    """
+
+    __slots__ = ("keys", "values")
+
+    def __init__(self, keys: list[bytes], values: list[bytes]) -> None:
+        self.keys = keys
+        self.values = values
+
+    def __iter__(self) -> Iterator[Pair]:
+        return zip(self.keys, self.values, strict=True)
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+
+def batches(items: Items, portion: Portion) -> Iterator[Columns]:
+    """Cut pairs into batches. Raises InvalidType."""
+    pairs = iter(items.items() if isinstance(items, Mapping) else items)
+    while batch := _take(pairs, portion.rows, portion.size_bytes):
         yield batch
+
+
+def _take(pairs: Iterator[Pair], rows: int, size_bytes: int) -> Columns:
+    """Return the next batch. It has copies of buffers, which the iterable may reuse."""
+    keys, values = [], []
+    for given_key, given_value in pairs:
+        key, value = to_bytes(given_key, "key"), to_bytes(given_value, "value")
+        keys.append(key)
+        values.append(value)
+        size_bytes -= len(key) + len(value)
+        if size_bytes <= 0 or len(keys) >= rows:
+            break
+    return Columns(keys, values)
 
 
 async def async_batches(
     items: Items | AsyncIterable[Pair], portion: Portion
-) -> AsyncIterator[list[Pair]]:
+) -> AsyncIterator[Columns]:
     """Like batches(), also for an asynchronous iterable."""
     if not isinstance(items, AsyncIterable):
         for whole in batches(items, portion):
             yield whole
         return
-    batch: list[Pair] = []
-    size_bytes = 0
-    async for given_key, given_value in items:
-        key, value = pair = _copied(given_key, given_value)
-        batch.append(pair)
-        size_bytes += len(key) + len(value)
+    batch, size_bytes = Columns([], []), 0
+    async for key, value in items:
+        batch.keys.append(to_bytes(key, "key"))
+        batch.values.append(to_bytes(value, "value"))
+        size_bytes += len(batch.keys[-1]) + len(batch.values[-1])
         if size_bytes >= portion.size_bytes or len(batch) >= portion.rows:
             yield batch
-            batch, size_bytes = [], 0
+            batch, size_bytes = Columns([], []), 0
     if batch:
         yield batch
-
-
-def _copied(key: object, value: object) -> Pair:
-    """Return a pair of bytes. The iterable may reuse its buffers before the batch is written."""
-    return to_bytes(key, "key"), to_bytes(value, "value")
