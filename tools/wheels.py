@@ -151,8 +151,11 @@ def build_compiled(sdist: Path, work: Path, target: Target) -> Path:
         sdist, work, MARRAM_REQUIRE_COMPILED="1", CC=compiler, LDSHARED=f"{compiler} -shared -s",
         CFLAGS=f"-DNDEBUG -fwrapv -I{headers}", SETUPTOOLS_EXT_SUFFIX=suffix,
     )  # fmt: skip
+    system = "musllinux_1_2" if target.policy == "musllinux" else "linux"
     module("wheel", "tags", "--remove", "--python-tag", target.tag, "--abi-tag", target.tag,
-           "--platform-tag", f"linux_{target.machine}", *work.glob("*.whl"))  # fmt: skip
+           "--platform-tag", f"{system}_{target.machine}", *work.glob("*.whl"))  # fmt: skip
+    if target.policy == "musllinux":  # auditwheel can't find musl on a glibc system
+        return next(work.glob("*.whl"))
     # auditwheel finds the oldest C library that the modules run with, and names the wheel by it.
     module("auditwheel", "repair", "--wheel-dir", work / "repaired", *work.glob("*.whl"))
     return next((work / "repaired").glob("*.whl"))
