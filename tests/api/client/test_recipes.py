@@ -285,7 +285,7 @@ def test_a_lock_that_does_not_wait_raises_locked_while_it_is_taken(db):
         assert db.lock("nightly", wait=False).acquire() is False
         assert db.lock("nightly").acquire(timeout=0) is False
         with pytest.raises(marram.InvalidArgument, match="former name"):
-            db.lock("nightly").acquire(0, timeout_s=0)
+            db.lock("nightly").acquire(0, timeout=0)
     with db.lock("nightly", wait=False) as lock:
         assert lock.token
 
