@@ -2,7 +2,8 @@
 
     python -m benchmarks.gossip
 
-Owns the table of docs/internals/sharding.md. Measured, as processor time on this machine: what each server
+Owns the table of docs/internals/sharding.md.
+Measured, as processor time on this machine: what each server
 does ten times a second to stay connected to the other groups (connections.py); what a leader does
 with what it tells and hears while slots move (shard.py: each second it asks one other group, and is
 asked by one; what it knows already costs it nothing); and CLUSTER SLOTS, which each client asks for

@@ -2,7 +2,7 @@
 
     python -m benchmarks.placement
 
-Owns the other ways, as small as they can be: the table of docs/internals/sharding.md is all they are for.
+Owns small forms of the other ways. They serve only the table of docs/internals/sharding.md.
 """
 
 from __future__ import annotations

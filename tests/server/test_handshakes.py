@@ -1,7 +1,8 @@
 """Today's servers and those of earlier releases: recorded frames, by tests/upgrade/record.py.
 
 The other end of each connection is the recording. If one of these tests fails, servers of that
-release and of this one would refuse each other in the middle of an upgrade: docs/internals/compatibility.md.
+release and of this one would refuse each other in the middle of an upgrade:
+docs/internals/compatibility.md.
 """
 
 from __future__ import annotations

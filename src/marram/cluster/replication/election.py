@@ -43,7 +43,8 @@ Not here: the log, whose newest batch is passed in as `tip`; the set of voters (
 links that carry batches. The shell, which is the code that carries out the effects, opens those.
 Threading: one thread. Methods return effects, to be carried out in order. Times are in ns, of one
 monotonic clock.
-Source: Raft, sections 5.2 and 5.4.1; thesis, sections 3.10, 6.4 and 9.6. See docs/internals/raft.md.
+Source: Raft, sections 5.2 and 5.4.1; thesis, sections 3.10, 6.4 and 9.6.
+See docs/internals/raft.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Placement: which slots should move so that every shard has its share (docs/internals/sharding.md).
+"""Which slots should move so that every shard has its share (docs/internals/sharding.md).
 
 This is consistent hashing by weighted rendezvous. Every pair of a run of slots and a shard has a
 score, and a slot that must move is assigned to the shard with the highest score that has room.
