@@ -9,10 +9,9 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Callable
+from importlib import import_module
 from statistics import median
 from typing import Any
-
-import fakeredis  # type: ignore[import-not-found,unused-ignore]
 
 import marram.testing
 from marram.compiled import state
@@ -27,7 +26,7 @@ def cases(library: Any) -> dict[str, Callable[[int], object]]:
     client = library.FakeRedis(server=server)
 
     def clean() -> None:
-        if library is fakeredis:
+        if library is not marram.testing:
             client.flushall()  # it can only delete the keys
         else:
             server.reset()
@@ -58,7 +57,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--calls", type=int, default=1000)
     given = parser.parse_args()
-    ours, theirs = cases(marram.testing), cases(fakeredis)
+    ours, theirs = cases(marram.testing), cases(import_module("fakeredis"))
     print(f"{'us a call, ' + state():30} {'marram':>8} {'fakeredis':>10} {'ratio':>6}")
     for name in ours:
         calls = given.calls // 20 if "server" in name else given.calls
