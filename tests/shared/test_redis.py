@@ -24,6 +24,7 @@ import marram
 from marram.adapters.docket import connection_pool
 from marram.cli.run import run_program
 from marram.shared import keeper
+from tests.system import is_alive
 
 STORE: dict[str, Any] = {"linger_s": 0.1, "durability": "interval"}
 
@@ -33,17 +34,10 @@ def wait_until(is_so: Callable[[], object]) -> None:
         time.sleep(0.01)
 
 
-def has_ended(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return True
-
-
 def kill_owner(client: redis.Redis) -> None:
     pid = client.info("server")["process_id"]
     os.kill(pid, signal.SIGKILL)
-    wait_until(lambda: has_ended(pid))
+    wait_until(lambda: not is_alive(pid))
 
 
 @pytest.fixture(scope="module")
@@ -91,6 +85,13 @@ def test_an_option_that_differs_from_the_stores_is_refused(data: Path) -> None:
         marram.redis(data, store={"durability": "sync"}).ping()
     with pytest.raises(marram.InvalidArgument, match=differs):
         marram.redis_url(data, store={"durability": "sync"})
+
+
+def test_an_option_agrees_with_the_stores_however_it_is_written(data: Path) -> None:
+    size = f"{marram.Options().max_value_bytes >> 10}kb"
+    for store in ({"compression": "auto"}, {"max_value_bytes": size}):
+        with marram.redis(data, store=store) as client:
+            assert client.ping()
 
 
 def test_dockets_url_names_a_directory(data: Path) -> None:

@@ -19,7 +19,7 @@ from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.light import TYPE_CHECKING, Any, Literal, cast, overload
-from marram.foundation.options import options_from
+from marram.foundation.options import AUTO, options_from
 
 if TYPE_CHECKING:
     from marram.api.client.aio import AsyncRemoteDB
@@ -192,4 +192,6 @@ def prepare_shared(directory: Path, options: dict[str, Any]) -> tuple[str, dict[
             "connect()"
         )
     given.pop("create", None)
-    return path, given, linger_s or _LEAST_LINGER_S
+    # Parsed, so that "64mb" compares equal to a running owner's number. Any value satisfies AUTO.
+    parsed = {name: getattr(chosen, name) for name in given if given[name] != AUTO}
+    return path, parsed, linger_s or _LEAST_LINGER_S

@@ -116,8 +116,7 @@ def prepare(
         raise InvalidArgument("this takes a directory, not a URL: for a server, use redis.from_url")
     if not isinstance(store, Mapping | None):
         raise InvalidArgument(f"store must be a dict of marram.open()'s options, not {store!r}")
-    options = dict(store or {})
-    return prepare_shared(directory, options)
+    return prepare_shared(directory, dict(store or {}))
 
 
 def _check_client(options: dict[str, Any]) -> None:

@@ -31,7 +31,7 @@ from marram.api.embedded.db import open_db
 from marram.errors import Closed, Locked, Moved, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import OWNER_SOCKET
-from marram.foundation.options import AUTO, Options, options_from
+from marram.foundation.options import Options, options_from
 from marram.shared.local_owner import LocalOwner
 from marram.shared.place import HAND_BACK_S, SHARING_LIBRARY, OwnerConnector
 from marram.storage.store.store import Store
@@ -82,10 +82,9 @@ class Sharing(OwnerConnector):
         self, directory: str, options: dict[str, Any], linger_s: float, near_bytes: int
     ) -> None:
         """Nothing is opened before find()."""
-        self.limits: Options = options_from(options)
-        given = {name: getattr(self.limits, name) for name in options if options[name] != AUTO}
-        super().__init__(directory, given, linger_s, near_bytes)
+        super().__init__(directory, options, linger_s, near_bytes)
         self.handles: WeakSet[Handle] = WeakSet()
+        self.limits: Options = options_from(options)
         self.is_closed = False
         self._was_client = False
         self._directory = _directories.setdefault(os.path.realpath(directory), _Directory())
