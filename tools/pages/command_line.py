@@ -79,8 +79,9 @@ def section(name: str, command: click.Command, common: set[Row]) -> Iterator[str
 
 def parser_section(parser: ArgumentParser) -> Iterator[str]:
     """Yield the paragraphs about a command that click does not parse."""
-    yield f"    {parser.usage}"
-    for part in (parser.description or "").split("\n\n"):
+    usage, *parts = (parser.description or "").split("\n\n")
+    yield f"    {usage.removeprefix('Usage: ')}"
+    for part in parts:
         yield f"```\n{dedent(part).strip()}\n```" if part.startswith(" ") else prose(part)
     yield table(
         ["option", "meaning"],
