@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -167,6 +168,12 @@ def test_sizing_measures_a_server(cli: Cli, tmp_path: Path) -> None:
     assert 1_000_000 < found["disk_bytes"] < 1_200_000 < found["memory_bytes"]
     assert min(found["writes_per_s"], found["cpu_us_per_write"]) > 0
     assert not list(tmp_path.iterdir())
+
+
+def test_sizing_refuses_a_system_without_proc(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("marram.cli.bench.comparisons.command.sys", Mock(platform="darwin"))
+    done = cli("bench", "sizing", "--keys", 1, "--seconds", 0.1)
+    assert (done.code, b"Linux's /proc" in done.err) == (2, True)
 
 
 def test_a_url_needs_no_password_in_it(

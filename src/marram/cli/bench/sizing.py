@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from marram.cli.bench.comparisons.command import need_linux
 from marram.cli.options import json_option, print_json
 from marram.errors import Error
 from marram.foundation.options import ENGINES
@@ -53,6 +54,7 @@ def sizing(
     """
     from marram.cli.render import size_text
 
+    need_linux()
     with TemporaryDirectory(prefix="marram-bench-", dir=directory) as scratch:
         folders = [f"{scratch}/node{number}" for number in range(int(nodes))]
         with _servers(folders, engine) as servers:

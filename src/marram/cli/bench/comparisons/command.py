@@ -238,12 +238,17 @@ def replication(
     return EXIT_ERRORS if lost else 0
 
 
+def need_linux() -> None:
+    """Raise click.UsageError on a system where resources.py cannot measure a process."""
+    if sys.platform != "linux":
+        raise click.UsageError("this reads Linux's /proc; `marram bench` alone runs anywhere")
+
+
 def _check_machine(directory: str | None) -> None:
     """Refuse a system that cannot be measured, and warn of a directory that is in memory."""
     from marram.cli.bench.comparisons.resources import on_disk
 
-    if sys.platform != "linux":
-        raise click.UsageError("comparisons read Linux's /proc; `marram bench` alone runs anywhere")
+    need_linux()
     path = directory or gettempdir()
     if not on_disk(path):
         _note(f"NOTE: {path} is kept in memory: syncs cost nothing there; name a disk by --dir")
