@@ -23,6 +23,7 @@ import grpc
 from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.tls import Tls, reason
 from marram.api.client.waiting import PAUSE_S, Timeouts, pause, until
+from marram.api.recipes.steps import backoff
 from marram.errors import (
     Closed,
     Conflict,
@@ -140,7 +141,7 @@ class EtcdChannels:
         """Send a request, and return the response. Raises the exceptions of refusal()."""
         # One extra try: that an idle connection has broken shows only when it is used.
         tries = len(self._channels) + 1
-        overload, pause_s = Timeouts(self._timeout_s), PAUSE_S
+        overload, pause_s = Timeouts(self._timeout_s), backoff(PAUSE_S, _PAUSE_MAX_S)
         while True:
             member, may_write = self._member, False
             try:
@@ -153,8 +154,7 @@ class EtcdChannels:
                 text, meant = error.details() or "", self._failure(member, error, writes=may_write)
                 if text == _OVERLOADED:
                     overload.lost(meant)
-                    await pause(pause_s)
-                    pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+                    await pause(pause_s())
                     continue
                 tries -= 1
                 if tries and self._target.user and any(part in text for part in _LOGIN_OVER):
