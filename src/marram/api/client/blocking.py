@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked
 from marram.api.client.calls import (
-    MISSING,
     Call,
     Pair,
     checked_key,
@@ -36,12 +35,7 @@ from marram.api.handles.mapping import Ordered, Writable
 from marram.api.handles.opening import CHUNK_ROWS
 from marram.api.recipes.counting import added, check_step
 from marram.errors import InvalidArgument, NotFound, ServerError
-from marram.foundation.arguments import (
-    NOT_GIVEN,
-    Duration,
-    expiry_ms,
-    to_bytes,
-)
+from marram.foundation.arguments import MISSING, NOT_GIVEN, Duration, expiry_ms, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply
 from marram.storage.tools.verify import Report

@@ -47,7 +47,6 @@ MAX_ARGUMENTS = 1 << 20
 
 _MGET_KEYS = 10_000
 _MAX_SLICE = 100_000  # the most rows that a server sends in one reply
-MISSING: Any = object()
 
 
 # -- single keys -----------------------------------------------------------------------------------

@@ -21,7 +21,6 @@ from typing import Any, TypeVar
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked
 from marram.api.client.calls import (
-    MISSING,
     Call,
     checked_key,
     checked_value,
@@ -32,11 +31,7 @@ from marram.api.client.calls import (
 from marram.api.client.elements import in_one_step
 from marram.api.recipes.counting import added, check_step
 from marram.errors import InvalidArgument, NotFound, ServerError
-from marram.foundation.arguments import (
-    NOT_GIVEN,
-    Duration,
-    expiry_ms,
-)
+from marram.foundation.arguments import MISSING, NOT_GIVEN, Duration, expiry_ms
 from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")

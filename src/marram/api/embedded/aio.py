@@ -36,7 +36,7 @@ from marram.api.handles.watch import parse_after
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Error
-from marram.foundation.arguments import Duration, scan_bounds, to_bytes
+from marram.foundation.arguments import MISSING, Duration, scan_bounds, to_bytes
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Scope
 from marram.foundation.coding.position import Position
@@ -50,7 +50,6 @@ from marram.storage.tools.verify import Report
 T = TypeVar("T")
 P = ParamSpec("P")
 
-_MISSING: Any = object()
 _STALL_POLL_S = 0.01
 """How often a stalled writer checks whether the engine has caught up."""
 
@@ -217,7 +216,7 @@ class AsyncDB(
     async def contains(self, key: bytes) -> bool:
         """Return whether `key` exists."""
         try:
-            return await self.get(key, _MISSING) is not _MISSING
+            return await self.get(key, MISSING) is not MISSING
         except WrongType:
             return True
 

@@ -34,8 +34,6 @@ Pair = tuple[bytes, bytes]
 Bound: TypeAlias = K | tuple[Any, ...] | None
 """The start or stop of a range: a key, the first items of a tuple key, or None for no bound."""
 
-MISSING: Any = object()
-
 GAPS_MAX: Final = 100
 """clear() deletes the ranges between at most this many collections; if there are more, each key."""
 

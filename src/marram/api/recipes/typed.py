@@ -19,7 +19,6 @@ from typing import Any, Final, Literal, TypeVar, overload
 
 from marram.api.recipes.coded import (
     GAPS_MAX,
-    MISSING,
     Bound,
     Coded,
     K,
@@ -32,7 +31,7 @@ from marram.api.recipes.pairs import ScannedItems, ScannedValues
 from marram.api.recipes.sampling import Reservoir
 from marram.api.recipes.typed_watch import TypedWatch
 from marram.errors import InvalidType, NotFound
-from marram.foundation.arguments import Duration, checked_count
+from marram.foundation.arguments import MISSING, Duration, checked_count
 from marram.foundation.coding.position import Position
 
 D = TypeVar("D")

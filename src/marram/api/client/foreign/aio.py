@@ -22,7 +22,6 @@ from typing import Any, NoReturn, Self, TypeVar, overload
 
 from marram.api.client.ack_levels import Acks, checked_acks
 from marram.api.client.calls import (
-    MISSING,
     Call,
     Pair,
     Slices,
@@ -50,6 +49,7 @@ from marram.api.recipes.counting import added
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
 from marram.foundation.arguments import (
+    MISSING,
     NOT_GIVEN,
     Duration,
     check_keyspace,
