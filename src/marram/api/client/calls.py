@@ -15,8 +15,8 @@ Threading: pure functions over immutable values.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
 
 from marram.api.client.figures import STATS_COMMAND, info_sections, store_figures
 from marram.api.client.refusals import refusal
@@ -37,6 +37,8 @@ from marram.foundation.coding.event import Event, from_fields
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import ErrorReply, Reply, Verbatim
 from marram.storage.tools.verify import Report
+
+T = TypeVar("T")
 
 Pair = tuple[bytes, bytes]
 
@@ -411,29 +413,27 @@ def snapshot_scan(
 def snapshot_count(
     snapshot: Opened, start: bytes, stop: bytes | None, type_: str | None
 ) -> Call[tuple[bytes | None, int]]:
-    """SNAPSHOT COUNT: where to go on, or None at the end; and the number of keys before that."""
-    command = [b"SNAPSHOT", b"COUNT", snapshot.id, start, stop or b""]
-    if type_ is not None:
-        command += (b"TYPE", type_.encode())
-
-    def read(replies: list[Reply]) -> tuple[bytes | None, int]:
-        onward, number = _fields(replies[0], 2)
-        return optional_bytes(onward), _int(number)
-
-    return Call([command], read)
+    """SNAPSHOT COUNT: the next cursor, or None at the end; and the number of keys before it."""
+    return _cursor_step([b"SNAPSHOT", b"COUNT", snapshot.id, start, stop or b""], type_, _int)
 
 
 def snapshot_keys(
     snapshot: Opened, start: bytes, stop: bytes | None, type_: str | None
 ) -> Call[tuple[bytes | None, list[bytes]]]:
-    """SNAPSHOT KEYS: where to go on, or None at the end; and the keys before that."""
-    command = [b"SNAPSHOT", b"KEYS", snapshot.id, start, stop or b""]
+    """SNAPSHOT KEYS: the next cursor, or None at the end; and the keys before it."""
+    return _cursor_step([b"SNAPSHOT", b"KEYS", snapshot.id, start, stop or b""], type_, _strings)
+
+
+def _cursor_step(
+    command: list[bytes], type_: str | None, read_part: Callable[[Reply], T]
+) -> Call[tuple[bytes | None, T]]:
+    """Return the call for a command whose reply is a cursor and a part of the result."""
     if type_ is not None:
         command += (b"TYPE", type_.encode())
 
-    def read(replies: list[Reply]) -> tuple[bytes | None, list[bytes]]:
-        onward, keys = _fields(replies[0], 2)
-        return optional_bytes(onward), _strings(keys)
+    def read(replies: list[Reply]) -> tuple[bytes | None, T]:
+        onward, part = _fields(replies[0], 2)
+        return optional_bytes(onward), read_part(part)
 
     return Call([command], read)
 
