@@ -154,7 +154,7 @@ class AsyncLock:
 def timeout_of(wait: bool, timeout: Duration | None) -> float | None:
     """Convert the arguments of lock() to seconds. Raises InvalidType, InvalidArgument."""
     if not isinstance(wait, bool):
-        raise InvalidType(f"wait is True or False, not {wait!r}; limit the time with timeout=")
+        raise InvalidType(f"wait must be True or False, not {wait!r}; for a limit, use timeout=")
     if timeout is None:
         return None if wait else 0
     if not wait:

@@ -84,7 +84,7 @@ async def changed(
     """
     left_s = countdown(wait_s)
     try:
-        watch = db.watch(prefix, after, timeout_s=wait_s)
+        watch = db.watch(prefix, after, timeout=wait_s)
         try:
             while True:
                 event = await anext(watch, None) if is_async(db) else next(watch, None)
