@@ -41,7 +41,7 @@ from marram.foundation.light import Any, Final, TypeVar
 T = TypeVar("T")
 
 RETRY_CALLS: Final = 100
-"""So many calls use the helper thread before a plan is made, which at first imports ctypes."""
+"""This many calls use the helper thread before a plan is made, which at first imports ctypes."""
 
 _SIGNALS: Final = sorted(valid_signals())
 _SIGACTION: Final = {"Linux": "P128xi", "Darwin": "P4xi"}  # its fields sa_handler and sa_flags

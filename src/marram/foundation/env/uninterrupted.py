@@ -91,8 +91,9 @@ _workers: list[_Worker] = []  # used only by the main thread
 
 def run(work: Callable[[], T]) -> T:
     """Return work(), which no signal handler interrupts."""
+    # At exit, a helper thread would never run.
     if get_ident() != main_thread().ident or is_deferring or is_finalizing():
-        return work()  # at exit, no other thread runs
+        return work()
     call = _Call(work)
     for worker in _workers:
         if worker.call is None:

@@ -5,7 +5,7 @@ causes, and next_step() picks the one that is due:
 
     count_tables()     the tables' count is unknown
     look_up_unsure()   a memtable has many keys that were counted as new without a lookup
-    count_active()     the active memtable has a range deletion, which hides unknown many keys
+    count_active()     a range deletion in the active memtable hides an unknown number of keys
 
 A scan counts an old state, so its result is corrected by what has changed since. If that is not
 known exactly, the result is dropped: a step may have no effect, but it never stores a wrong number.
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from marram.storage.engines.lsm.engine import LsmEngine
 
 FEW_UNSURE: Final = 500
-"""So many unsure keys are looked up at once. That takes about 2 ms."""
+"""Up to this many unsure keys are looked up at once. That takes about 2 ms."""
 
 _LOOKUPS: Final = 256  # keys that look_up_unsure() examines between two pauses
 

@@ -36,7 +36,7 @@ class TreeEditor:
     generation: the number of the current manifest. next_table: the next free number for a table or
     a blob. flushed_bytes: how much flushes have written since the store was opened.
     drifts: by physical keyspace; guarded by the engine's lock `counting`.
-    recounting: the physical keyspaces for which census.count_active() is under way.
+    recounting: the physical keyspaces that census.count_active() is counting now.
     """
 
     def __init__(self, engine: LsmEngine, generation: int, loaded: LoadedManifest) -> None:

@@ -39,9 +39,8 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.lsm")
 
-_RESOLVE_ALWAYS = (
-    10_000  # up to so many unsure keys are looked up even if the count was not asked for
-)
+_RESOLVE_ALWAYS = 10_000
+"""Up to this many unsure keys are looked up even if the count was not asked for."""
 
 
 class LsmGeneration:
