@@ -112,6 +112,7 @@ def test_options_behave_as_a_frozen_dataclass():
     options = marram.Options("lsm", max_bytes=10)
 
     assert dataclasses.replace(options, max_bytes=0) == marram.Options(engine="lsm") != options
+    assert marram.Options.__replace__(options, max_bytes=0).max_bytes == 0  # as copy.replace() does
     assert dataclasses.asdict(options)["engine"] == "lsm"
     assert inspect.signature(marram.Options).parameters["durability"].default == "sync"
     assert {pickle.loads(pickle.dumps(options)), copy.copy(options)} == {options}

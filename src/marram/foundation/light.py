@@ -172,6 +172,8 @@ class _Frozen:
     def __hash__(self) -> int:
         return hash((*vars(self).values(),))
 
+    __replace__ = replace  # for copy.replace(), from Python 3.13 on
+
     def __repr__(self) -> str:
         shown = ", ".join(f"{name}={value!r}" for name, value in vars(self).items())
         return f"{type(self).__name__}({shown})"
