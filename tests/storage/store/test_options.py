@@ -53,8 +53,10 @@ def test_a_damaged_compression_file_is_reported_with_its_path():
     marram.open("/db", env=env, compression="zlib").close()
     layout.write_new(env, "/db/compression", lambda _: b"zlip\n")
 
-    with pytest.raises(marram.Corruption, match="/db/compression"):
+    with pytest.raises(marram.Corruption, match=r"/db/compression.*remove this file"):
         marram.open("/db", env=env)
+    env.remove("/db/compression")
+    marram.open("/db", env=env, compression="zlib").close()
 
 
 @pytest.mark.parametrize(

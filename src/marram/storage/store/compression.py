@@ -24,7 +24,8 @@ def read_compression(env: Env, directory: str) -> str:
     text = layout.read_start(env, path)
     name = text.decode("ascii", "replace").strip()
     if name not in COMPRESSIONS:
-        raise Corruption(f"the compression is {text!r}", path, 0)
+        advice = "remove this file, and set the option `compression` again"
+        raise Corruption(f"the compression is {text!r}; {advice}", path, 0)
     return name
 
 
