@@ -23,7 +23,7 @@ from marram.commands.spec import (
     invalid_time,
 )
 from marram.foundation.coding.batch import PUT, delete
-from marram.foundation.coding.collections import HASH, REMOVE, Hash, by_clock, first_due_of
+from marram.foundation.coding.collections import HASH, Hash, by_clock, first_due_of, remaining
 from marram.foundation.coding.entry import MAX_MS, Entry, Pause, flat, flat_values
 from marram.foundation.coding.live import decoded
 from marram.foundation.protocol.replies import OK
@@ -49,8 +49,7 @@ def _payload(entry: Entry, now_ms: int, ahead_ms: int, pause: Pause | None) -> b
     if 0 < first_due_of(value, entry.type) <= now_ms:
         fields = decoded(entry, HASH, 0, pause)
         assert isinstance(fields, Hash)
-        fields.take(REMOVE, fields.due(now_ms, fields.count()))
-        (value,) = flat_values([fields], pause)
+        (value,) = flat_values([remaining(fields, now_ms)], pause)
     return payload_of(entry.type, by_clock(entry.type, value, -ahead_ms), pause)
 
 
