@@ -10,7 +10,7 @@ import pytest
 
 from marram import compiled
 from marram.foundation.coding.collections import ADD, HASH, SORTED_SET, score_bytes
-from marram.foundation.coding.entry import LARGE_BYTES, Entry, flat
+from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, Entry, flat
 from marram.foundation.coding.live import decoded, read_slices
 from marram.foundation.native.elements import (
     defer_freeing,
@@ -70,7 +70,7 @@ def test_a_large_collection_is_decoded_and_encoded_in_slices_while_its_copies_ch
     model = decoded(None, type_, 0)
     model.apply(edits.filling(5000) + b"".join(edits.change() for _ in range(20)))
     value = bytes(model)
-    assert len(value) > LARGE_BYTES
+    assert len(value) > LARGE_COLLECTION_BYTES
     pauses: list[None] = []
     live = decoded(Entry(value, 0, type_), type_, 0, lambda: pauses.append(None))
     assert len(pauses) >= 3

@@ -9,14 +9,14 @@ import pytest
 
 from marram import compiled
 from marram.foundation.coding import live
-from marram.foundation.coding.entry import LARGE_BYTES
+from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES
 from marram.foundation.native.elements import unfreed
 from marram.foundation.protocol.replies import OK, ErrorReply, loose
 from marram.server.node.deferred import Deferred
 from tests.server.node.harness import Client, World
 
 ELEMENTS = [b"%0700d" % n for n in range(200)]
-assert sum(map(len, ELEMENTS)) > LARGE_BYTES
+assert sum(map(len, ELEMENTS)) > LARGE_COLLECTION_BYTES
 
 
 def begin(client: Client, *words: str | bytes) -> Deferred:
@@ -38,7 +38,7 @@ def decodings(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     found: list[bool] = []
 
     def decoded(entry: Any, type_: int, since: int, pause: Any = None) -> Any:
-        if entry and type(entry.value) is bytes and len(entry.value) >= LARGE_BYTES:
+        if entry and type(entry.value) is bytes and len(entry.value) >= LARGE_COLLECTION_BYTES:
             found.append(pause is not None)
         return original(entry, type_, since, pause)
 

@@ -33,7 +33,7 @@ NEVER_MS: Final = 2**64
 TYPE_STRING = 0
 """The type of byte strings. collections.py and streams.py have the others. No number is reused."""
 
-LARGE_BYTES: Final = 128 * 1024
+LARGE_COLLECTION_BYTES: Final = 128 * 1024
 """A collection whose bytes are this long is large. Decoding it takes some milliseconds."""
 
 _ZEROS = bytes(64 * 1024)
@@ -124,9 +124,9 @@ def joined(parts: list[bytes], pause: Pause | None) -> bytes:
     A long join() releases the GIL, but freeing does not: that takes 10 ms for 60 MB.
     """
     data = b"".join(parts)
-    if pause is None or len(data) < LARGE_BYTES:
+    if pause is None or len(data) < LARGE_COLLECTION_BYTES:
         return data
-    some = len(parts) * 8 * LARGE_BYTES // len(data) + 1
+    some = len(parts) * 8 * LARGE_COLLECTION_BYTES // len(data) + 1
     while parts:
         del parts[-some:]
         pause()
@@ -135,7 +135,11 @@ def joined(parts: list[bytes], pause: Pause | None) -> bytes:
 
 def is_large(entry: Stored | None) -> bool:
     """Whether it is a collection, live or not, that takes long to encode and to decode."""
-    return type(entry) is Entry and entry.type != TYPE_STRING and len(entry.value) >= LARGE_BYTES
+    return (
+        type(entry) is Entry
+        and entry.type != TYPE_STRING
+        and len(entry.value) >= LARGE_COLLECTION_BYTES
+    )
 
 
 def by_other_clock(deadline_ms: int, ahead_ms: int) -> int:

@@ -32,7 +32,7 @@ from marram.foundation.coding.collections import (
     remaining,
     slices,
 )
-from marram.foundation.coding.entry import LARGE_BYTES, TYPE_STRING, Entry, Pause, Stored
+from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Entry, Pause, Stored
 from marram.foundation.coding.streams import Stream
 from marram.foundation.light import Any, Final
 from marram.foundation.native.elements import Collection, free_later, read_items, read_steps
@@ -94,7 +94,7 @@ def decoded(entry: Stored | None, type_: int, since: int, pause: Pause | None = 
     if isinstance(value, Collection):
         return value.copy(since)
     made = _CLASSES[type_](since)
-    if len(value) < LARGE_BYTES:
+    if len(value) < LARGE_COLLECTION_BYTES:
         made.apply(value)
         return made
     # Growing a hash table in steps would take longer, and the last steps keep the GIL for long.
@@ -116,7 +116,7 @@ def read_slices(type_: int, value: bytes) -> Iterator[list[tuple[int, list[bytes
 
     A step with many items is cut into several of the same kind; a stream's steps stay whole.
     """
-    if len(value) < LARGE_BYTES:
+    if len(value) < LARGE_COLLECTION_BYTES:
         yield read_steps(value)
         return
     steps: list[tuple[int, list[bytes]]] = []

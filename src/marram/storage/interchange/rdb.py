@@ -31,7 +31,7 @@ from marram.foundation.coding.collections import (
     number,
     read_number,
 )
-from marram.foundation.coding.entry import LARGE_BYTES, TYPE_STRING, Pause, joined
+from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Pause, joined
 from marram.foundation.coding.live import read_slices
 from marram.foundation.coding.streams import CONSUMER, GROUP, NO_ID, PENDING, SET_LAST, STREAM
 from marram.foundation.native.elements import Table, score_of
@@ -73,7 +73,7 @@ def payload_of(type_: int, value: bytes, pause: Pause | None = None) -> bytes:
     """Return the DUMP payload of a row's value. pause: called after each piece of a large one."""
     version = TIMED_VERSION if first_due_of(value, type_) else VERSION
     pieces = chain((form_of(type_, value),), pieces_of(type_, value))
-    return _with_footer(pieces, version, pause if len(value) >= LARGE_BYTES else None)
+    return _with_footer(pieces, version, pause if len(value) >= LARGE_COLLECTION_BYTES else None)
 
 
 def form_of(type_: int, value: bytes) -> bytes:

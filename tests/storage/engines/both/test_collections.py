@@ -13,7 +13,7 @@ import pytest
 
 from marram.foundation.coding.batch import Batch, edit, expire
 from marram.foundation.coding.collections import LIST, PUSH_TAIL
-from marram.foundation.coding.entry import LARGE_BYTES, entry_of, flat
+from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, entry_of, flat
 from marram.foundation.coding.live import decoded
 from marram.foundation.native.elements import read_steps, step
 from marram.foundation.options import Options
@@ -39,7 +39,7 @@ class History:
         self.model = decoded(None, type_, 0)
         self.pinned: list[tuple[Any, bytes]] = []
         self.apply(self.edits.filling(4500))
-        assert len(bytes(self.model)) > LARGE_BYTES
+        assert len(bytes(self.model)) > LARGE_COLLECTION_BYTES
 
     def apply(self, steps: bytes) -> None:
         self.model.apply(steps)

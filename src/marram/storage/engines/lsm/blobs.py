@@ -24,7 +24,7 @@ from functools import partial
 from types import EllipsisType
 
 from marram.errors import Closed, Corruption
-from marram.foundation.coding.entry import LARGE_BYTES, Entry, Stored, entry_of, stored
+from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, Entry, Stored, entry_of, stored
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import blob_path
 from marram.storage.engines.contract import Rows
@@ -48,7 +48,7 @@ _BLOB_MEMORY = 1500
 
 def _is_large(entry: Entry) -> bool:
     """Whether an entry that is a pointer stands for a large collection."""
-    return entry.type != POINTER and pointer_of(entry.value).value_bytes >= LARGE_BYTES
+    return entry.type != POINTER and pointer_of(entry.value).value_bytes >= LARGE_COLLECTION_BYTES
 
 
 class OpenBlobs:

@@ -25,8 +25,8 @@ from itertools import repeat
 
 from marram.foundation.coding.batch import FramedPuts, Puts
 from marram.foundation.coding.collections import first_due_of
-from marram.foundation.coding.entry import LARGE_BYTES as HEAVY_BYTES
 from marram.foundation.coding.entry import (
+    LARGE_COLLECTION_BYTES,
     TYPE_STRING,
     Entry,
     Stored,
@@ -461,7 +461,7 @@ def _flatten_if_quick(entries: list[Any]) -> bool:
     places = [
         at for at, it in enumerate(entries) if type(it) is Entry and type(it.value) is not bytes
     ]
-    if sum([len(entries[at].value) for at in places]) >= HEAVY_BYTES:
+    if sum([len(entries[at].value) for at in places]) >= LARGE_COLLECTION_BYTES:
         return False
     for at in places:
         entries[at] = flat(entries[at])
