@@ -46,7 +46,9 @@ DEFAULT_FILE: Final = "marram.toml"
 
 _FILE_MAX = 1 * MIB
 _SHOWN_MAX = 80  # characters of a wrong name in a message
-_PASSWORDS: Final = {"password": "password_file", "primary_password": "primary_password_file"}
+
+PASSWORD_FILES: Final = {"password": "password_file", "primary_password": "primary_password_file"}
+"""The options that are passwords, each with the option that names a file to read it from."""
 
 OFF: Final = "off"
 """The value of a port whose listener is disabled."""
@@ -517,13 +519,13 @@ def load(
     values: dict[str, Any] = dict(defaults or {})
     from_file = _from_file(file or environ.get("MARRAM_CONFIG"))
     for source in (from_file, _from_environment(environ, frozenset(other_variables)), given):
-        for name, file_name in _PASSWORDS.items():  # either form overrides an earlier source's
+        for name, file_name in PASSWORD_FILES.items():  # either form overrides earlier sources
             if source.get(name) and source.get(file_name):
                 raise InvalidArgument(f"{name} and {file_name} are both given")
             if source.get(name) or source.get(file_name):
                 values |= {name: "", file_name: ""}
         values |= source
-    for name, file_name in _PASSWORDS.items():
+    for name, file_name in PASSWORD_FILES.items():
         if values.get(file_name):
             values[name] = _read_password(values[file_name], file_name)
     return ServerConfig(**values)

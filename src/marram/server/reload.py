@@ -16,13 +16,12 @@ from dataclasses import replace
 
 from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument
-from marram.server.config import OPTIONS, ServerConfig
+from marram.server.config import OPTIONS, PASSWORD_FILES, ServerConfig
 from marram.server.logs import event
 from marram.server.node.parameters import Parameters
 
 _logger = logging.getLogger("marram.server")
 
-_PASSWORD_FILES = ("password_file", "primary_password_file")  # only what they hold matters
 _PADDED = re.compile(r"\A[\s\ufeff]|\s\Z")  # with a file's byte order mark
 
 
@@ -42,7 +41,7 @@ class Reloader:
                 name for name in _differences(self._last, config) if parameters.can_set(name)
             ]
             values = {name: getattr(config, name) for name in changed}
-            if values.keys() & {"password", "primary_password"}:
+            if values.keys() & PASSWORD_FILES.keys():
                 values["primary_password"] = config.primary_password or config.password
             parameters.set_options(values)
         except (InvalidArgument, CommandError) as error:
@@ -63,7 +62,7 @@ class Reloader:
 
 def warn_of_padded_passwords(config: ServerConfig) -> None:
     """Log each password that begins or ends with white space, which is usually an accident."""
-    for name in ("password", "primary_password"):
+    for name in PASSWORD_FILES:
         if _PADDED.search(getattr(config, name)):
             event(
                 _logger, logging.WARNING, "a password begins or ends with white space",
@@ -72,6 +71,6 @@ def warn_of_padded_passwords(config: ServerConfig) -> None:
 
 
 def _differences(one: ServerConfig, other: ServerConfig) -> list[str]:
-    """The names of the options that differ."""
-    names = [each.name for each in OPTIONS if each.name not in _PASSWORD_FILES]
+    """The names of the options that differ. Of a password file, only the content counts."""
+    names = [each.name for each in OPTIONS if each.name not in PASSWORD_FILES.values()]
     return [name for name in names if getattr(one, name) != getattr(other, name)]
