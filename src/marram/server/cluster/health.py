@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from marram.cluster.replication.member_messages import MEMBERS_VERSION, Health
 from marram.cluster.replication.quorum import reached
-from marram.server.cluster.problems import MEND_VOTERS, NO_MAJORITY
+from marram.server.cluster.problems import FIX_VOTERS, NO_MAJORITY
 from marram.server.node.problems import ROOMY_BYTES
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class HealthReports:
             return Health(False, str(problem)), True
         trouble = "" if problem is None else str(problem)
         if any(each.reason == "no_majority" for each in problems.lasting()):
-            trouble = trouble or f"{NO_MAJORITY}. {MEND_VOTERS}"
+            trouble = trouble or f"{NO_MAJORITY}. {FIX_VOTERS}"
         spare_bytes = problems.spare_bytes
         return Health(spare_bytes >= ROOMY_BYTES, trouble), spare_bytes < _SHORT_BYTES
 

@@ -71,8 +71,12 @@ class Mesh:
         self.meet(self._contact, now_ns)  # even as a member: all the others may have moved
 
     def meet(self, address: str, now_ns: int, *, is_probe: bool = False) -> None:
-        """Connect to a node's frame port, unless it is connected or was tried a moment ago."""
-        is_known = any(peer.address == address and peer.is_probe >= is_probe for peer in self.peers)
+        """Connect to a node's frame port, unless it is connected or was tried a moment ago.
+
+        A probe is opened beside an existing connection, but not beside another probe.
+        """
+        peers = [peer for peer in self.peers if peer.is_probe] if is_probe else self.peers
+        is_known = any(peer.address == address for peer in peers)
         if is_known or now_ns - self._dialled_ns.get(address, -_DIAL_NS) < _DIAL_NS:
             return
         self._dialled_ns[address] = now_ns

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from marram.server.cluster.role import Replication
 
 NO_MAJORITY: Final = "cannot commit writes: no majority of the voters is able to store them"
-MEND_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
+FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
 _MISMATCHES: Final = {
     Mismatch.PASSWORD: (
         "wrong_password",
@@ -154,14 +154,12 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
             if membership.is_followed_by(node) and not membership.health.trouble_of(node)
         }  # fmt: skip
         if not membership.leads or reached({**fit, me: 1}, *membership.roster.members.sets) != 1:
-            yield Problem("no_majority", f"{membership.name_of(me)} {NO_MAJORITY}", MEND_VOTERS, me)
+            yield Problem("no_majority", f"{membership.name_of(me)} {NO_MAJORITY}", FIX_VOTERS, me)
 
 
 def _no_leader(membership: Membership) -> Problem:
-    voters, now_ns = (
-        membership.roster.members.voting,
-        membership.replication.node.env.monotonic_ns(),
-    )
+    voters = membership.roster.members.voting
+    now_ns = membership.replication.node.env.monotonic_ns()
     absent = [node for node in voters if not membership.is_connected(node, now_ns)]
     failures = [membership.mesh.failure_of(node) for node in absent]
     mismatches = [each.mismatch for each in failures if each and each.mismatch is not None]

@@ -1,4 +1,4 @@
-// Who leads and who lags: the shards of a cluster, or a primary's replicas.
+// Leaders and lag: the shards of a cluster, or a primary's replicas.
 
 import { html, useRef } from "./preact-htm-3.1.1.js";
 import { askAll } from "./api.js";
@@ -45,7 +45,7 @@ function Cluster({ found }) {
             : `${count(member.lag)} batches`,
           member.connected ? "connected" : html`<span class="wrong">silent</span>`,
           html`<${PageLink} address=${addressOf(member, "http")} />`])} /><//>`)}
-    <${Panel} title="Elections" note="who led, as this node learned of it since its start">
+    <${Panel} title="Elections" note="the leaders that this node has known since its start">
       <${Table} label="Elections" columns=${[["When"], ["Epoch", "number"], ["Leader"]]}
         rows=${[...elections].reverse().map((each) =>
           [moment(each.time_ms), count(each.epoch), names[each.leader] ?? each.leader.slice(0, 8)])} /><//></div>`;
