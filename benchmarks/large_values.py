@@ -7,8 +7,8 @@ One client sends PING after PING, while another runs each operation on a collect
 The table has the longest wait of a PING, from the operation's start until the server is idle again:
 
     wall   by the clock; on a busy machine this includes waiting for a processor
-    cpu    the processor time of the whole server during one PING. That includes threads which hold
-           nobody up, so it is an upper bound, too; but other processes don't add to it
+    cpu    the processor time of the whole server during one PING. That includes threads that delay
+           no client, so it is an upper bound, too; but other processes don't add to it
 
 `took` is the operation's own time. The row `nothing` shows what the machine adds by itself.
 Types: hash, set, zset, list, stream. Exits with 1 if a wait is above the target by both measures.
