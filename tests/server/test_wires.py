@@ -92,6 +92,21 @@ def test_a_crowd_of_clients_is_answered_each_in_order(tmp_path: Path) -> None:
             assert [client.reply() for client in clients] == [turn] * len(clients)
 
 
+@pytest.mark.skipif(not HAVE_EPOLL, reason="only Linux has io_uring")
+def test_with_io_uring_off_a_crowd_is_served_without_a_ring(tmp_path: Path) -> None:
+    with ServerProcess(tmp_path, "--no-io-uring") as server, ExitStack() as stack:
+        address = "127.0.0.1", server.ports["resp"]
+        clients = [stack.enter_context(Client(address)) for _ in range(4)]
+        assert all(client.ask(b"SET", b"k", b"v") == OK for client in clients)
+        server.pause()  # so that one turn finds all of them
+        for client in clients:
+            client.command(b"GET", b"k")
+        server.resume()
+        assert all(client.reply() == b"v" for client in clients)
+        files = [fd.resolve().name for fd in Path(f"/proc/{server.pid}/fd").iterdir()]
+        assert "anon_inode:[eventpoll]" in files and "anon_inode:[io_uring]" not in files
+
+
 @pytest.mark.parametrize("durability", ["sync", "none"])
 def test_requests_of_any_size_in_one_turn_are_answered_before_their_connections_close(
     tmp_path: Path, durability: str

@@ -311,6 +311,8 @@ class Server:
         settings = self._node_settings(sockets["resp"].getsockname()[1] if "resp" in sockets else 0)
         self.node = Node(self.store, settings, self.env, loop, self._commands())
         self._committer = Committer(self.store, self.env, loop)
+        if not config.io_uring:
+            self._committer.socket_batch.close()
         self.clients = ConnectionRegistry(self.node, self._committer, config, loop)
         self._busy_responder = BusyResponder(self.clients)
         self._recent = Recent(self.store, self.node, self.clients, self.env, _TICK_S)
@@ -512,7 +514,9 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
             config.check_exposure()
             warn_of_padded_passwords(config)
             config = _raise_file_limit(config)
-            with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
+            # uvloop opens an io_uring of its own, and has no switch for that.
+            loop = "asyncio" if config.loop == "auto" and not config.io_uring else config.loop
+            with asyncio.Runner(loop_factory=_loop_factory(loop)) as runner:
                 return runner.run((live or _main)(config))
         except InvalidArgument as error:
             return _complain(error, EXIT_USAGE)

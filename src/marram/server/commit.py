@@ -29,7 +29,7 @@ on the loop avoids two thread switches, and all requests that arrive meanwhile f
 But it blocks all clients. So the loop syncs only if all active clients wait for the sync anyway.
 That is so if only one client is active. It is also so if all clients only write, provided that
 recent syncs took less than SHORT_NS and no write waits for replicas. Otherwise the sync thread
-does it. That thread also writes every group of more than 4 MiB, whether or not it is synced.
+does it. That thread also writes every group over _LARGE_GROUP_BYTES, whether or not it is synced.
 
 ReadIndex: a shard's leader may have been deposed without knowing it. So a reply that reveals data
 is also held until a majority has answered a heartbeat that was sent after the read. Heartbeats are
@@ -66,6 +66,8 @@ STILL_REPLICATING: Final = (
 
 _STREAK_GROUPS: Final = 8
 """After so many groups in a row, one client counts as alone, or all clients as only writing."""
+_LARGE_GROUP_BYTES: Final = 4 << 20
+"""Writing a larger group would block the loop for milliseconds, even without a sync."""
 SHORT_NS: Final = 2_000_000
 """The longest sync for which the loop may block if several clients are active."""
 
@@ -189,7 +191,7 @@ class Committer:
         # Another thread may have written it: a checkpoint waits for positions, too.
         is_written = positions.last == positions.durable or group_commit.failure is not None
         if not is_written and (
-            positions.open.size_bytes > 4 << 20
+            positions.open.size_bytes > _LARGE_GROUP_BYTES
             or not group_commit.flush(self._log_waiter, may_sync)
         ):
             self._writing = True

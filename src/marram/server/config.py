@@ -338,8 +338,12 @@ class ServerConfig:
         10.0, "how long running commands may take to finish when the server stops", **_SECONDS,
     )
     loop: str = option(
-        "auto", "the event loop; auto: uvloop if it is installed",
+        "auto", "the event loop; auto: uvloop if it is installed and `io_uring` is on",
         choices=("auto", "asyncio", "uvloop"),
+    )
+    io_uring: bool = option(
+        True, "serve many clients with one system call, by io_uring, if the kernel allows it. The "
+        "variable also applies to the background owner of a shared directory",
     )
     huge_pages: bool = option(True, "keep keys and values in huge pages, if the kernel has them")
 
