@@ -129,8 +129,22 @@ def test_a_stop_does_not_wait_for_a_hanging_bucket(tmp_path: Path, objects: Unre
     with serving(tmp_path, backup_to=URL, shutdown_timeout_s=0.05) as running:
         objects.fault = lambda *_: goes_on.wait(2 * DEADLINE_S) and "refused"
         ask(running, b"SET", b"a", b"1")
-    assert running.server.store.closed is not None
+    assert running.server.store.closed is not None and running.server.has_failed
     goes_on.set()
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_a_stop_fails_only_if_the_bucket_lacks_writes(
+    tmp_path: Path, objects: Unreliable, is_behind: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    with serving(tmp_path, backup_to=URL) as running:
+        ask(running, b"SET", b"a", b"1")
+        wait_uploaded(running)
+        objects.fault = lambda *_: "refused"
+        if is_behind:
+            ask(running, b"SET", b"a", b"2")
+    assert running.server.has_failed == is_behind
+    assert ("may lack the newest writes" in caplog.text) == is_behind
 
 
 def test_a_mistake_that_will_not_pass_ends_the_start(tmp_path: Path, objects: Unreliable) -> None:

@@ -147,6 +147,7 @@ class Server:
         self._stopping = asyncio.Event()
         self._closed = False
         self._save_first = False
+        self.has_failed: bool = False  # after stop(): the store, or the last upload to its bucket
 
     # -- life cycle --------------------------------------------------------------------------------
 
@@ -259,8 +260,8 @@ class Server:
         stopped = asyncio.gather(*[each.stop() for each in self._request_listeners])
         await self._drain(deadline)
         await stopped
-        if (backup := self.node.upkeep.backups.continuous) is not None:
-            await asyncio.to_thread(backup.close, self.config.shutdown_timeout_s)
+        backup, timeout_s = self.node.upkeep.backups.continuous, self.config.shutdown_timeout_s
+        is_backed_up = backup is None or await asyncio.to_thread(backup.close, timeout_s)
         await self._end_links()
         if self._tick_timer is not None:
             self._tick_timer.cancel()
@@ -269,6 +270,7 @@ class Server:
         if self._save_first and self.store.failure is None:
             self._checkpoint()
         self.store.close()
+        self.has_failed = self.store.failure is not None or not is_backed_up
         event(_logger, logging.INFO, "stopped")
 
     # -- figures -----------------------------------------------------------------------------------
@@ -505,8 +507,8 @@ Life = Callable[[ServerConfig], Coroutine[Any, Any, int]]
 def serve(config: ServerConfig, live: Life | None = None) -> int:
     """Run a server until it is asked to stop, and return the exit code for the process.
 
-    The code is 0 after a requested stop, 1 if the server could not start or the store failed, 2 if
-    the configuration is wrong, and 130 if it was interrupted before it was ready.
+    The code is 0 after a requested stop, 1 if the server could not start, the store failed or the
+    bucket lacks writes, 2 if the configuration is wrong, and 130 if the start was interrupted.
     live: runs the server in place of _main(), for example as the owner of a shared store.
     """
     with logs.installed(config.log_format, config.log_level):
@@ -545,7 +547,7 @@ async def run_started(
         await server.wait_stopped()
         systemd.notify(os.environ, "STOPPING=1")
         await stop()
-    return EXIT_FAILED if server.store.failure is not None else 0
+    return EXIT_FAILED if server.has_failed else 0
 
 
 @contextlib.contextmanager

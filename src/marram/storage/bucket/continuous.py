@@ -89,15 +89,24 @@ class ContinuousBackup:
             self.close()
             raise self._refusal
 
-    def close(self, timeout_s: float | None = None) -> None:
-        """Upload the rest, finish a copy that has begun, and stop; give up after the timeout."""
+    def close(self, timeout_s: float | None = None) -> bool:
+        """Upload the rest, finish a copy that has begun, and stop; give up after the timeout.
+
+        Returns False, and logs why, if the archive lacks writes that this store had to upload.
+        """
         atexit.unregister(self.close)
         if self._store.closed is not None:  # as in a forked child, which has none of the threads
-            return
+            return True
+        committed = self._store.committed
         self._closing.set()
-        if self._task is not None and not self._task.join(timeout_s):
-            self._is_given_up = True
-            _logger.error("the last upload to %s did not finish in time", self._url)
+        self._is_given_up = self._task is not None and not self._task.join(timeout_s)
+        figures = self.figures()
+        has_all = figures["last_ms"] and figures["last_sequence"] >= committed and not self.replaced
+        if has_all or self._refusal is not None or not self._is_leading():
+            return True
+        why = "the upload did not finish in time" if self._is_given_up else figures["last_error"]
+        _logger.error("%s may lack the newest writes (%s): keep the directory", self._url, why)
+        return False
 
     def figures(self) -> dict[str, Any]:
         """Return the statistics; see server/node/backups.py."""
