@@ -5,13 +5,14 @@
 # position before `since` does not see it. Once there is no such reader, `since` is 0 and the flags
 # mean nothing; show() then clears them, a few at a time.
 #
-# Threading: find_item() may run alongside other readers. Everything else needs the map's lock.
+# Threading: lookups may run alongside other readers. Everything else needs the map's lock.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Calloc, PyMem_Free
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_DECREF
 from libc.stdint cimport int64_t, uint64_t
+from libc.string cimport memcmp
 
 from marram.foundation.native.heap cimport Heap, change_due
 from marram.foundation.native.items cimport (
@@ -36,6 +37,7 @@ cdef struct Map:
     Heap heap
     int64_t since  # the first position at which hidden items are visible
     Py_ssize_t hidden  # the number of items flagged IS_HIDDEN
+    Item* recent  # the last result of find_again(); NULL once any item may have moved
 
 
 cdef inline Map* new_map() except NULL:
@@ -81,10 +83,24 @@ cdef inline Item* find_item(Map* map, bytes key) noexcept:
     return NULL if slot == NULL else item_of(slot[0])
 
 
+cdef inline Item* find_again(Map* map, bytes key) noexcept:
+    """find_item(), but quicker for the same key as last time.
+
+    Hot: a command on a collection reads it, estimates the memory, edits it, and notes its size.
+    """
+    cdef Item* item = map.recent
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(key)
+    cdef const char* text = PyBytes_AS_STRING(key)
+    if item == NULL or key_size_of(item) != size or memcmp(key_of(item), text, size):
+        item = map.recent = find_item(map, key)
+    return item
+
+
 cdef inline void give(Map* map, Item* item) noexcept:
     """Free an item that no index points to any more. Other items may move (slabs.pxd)."""
     cdef PyObject* stored = external_of(item).value if item.flags & IS_EXTERNAL else NULL
     cdef Slab* sparse = free_item(&map.slabs, item)
+    map.recent = NULL
     if sparse != NULL:
         _empty(map, sparse)
     if stored != NULL:
