@@ -648,7 +648,8 @@ print(sorted(heavy & set(sys.modules)))
 
 HELPER = """
 import json, os, sys, time
-from marram.foundation.env.posix import parent_channel, parent_env
+from marram.foundation.env.children import parent_channel
+from marram.foundation.env.posix import parent_env
 
 def descriptors():
     found = []

@@ -343,7 +343,7 @@ class Env(Protocol):
         The helper imports the same marram as this process, and runs at a slightly lower priority.
         It inherits no lock and only two descriptors: stderr, and an unlocked one for the directory
         that this env is bound to. Ctrl-C in this terminal does not reach it. It communicates
-        through posix.parent_channel() and opens files through posix.parent_env().
+        through children.parent_channel() and opens files through posix.parent_env().
 
         Only its first answer shows that it got as far as main(). Raises OSError if it could not be
         started.

@@ -12,19 +12,13 @@ Locks:
 * Files in a locked directory are looked up from its descriptor (openat() and similar calls), never
   by a path that may lead to another directory by now.
 
-Helper processes:
-
-* A child inherits only stderr, and an unlocked descriptor of the directory that it works in.
-* A child ends when this process does, however that happens. The child checks for this itself
-  (parent_channel()): its input ends or, if a forked process keeps that open, its parent id changes.
-* A killed child is waited for, so it leaves no zombie and none of its writes is still in flight.
-
 Only regular files can be opened. Files are created with mode 0600, directories with 0700. What root
 creates belongs to the owner of its directory (ownership.py). When a file is created or opened for
 writing, a symbolic link as the last component of its path is not followed.
 
-Not here: an open file (file.py), the monotonic clock (ticks.py), what differs between the systems
-(linux.py, macos.py), and the system calls that shared directories need (processes.py).
+Not here: an open file (file.py), child processes (children.py), the monotonic clock (ticks.py),
+what differs between the systems (linux.py, macos.py), and the system calls that shared directories
+need (processes.py).
 Threading: calls may overlap freely, except for two methods of a file (see file.py).
 """
 
@@ -34,12 +28,11 @@ import errno
 import functools
 import mmap
 import os
-import select
 import stat
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from marram import compiled
 from marram.errors import UnsupportedSystem
@@ -50,7 +43,6 @@ from marram.foundation.env.api import (
     Env,
     File,
     LockedDirectory,
-    ParentChannel,
     Task,
     Timer,
 )
@@ -59,7 +51,7 @@ from marram.foundation.env.ownership import explain, make_directory, open_file
 from marram.foundation.env.ticks import BOOT_CLOCK, boot_ns
 from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.env.uninterrupted import run as run_uninterrupted
-from marram.foundation.light import IO, TYPE_CHECKING, Any, TypeVar
+from marram.foundation.light import TYPE_CHECKING, Any, TypeVar
 
 try:
     import fcntl
@@ -68,31 +60,10 @@ except ModuleNotFoundError as error:  # Windows
         f"marram needs Linux or macOS; on Windows use WSL 2 ({error})"
     ) from None
 
-if TYPE_CHECKING:
-    import subprocess
-
 T = TypeVar("T")
 
 # How often to try a lock that is taken although the kernel lists no holder for it.
 _LOCK_TRIES = 10
-
-_NICE = 5
-# How often an idle child checks that its parent is alive. Nearly always its input ends first.
-_LOOK_S = 5.0
-# How often idle() is called while this process waits for a child.
-_IDLE_S = 0.25
-# How long to wait for a killed child. One that is stuck in a call to a failing disk may never die,
-# and that must not hang the caller.
-_KILL_S = 10.0
-
-# Not `python -m`, which would search the current directory and PYTHONPATH first. The standard
-# library comes first here, so that no module installed next to marram can shadow it.
-_CHILD = """
-import sys
-sys.path += sys.argv[5:]
-import importlib
-importlib.import_module(sys.argv[1]).main()
-"""
 
 
 class _Directory:
@@ -448,19 +419,17 @@ class PosixEnv:
         time.sleep(seconds)
 
     def spawn(self, module: str) -> Child | None:
-        if not is_python(sys.executable) or getattr(sys, "frozen", False):
+        from marram.foundation.env import children  # slow to import, and most programs have none
+
+        if not children.is_python(sys.executable) or getattr(sys, "frozen", False):
             return None
         path, fd = "", NO_FD
         if self._directories:
             path = self._directories[0].path
             # A new descriptor: a copy of the locked one would keep the lock alive in the child.
             fd = self._at(os.open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        # -I isolates the child from the user's variables and files. -S skips the site module,
-        # which is not needed because the module paths are passed as arguments.
-        command = [sys.executable, "-I", "-S", "-c", _CHILD, module]
-        command += [str(os.getpid()), path, str(fd), *module_paths()]
         try:
-            return _PosixChild(command, (fd,) if path else ())
+            return children.PosixChild(module, path, fd)
         finally:
             if path:
                 os.close(fd)
@@ -475,159 +444,10 @@ class _ChildEnv(PosixEnv):
         pass
 
 
-class _PosixChild:
-    __slots__ = ("_owner", "_pipes", "_process", "_receiving", "_sending", "pid")
-
-    def __init__(self, command: Sequence[str], inherited: Sequence[int]) -> None:
-        import subprocess  # takes 10 ms and much memory, so it is imported only when needed
-
-        self._process: subprocess.Popen[bytes] = subprocess.Popen(
-            command,
-            bufsize=0,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            close_fds=True,
-            pass_fds=inherited,
-            start_new_session=True,  # no terminal, so no Ctrl-C
-        )
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        self._sending: IO[bytes] = self._process.stdin
-        self._receiving: IO[bytes] = self._process.stdout
-        self._pipes = threading.Lock()  # held while a pipe is used, or closed
-        self._owner = os.getpid()
-        self.pid = self._process.pid
-
-    def send(self, data: bytes, idle: Callable[[], None] = lambda: None) -> None:
-        with self._pipes:
-            fd = self._sending.fileno() if not self._sending.closed else NO_FD
-            _write_all(fd, data, _IDLE_S, idle)
-
-    def receive(self, size: int, idle: Callable[[], None] = lambda: None) -> bytes:
-        with self._pipes:
-            fd = self._receiving.fileno() if not self._receiving.closed else NO_FD
-            return _read_all(fd, size, _IDLE_S, idle)
-
-    def kill(self) -> None:
-        if os.getpid() != self._owner:
-            return  # this is a forked copy, and the helper belongs to the parent
-        import subprocess
-
-        self._process.kill()
-        try:
-            self._process.wait(_KILL_S)
-        except subprocess.TimeoutExpired:
-            return  # a thread may still be waiting on the pipes, so leave them open
-        # The process has ended, so any thread that waited on a pipe returns and frees the lock.
-        with self._pipes:
-            self._sending.close()
-            self._receiving.close()
-
-    def __del__(self) -> None:
-        # When the interpreter exits, the child's input ends, and the child exits by itself.
-        if hasattr(self, "pid") and not sys.is_finalizing():
-            self.kill()
-
-
-class _ParentChannel:
-    __slots__ = ("_input", "_output", "_parent")
-
-    def __init__(self, input_fd: int, output_fd: int, parent: int) -> None:
-        self._input = input_fd
-        self._output = output_fd
-        self._parent = parent
-
-    def send(self, data: bytes, idle: Callable[[], None] = lambda: None) -> None:
-        self._check_parent()
-        _write_all(self._output, data, _LOOK_S, idle)
-
-    def receive(self, size: int, idle: Callable[[], None] = lambda: None) -> bytes:
-        def look() -> None:
-            self._check_parent()
-            idle()
-
-        return _read_all(self._input, size, _LOOK_S, look)
-
-    def is_ready(self, wait_s: float = 0.0) -> bool:
-        readable = select.poll()
-        readable.register(self._input, select.POLLIN)
-        return bool(readable.poll(wait_s * 1000))
-
-    def _check_parent(self) -> None:
-        """Notice the parent's end even if a forked process keeps the pipes open."""
-        if os.getppid() != self._parent:
-            raise EOFError("the parent process is gone")
-
-
-def parent_channel() -> ParentChannel:
-    """The channel to the process that started this one with spawn(). Call it once, at startup.
-
-    From then on print() goes to stderr. After the parent has ended, the channel's methods raise
-    EOFError or OSError. So a child that is busy for long should send something now and then.
-    """
-    input_fd, output_fd = os.dup(0), os.dup(1)
-    nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-    os.dup2(nothing, 0)
-    try:
-        os.dup2(2, 1)
-    except OSError:  # the parent has no stderr
-        os.dup2(nothing, 1)
-    os.close(nothing)
-    os.nice(_NICE)
-    return _ParentChannel(input_fd, output_fd, int(sys.argv[2]))
-
-
 def parent_env() -> Env:
     """An env bound to the same directory as the env that started this process, if there is one."""
     path, fd = sys.argv[3:5]
     return _ChildEnv((_Directory(path, int(fd)),) if path else ())
-
-
-def is_python(path: str | None) -> bool:
-    """Whether the executable is Python itself, and not unknown or a program that embeds it."""
-    name = os.path.basename(path or "")
-    return name.startswith(("python", "pypy")) and os.access(path or "", os.X_OK)
-
-
-def module_paths() -> list[str]:
-    """A child's module search path: the location of this marram, then this process's sys.path.
-
-    Empty entries, which stand for the current directory, are left out: it may change.
-    """
-    here = os.path.abspath(__file__)
-    for _ in __name__.split("."):
-        here = os.path.dirname(here)
-    return [here, *(path for path in sys.path if isinstance(path, str) and os.path.isabs(path))]
-
-
-def _write_all(fd: int, data: bytes, wait_s: float, idle: Callable[[], None]) -> None:
-    """Write to a pipe; idle() is called whenever it took nothing for wait_s."""
-    view = memoryview(data)
-    writable = select.poll()
-    writable.register(fd, select.POLLOUT)
-    while view:
-        if not writable.poll(wait_s * 1000):
-            idle()
-            continue
-        # A write of more than PIPE_BUF may block, although poll() reported some room.
-        view = view[os.write(fd, view[: select.PIPE_BUF]) :]
-
-
-def _read_all(fd: int, size: int, wait_s: float, idle: Callable[[], None]) -> bytes:
-    """Read `size` bytes of a pipe; idle() is called whenever nothing came for wait_s."""
-    parts = []
-    readable = select.poll()
-    readable.register(fd, select.POLLIN)
-    while size:
-        if not readable.poll(wait_s * 1000):
-            idle()
-            continue
-        part = os.read(fd, min(size, 1 << 20))
-        if not part:
-            raise EOFError("the other process is gone")
-        parts.append(part)
-        size -= len(part)
-    return b"".join(parts)
 
 
 _POSIX_ENV: Env = PosixEnv()

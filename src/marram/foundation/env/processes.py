@@ -24,9 +24,9 @@ from typing import Final, Self
 
 from marram.errors import Unsupported
 from marram.foundation.env import system
+from marram.foundation.env.children import is_python, module_paths
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.ownership import admit_to_socket, open_file
-from marram.foundation.env.posix import is_python, module_paths
 
 _BACKLOG: Final = 511
 _READ_BYTES: Final = 1 << 16

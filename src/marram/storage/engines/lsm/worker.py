@@ -44,7 +44,8 @@ from typing import Any
 from marram import errors
 from marram.errors import Closed, Corruption, Error
 from marram.foundation.env.api import Channel, Child, Env, ParentChannel
-from marram.foundation.env.posix import parent_channel, parent_env
+from marram.foundation.env.children import parent_channel
+from marram.foundation.env.posix import parent_env
 from marram.storage.engines.lsm import compaction
 from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
