@@ -29,7 +29,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
-from math import isnan
 
 from marram.errors import LaterFormat
 from marram.foundation.coding.entry import by_other_clock
@@ -426,7 +425,7 @@ class SortedSet(Ranking):
         scores = items[::2] if kind == ADD else []
         if 2 * len(scores) > len(items) or any(len(score) != _SCORE_BYTES for score in scores):
             raise ValueError("a member comes with a score of eight bytes")
-        if any(isnan(score_of(score)) for score in scores):
+        if any(number != number for number in map(score_of, scores)):  # noqa: PLR0124 - NaN
             raise ValueError("no score")
 
     def take(self, kind: int, items: list[bytes]) -> None:

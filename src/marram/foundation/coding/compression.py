@@ -11,13 +11,16 @@ Threading: pure functions.
 
 from __future__ import annotations
 
-import importlib
-import zlib
 from collections.abc import Callable
 from functools import cache, partial
 
 from marram.errors import LaterFormat, UnsupportedFormat
-from marram.foundation.light import Any, NamedTuple
+from marram.foundation.light import TYPE_CHECKING, Any, NamedTuple, lazy_module
+
+if TYPE_CHECKING:
+    import zlib
+else:
+    zlib = lazy_module("zlib")
 
 # Compressions. Never reuse a number.
 NONE = 0
@@ -70,7 +73,7 @@ def load_zstd() -> Any:
     """
     for name in _ZSTD_MODULES:
         try:
-            return importlib.import_module(name)
+            return __import__(name, fromlist=["compress"])
         except ImportError:
             continue
     raise UnsupportedFormat(

@@ -32,8 +32,8 @@ import sys
 from array import array
 from contextlib import suppress
 from itertools import count
-from zlib import crc32
 
+from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import system
 from marram.foundation.env.api import Env
 from marram.foundation.env.file import NO_FD, writes_in_place
