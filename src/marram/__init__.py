@@ -226,7 +226,10 @@ if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any nam
         found = _LAZY.get(name)
         if found is None:
             raise AttributeError(f"module 'marram' has no attribute {name!r}")
-        value = getattr(__import__(found[0], fromlist=[found[1]]), found[1])
+        from marram.foundation.light import Uncollected
+
+        with Uncollected():
+            value = getattr(__import__(found[0], fromlist=[found[1]]), found[1])
         globals()[name] = value
         return value
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import copy
 import dataclasses
 import inspect
@@ -140,3 +141,33 @@ def test_positions_and_events_that_0_2_pickled_load_in_a_process_without_marram(
     done = bare(f"import pickle; print(pickle.loads({position}), pickle.loads({event}).__name__)")
 
     assert done.stdout == "1-2 Event\n", done.stderr
+
+
+@pytest.mark.parametrize("count", [1, 2, 8, 9])
+def test_a_named_tuple_of_any_length_behaves_as_the_standard_one(count):
+    fields = [f"field{n}" for n in range(count)]
+    members = {"__annotations__": dict.fromkeys(fields, "int"), fields[-1]: 7}
+    ours = type(light.NamedTuple)("Row", (light.NamedTuple,), members)
+    standard = collections.namedtuple("Row", fields, defaults=[7])
+
+    def seen(cls):
+        row = cls(*range(count - 1))
+        changed = row._replace(field0=9)
+        return [
+            repr(row), repr(changed), repr(copy.copy(row)), repr(cls._make(changed)),
+            repr(cls(**row._asdict())), row.field0, hash(row), hasattr(row, "__dict__"),
+            cls._fields, cls._field_defaults, cls.__match_args__, inspect.signature(cls),
+        ]  # fmt: skip
+
+    assert seen(ours) == seen(standard)
+    with pytest.raises(TypeError, match=r"Row\.__new__.* 'colour'"):
+        ours(*range(count), colour=1)
+    with pytest.raises(ValueError, match="colour"):
+        ours(*range(count))._replace(colour=1)
+
+
+@pytest.mark.parametrize("before", ["enable", "disable"])
+def test_loading_leaves_the_garbage_collector_as_it_was(before):
+    done = bare(f"import gc, marram; gc.{before}(); marram.open; print(gc.isenabled())")
+
+    assert done.stdout == f"{before == 'enable'}\n", done.stderr

@@ -5,10 +5,11 @@ program that opens a store and writes one key. So the modules on that path impor
 here. All other modules use the standard library. tests/repo/test_start.py says which are which.
 
     Any, Final, Protocol, ...   typing's own if that is loaded already; else placeholders
-    NamedTuple                  like typing's, but it does not evaluate the annotations
+    NamedTuple                  like typing's, but it evaluates and compiles nothing
     frozen                      like dataclass(frozen=True), but it generates no code
     logger()                    like logging.getLogger(), from the first message on
     lazy_module()               a module that is imported when it is first used
+    Uncollected                 a block without garbage collection, for loading code or data
 
 Type checkers see the standard library's definitions. A Protocol or a generic alias that is made of
 placeholders can't be combined with typing's, so a module that extends one imports from here, too.
@@ -18,8 +19,9 @@ Threading: any thread.
 
 from __future__ import annotations
 
+import gc
 import sys
-from collections import namedtuple
+from collections import _tuplegetter, namedtuple  # type: ignore[attr-defined]
 
 TYPE_CHECKING = False
 
@@ -70,8 +72,8 @@ else:
 
 __all__ = [
     "IO", "TYPE_CHECKING", "Any", "ClassVar", "Concatenate", "Field", "Final", "Generic", "Literal",
-    "NamedTuple", "NoReturn", "ParamSpec", "Protocol", "Self", "TypeAlias", "TypeVar", "cast",
-    "frozen", "lazy_module", "logger", "overload", "replace",
+    "NamedTuple", "NoReturn", "ParamSpec", "Protocol", "Self", "TypeAlias", "TypeVar",
+    "Uncollected", "cast", "frozen", "lazy_module", "logger", "overload", "replace",
 ]  # fmt: skip
 
 T = TypeVar("T")
@@ -88,16 +90,71 @@ else:
         def __new__(mcs, name, bases, members):
             if not bases:
                 return super().__new__(mcs, name, bases, members)
-            fields = _field_names(members)
-            defaults = [members[field] for field in fields if field in members]
-            made = namedtuple(name, fields, defaults=defaults, module=members["__module__"])
-            for key, value in members.items():
-                if key not in fields:
-                    setattr(made, key, value)
-            return made
+            fields = (*_field_names(members),)
+            defaults = {field: members[field] for field in fields if field in members}
+            added = {field: _tuplegetter(at, None) for at, field in enumerate(fields)}
+            added["_fields"] = added["__match_args__"] = fields
+            added["_field_defaults"] = defaults
+            added["__new__"] = _constructor(name, fields, (*defaults.values(),))
+            return type(name, (_Tuple,), {**members, **added, "__slots__": ()})
 
     class NamedTuple(metaclass=_NamedTupleType):
-        """A class that derives from this becomes a collections.namedtuple."""
+        """A class that derives from this behaves like a collections.namedtuple."""
+
+
+_new: Any = tuple.__new__
+
+# By the number of fields. namedtuple() would compile such a function for each class.
+_CONSTRUCTORS = {
+    2: lambda cls, a, b: _new(cls, (a, b)),
+    3: lambda cls, a, b, c: _new(cls, (a, b, c)),
+    4: lambda cls, a, b, c, d: _new(cls, (a, b, c, d)),
+    5: lambda cls, a, b, c, d, e: _new(cls, (a, b, c, d, e)),
+    6: lambda cls, a, b, c, d, e, f: _new(cls, (a, b, c, d, e, f)),
+    7: lambda cls, a, b, c, d, e, f, g: _new(cls, (a, b, c, d, e, f, g)),
+    8: lambda cls, a, b, c, d, e, f, g, h: _new(cls, (a, b, c, d, e, f, g, h)),
+}
+
+
+def _constructor(name: str, fields: tuple[str, ...], defaults: tuple[Any, ...]) -> Any:
+    """Return the __new__() of a named tuple, whose parameters are called as its fields are."""
+    model: Any = _CONSTRUCTORS.get(len(fields)) or namedtuple(name, fields).__new__
+    code = model.__code__.replace(co_varnames=("_cls", *fields), co_qualname=f"{name}.__new__")
+    return type(model)(code, model.__globals__, "__new__", defaults)
+
+
+class _Tuple(tuple[Any, ...]):
+    """The methods of a named tuple."""
+
+    __slots__ = ()
+    if TYPE_CHECKING:  # get_type_hints() would take it for a field
+        _fields: tuple[str, ...]
+
+    @classmethod
+    def _make(cls, values: Any) -> Any:
+        return cls(*values)
+
+    def _replace(self, /, **changes: Any) -> Any:
+        changed = _new(type(self), map(changes.pop, self._fields, self))
+        if changes:
+            raise ValueError(f"{type(self).__name__} has no fields {[*changes]}")
+        return changed
+
+    __replace__ = _replace  # for copy.replace(), from Python 3.13 on
+
+    def _asdict(self) -> dict[str, Any]:
+        return dict(zip(self._fields, self, strict=True))
+
+    def __getnewargs__(self) -> tuple[Any, ...]:
+        return (*self,)
+
+    def __repr__(self) -> str:
+        return _shown(self, self._asdict())
+
+
+def _shown(value: object, fields: dict[str, Any]) -> str:
+    listed = ", ".join(f"{name}={it!r}" for name, it in fields.items())
+    return f"{type(value).__name__}({listed})"
 
 
 def _field_names(members: Any) -> list[str]:
@@ -175,8 +232,7 @@ class _Frozen:
     __replace__ = replace  # for copy.replace(), from Python 3.13 on
 
     def __repr__(self) -> str:
-        shown = ", ".join(f"{name}={value!r}" for name, value in vars(self).items())
-        return f"{type(self).__name__}({shown})"
+        return _shown(self, vars(self))
 
 
 class _OfDataclass:
@@ -203,6 +259,22 @@ class _OfDataclass:
 
 
 # -- importing on first use ------------------------------------------------------------------------
+
+
+class Uncollected:
+    """Disables the garbage collector for a block that loads modules, or a store.
+
+    Loading makes no garbage, but many objects, which the collector would scan again and again.
+    HOT: a log of 200,000 keys with deadlines loads at 0.35 million keys a second, not 0.22.
+    """
+
+    def __enter__(self) -> None:
+        self._was_enabled = gc.isenabled()
+        gc.disable()
+
+    def __exit__(self, *exception: object) -> None:
+        if self._was_enabled:
+            gc.enable()
 
 
 class _LazyModule:

@@ -19,15 +19,13 @@ Threading: runs alone, under the directory's lock.
 
 from __future__ import annotations
 
-import contextlib
-import gc
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from marram.errors import Corruption, NotAStore
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote
-from marram.foundation.light import logger
+from marram.foundation.light import Uncollected, logger
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Engine, Origin
@@ -174,7 +172,7 @@ def recover(env: Env, directory: str, note: CloseNote | None, options: Options) 
         older = [number for number in found["logfile"] if number < generation]
         kept = kept_headers(env, directory, headers[0], older)
     ahead_ms = read_ahead(env, directory)
-    with uncollected():
+    with Uncollected():
         engine, origin = engines.load(env, directory, generation, headers[0].store_id, options)
         state = replay_logs(env, directory, engine, origin, headers, note)
     removed: list[str] = []
@@ -282,22 +280,6 @@ def kept_headers(env: Env, directory: str, first: LogHeader, numbers: list[int])
         found.append(header)
         following = header
     return found[::-1]
-
-
-@contextlib.contextmanager
-def uncollected() -> Iterator[None]:
-    """Disable the garbage collector while a store is loaded.
-
-    Loading makes no garbage, but may make many objects, which the collector would scan again and
-    again. HOT: a log of 200,000 keys with deadlines loads at 0.35 million keys a second, not 0.22.
-    """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 def replay_logs(

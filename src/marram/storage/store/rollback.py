@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from marram.errors import Corruption, InvalidArgument, LogGone, StoreFull
 from marram.foundation.env import layout
+from marram.foundation.light import Uncollected
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import SPACE_ERRORS
 from marram.storage.log.format import LogHeader
@@ -29,7 +30,7 @@ from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.diverged import save_diverged
 from marram.storage.store.invalidation import invalidating_all
-from marram.storage.store.recovery import continue_log, log_headers, replay_logs, uncollected
+from marram.storage.store.recovery import continue_log, log_headers, replay_logs
 from marram.storage.store.store import Store
 
 
@@ -111,7 +112,7 @@ def _reload(store: Store, header: LogHeader, after: int, is_committed: bool) -> 
         earlier, origin = engines.load(env, directory, number, store_id, store.options)
         numbers = layout.numbered(env.list_dir(directory))["logfile"]
         headers, _ = log_headers(env, directory, [n for n in numbers if n >= number])
-        with uncollected():
+        with Uncollected():
             state = replay_logs(env, directory, earlier, origin, headers, None)
         if state.sequence != after:
             raise Corruption(f"the logs end at batch {state.sequence}, not {after}", directory)

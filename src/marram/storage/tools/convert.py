@@ -25,7 +25,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import CloseNote, DirectoryLock
-from marram.foundation.light import replace
+from marram.foundation.light import Uncollected, replace
 from marram.foundation.options import AUTO, Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Engine, Origin, Progress, rows_of
@@ -92,7 +92,7 @@ def _read(env: Env, directory: str, note: CloseNote | None) -> tuple[Engine, Ori
         raise Corruption("the file is missing", layout.log_path(directory, generation))
     headers, _ = recovery.log_headers(env, directory, logs)
     store_id = headers[0].store_id
-    with recovery.uncollected():
+    with Uncollected():
         engine, origin = engines.load(env, directory, generation, store_id, Options())
         try:
             replay = recovery.replay_logs(env, directory, engine, origin, headers, note)
