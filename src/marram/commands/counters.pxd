@@ -9,7 +9,7 @@ from marram.storage.store.view cimport View
 cdef long long _MIN
 cdef long long _MAX
 
-cpdef incr(View view, args)
+cpdef incr(View view, list args)
 cpdef decr(View view, args)
 cpdef incrby(View view, args)
 cpdef decrby(View view, args)

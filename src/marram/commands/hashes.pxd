@@ -11,9 +11,10 @@ from marram.storage.store.view cimport View
 cdef Hash _EMPTY
 
 cdef Hash _hash_at(View view, bytes key)
+cdef _check_pairs(args)
 
 @cython.locals(hash_=Hash)
-cpdef hset(View view, args)
+cpdef hset(View view, list args)
 cpdef hget(View view, args)
 cpdef hmget(View view, args)
 cpdef hgetall(View view, args)

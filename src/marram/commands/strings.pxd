@@ -9,9 +9,9 @@ cdef dict _SPELLED
 cdef frozenset _COMPARING
 cdef frozenset _SET_CONDITIONS
 
-cpdef get(View view, args)
+cpdef get(View view, list args)
 cpdef mget(View view, args)
-cpdef set_(View view, args)
+cpdef set_(View view, list args)
 
 
 cdef class _SetOptions:

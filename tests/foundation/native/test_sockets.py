@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import select
 import socket
 import time
@@ -13,7 +14,9 @@ import pytest
 from marram.foundation.native.sockets import (
     BATCH_MAX,
     BATCH_MIN,
+    SEND_BYTES,
     SLOT_BYTES,
+    Polled,
     SocketBatch,
     pause,
     ready,
@@ -55,13 +58,49 @@ def test_bytes_come_and_go_without_waiting() -> None:
 def test_who_is_ready_is_told_with_what_for() -> None:
     here, there = socket.socketpair()
     with here, there, select.epoll() as watched:
+        by_fd = {sock.fileno(): Polled(sock.fileno()) for sock in (here, there)}
+
+        def found() -> set[tuple[int, int]]:
+            return {(polled.fd, polled.events) for polled in ready(watched, by_fd)}
+
         watched.register(here.fileno(), select.EPOLLIN)
-        assert ready(watched) == []
+        assert not found()
         watched.register(there.fileno(), select.EPOLLIN | select.EPOLLOUT)
-        assert ready(watched) == [(there.fileno(), select.EPOLLOUT)]
+        assert found() == {(there.fileno(), select.EPOLLOUT)}
         there.send(b"x")
-        both = [(here.fileno(), select.EPOLLIN), (there.fileno(), select.EPOLLOUT)]
-        assert sorted(ready(watched)) == sorted(both)
+        assert found() == {(here.fileno(), select.EPOLLIN), (there.fileno(), select.EPOLLOUT)}
+        del by_fd[there.fileno()]
+        assert found() == {(here.fileno(), select.EPOLLIN)}
+
+
+def mixed(size: int, piece_bytes: int) -> list[bytes]:
+    """Pieces of `size` bytes in total, by turns of `piece_bytes` and of one byte."""
+    data, pieces = random.Random(size).randbytes(size), []
+    for at in range(0, size, piece_bytes + 1):
+        pieces += data[at : at + piece_bytes], data[at + piece_bytes : at + piece_bytes + 1]
+    return pieces
+
+
+def drained(sock: socket.socket) -> bytes:
+    """All that a socket has received."""
+    parts = []
+    with suppress(BlockingIOError):
+        while part := sock.recv(1 << 20, socket.MSG_DONTWAIT):
+            parts.append(part)
+    return b"".join(parts)
+
+
+SHAPES = [(1, 1), (30_000, 100), (30_000, 10_000), (SEND_BYTES, 4095), (SEND_BYTES, 4096)]
+
+
+def test_short_and_long_pieces_are_sent_in_their_order() -> None:
+    for size, piece_bytes in [*SHAPES, (SEND_BYTES + 1, 4096)]:
+        here, there = socket.socketpair()
+        with here, there:
+            here.setblocking(False)
+            pieces = mixed(size, piece_bytes)
+            took = send(here.fileno(), pieces)
+            assert took > 0 and drained(there) == b"".join(pieces)[:took]
 
 
 def test_a_pause_takes_its_time() -> None:
@@ -70,8 +109,10 @@ def test_a_pause_takes_its_time() -> None:
     assert time.monotonic_ns() - before_ns >= 300_000
 
 
-class Owner:
-    unsent = b""
+class Owner(Polled):
+    def __init__(self, sock: socket.socket) -> None:
+        super().__init__(sock.fileno())
+        self.events, self.unsent = 1, b""  # EPOLLIN
 
     def keep_unsent(self, data: bytes) -> None:
         self.unsent += data
@@ -98,31 +139,36 @@ def test_a_batch_reads_what_each_socket_has_and_never_waits(
     batch: SocketBatch, pairs: Pairs
 ) -> None:
     for turn in range(5):  # the kernel's queues wrap around
-        sent = [b"%d:" % turn * place for place in range(BATCH_MAX)]  # the first is empty
-        for (here, there), data in zip(pairs, sent, strict=False):
+        owners = [Owner(here) for here, _ in pairs]
+        sent = [b"%d:" % turn * place for place in range(len(pairs))]  # the first is empty
+        for (_, there), data in zip(pairs, sent, strict=True):
             there.sendall(data)
-            assert batch.add_receive(here.fileno())
-        assert not batch.add_receive(pairs[-1][0].fileno())
-        assert batch.receive_all() == sent
-    (long, long_peer), (ended, ended_peer) = pairs[:2]
-    long_peer.sendall(bytes(SLOT_BYTES) + b"rest")
-    ended_peer.close()
-    assert all(map(batch.add_receive, (long.fileno(), ended.fileno(), -1)))
-    assert batch.receive_all() == [bytes(SLOT_BYTES), b"", b""]
-    assert long.recv(100) == b"rest"
-    assert batch.receive_all() == []
+        batch.read_ahead(owners)
+        assert [owner.read_ahead for owner in owners] == [None, *sent[1:]]
+    owners = long, ended, closed, alone, writing = [Owner(here) for here, _ in pairs[:5]]
+    for _, there in pairs[:5]:
+        there.sendall(b"" if there is pairs[1][1] else bytes(SLOT_BYTES) + b"rest")
+    pairs[1][1].close()
+    closed.fd, alone.own_reads, writing.events = -1, 1, 5
+    batch.read_ahead(owners)
+    assert long.read_ahead == bytes(SLOT_BYTES) and pairs[0][0].recv(100) == b"rest"
+    assert ended.read_ahead is closed.read_ahead is alone.read_ahead is writing.read_ahead is None
 
 
-@pytest.mark.parametrize("size", [1, 30_000])
-def test_a_batch_sends_any_number_of_replies(batch: SocketBatch, pairs: Pairs, size: int) -> None:
-    owner, number = Owner(), batch.number
+@pytest.mark.parametrize(("size", "piece_bytes"), SHAPES)
+def test_a_batch_sends_any_number_of_replies_or_gives_back_the_rest(
+    batch: SocketBatch, pairs: Pairs, size: int, piece_bytes: int
+) -> None:
+    owners, number = [Owner(here) for here, _ in pairs], batch.number
     batch.begin_sends(len(pairs))
-    for place, (here, _) in enumerate(pairs):
-        assert batch.add_send(owner, here.fileno(), [b"%2d" % place, bytes(size)], 2 + size)
+    for place, owner in enumerate(owners):
+        pieces = mixed(size - place % size, piece_bytes)  # only the batch keeps them alive
+        assert batch.add_send(owner, pieces, sum(map(len, pieces))) and not pieces
     batch.end_sends()
-    for place, (_, there) in enumerate(pairs):
-        assert there.recv(1 << 16) == b"%2d" % place + bytes(size)
-    assert not owner.unsent and batch.number != number
+    for place, (owner, (_, there)) in enumerate(zip(owners, pairs, strict=True)):
+        assert drained(there) + owner.unsent == b"".join(mixed(size - place % size, piece_bytes))
+        assert len(owner.unsent) <= size // 2
+    assert batch.number != number
 
 
 def test_a_batch_gives_back_what_a_socket_does_not_accept(batch: SocketBatch, pairs: Pairs) -> None:
@@ -132,22 +178,24 @@ def test_a_batch_gives_back_what_a_socket_does_not_accept(batch: SocketBatch, pa
             full.send(bytes(1 << 16), socket.MSG_DONTWAIT)
     small.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
     broken_peer.close()
-    data, owners = bytes(range(250)) * 100, [Owner(), Owner(), Owner()]
+    data, owners = b"".join(mixed(25_000, 7000)), [Owner(full), Owner(small), Owner(broken)]
     batch.begin_sends(3)
-    for owner, sock in zip(owners, (full, small, broken), strict=True):
-        assert batch.add_send(owner, sock.fileno(), [data], len(data))
+    for owner in owners:
+        assert batch.add_send(owner, mixed(25_000, 7000), len(data))
     batch.end_sends()
     assert owners[0].unsent == owners[2].unsent == data
-    assert owners[1].unsent and small_peer.recv(1 << 16) + owners[1].unsent == data
+    assert owners[1].unsent and drained(small_peer) + owners[1].unsent == data
 
 
 def test_a_batch_declines_few_sends_large_ones_and_all_once_it_is_closed(pairs: Pairs) -> None:
-    batch, fd = SocketBatch(), pairs[0][0].fileno()
+    batch, owner, pieces = SocketBatch(), Owner(pairs[0][0]), [b"x"]
     batch.begin_sends(BATCH_MIN - 1)
-    assert not batch.add_send(Owner(), fd, [b"x"], 1)
+    assert not batch.add_send(owner, pieces, 1)
     batch.begin_sends(BATCH_MIN)
-    assert not batch.add_send(Owner(), fd, [bytes(1 << 20)], 1 << 20)
+    assert not batch.add_send(owner, [bytes(SEND_BYTES + 1)], SEND_BYTES + 1)
     batch.close()
     batch.begin_sends(BATCH_MIN)
-    assert not batch.add_send(Owner(), fd, [b"x"], 1)
-    assert not batch.add_receive(fd)
+    assert not batch.add_send(owner, pieces, 1) and pieces == [b"x"]
+    pairs[0][1].sendall(b"x")
+    batch.read_ahead([owner] * BATCH_MIN)
+    assert owner.read_ahead is None

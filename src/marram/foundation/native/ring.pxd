@@ -1,5 +1,5 @@
-# An io_uring that only batches: it makes many non-blocking recv() or send() calls in one system
-# call. With MSG_DONTWAIT the kernel completes each of them before io_uring_enter() returns, so
+# An io_uring that only batches: it makes many non-blocking recv(), send() or sendmsg() calls in one
+# system call. With MSG_DONTWAIT the kernel completes each before io_uring_enter() returns, so
 # nothing is in flight between two calls, and the ring keeps no socket open.
 #
 # The structures are Linux's ABI (io_uring_setup(2)). They are declared here, so that the build does
@@ -30,6 +30,7 @@ cdef extern from *:
 
 cdef enum:
     RING_CALLS = 64  # the most calls in a batch; a power of two
+    RING_SENDMSG = 9  # IORING_OP_SENDMSG
     RING_SEND = 26  # IORING_OP_SEND
     RING_RECV = 27  # IORING_OP_RECV
     _CALLS_OFFSET = 0x10000000  # IORING_OFF_SQES
@@ -127,7 +128,7 @@ cdef inline void close_ring(Ring* ring) noexcept nogil:
 
 
 cdef inline void add_call(
-    Ring* ring, int opcode, int fd, char* data, size_t size, int flags
+    Ring* ring, int opcode, int fd, void* data, size_t size, int flags
 ) noexcept nogil:
     """Add a call. The ring is open, and has fewer than RING_CALLS."""
     cdef Call* call = ring.calls + ((ring.calls_tail[0] + ring.count) & (RING_CALLS - 1))

@@ -1,11 +1,13 @@
 """Non-blocking reads and writes on sockets.
 
-    ready(watched)     (descriptor, events) pairs for the ready sockets of an epoll set; if there
-                       are many, only some of them
-    receive(fd, size)  the available bytes, up to `size`; b"" at the end of the stream
-    send(fd, pieces)   writes the pieces; returns how many leading bytes the kernel accepted
-    pause(ns)          a very short sleep
-    SocketBatch        reads or writes many sockets in one system call
+    ready(watched, by_fd)  the ready sockets of an epoll set
+    receive(fd, size)      the available bytes, up to `size`; b"" at the end of the stream
+    send(fd, pieces)       writes the pieces; returns how many leading bytes the kernel accepted
+    pause(ns)              a very short sleep
+    SocketBatch            reads or writes many sockets in one system call
+
+Compiled, a send of up to SEND_BYTES copies only its short pieces. The kernel reads the long ones,
+such as large values, where they are.
 
 Any other outcome raises OSError; BlockingIOError if the call would have to wait.
 The fallback uses the interpreter's own calls, and relies on it to ignore SIGPIPE.
@@ -16,16 +18,16 @@ Threading: the functions from any thread; a SocketBatch from one.
 from __future__ import annotations
 
 import select
-from collections.abc import Callable
-from operator import methodcaller
 from os import read as receive
 from os import write
-from typing import Final, Protocol
+from typing import Final, TypeVar
 
 __all__ = [
     "BATCH_MAX",
     "BATCH_MIN",
+    "SEND_BYTES",
     "SLOT_BYTES",
+    "Polled",
     "SocketBatch",
     "pause",
     "ready",
@@ -39,8 +41,43 @@ BATCH_MAX: Final = 64
 """The most sockets that one system call serves."""
 SLOT_BYTES: Final = 4096
 """The most that a batch receives from one socket."""
+SEND_BYTES: Final = 256 << 10
+"""The most that a batch sends to one socket."""
 
-ready: Callable[[select.epoll], list[tuple[int, int]]] = methodcaller("poll", 0)
+
+class Polled:
+    """A socket in an epoll set.
+
+    events: what ready() last found it ready for.
+    read_ahead: the bytes that a batch has read, until the socket's owner takes them.
+    own_reads: while it is not 0, no batch reads the socket.
+    """
+
+    __slots__ = ("events", "fd", "own_reads", "read_ahead")
+
+    def __init__(self, fd: int) -> None:
+        self.fd: int = fd
+        self.events: int = 0
+        self.read_ahead: bytes | None = None
+        self.own_reads: int = 0
+
+    def keep_unsent(self, data: bytes) -> None:
+        """The socket is full or broken, and did not accept these bytes. Must not use the batch."""
+        raise AssertionError("every socket that a batch sends to has its own")
+
+
+_Socket = TypeVar("_Socket", bound=Polled)
+
+
+def ready(watched: select.epoll, by_fd: dict[int, _Socket]) -> list[_Socket]:
+    """Return the ready sockets, with their `events` set; if there are many, only some of them."""
+    found = []
+    for fd, events in watched.poll(0):
+        socket = by_fd.get(fd)
+        if socket is not None:
+            socket.events = events
+            found.append(socket)
+    return found
 
 
 def pause(ns: int) -> None:
@@ -55,14 +92,6 @@ def pause(ns: int) -> None:
 def send(fd: int, pieces: list[bytes]) -> int:
     """Write the pieces; return how many of their leading bytes the kernel accepted."""
     return write(fd, b"".join(pieces))
-
-
-class Sender(Protocol):
-    """The owner of a send in a batch."""
-
-    def keep_unsent(self, data: bytes) -> None:
-        """The socket is full or broken, and did not accept these bytes. Must not use the batch."""
-        ...
 
 
 class SocketBatch:
@@ -84,26 +113,24 @@ class SocketBatch:
         self.is_sending: bool = False
         self.number: int = 0
 
-    def add_receive(self, fd: int) -> bool:
-        """Have receive_all() read this socket; return False to decline."""
-        return False
+    def read_ahead(self, sockets: list[_Socket]) -> None:
+        """Read up to SLOT_BYTES from each socket that is only ready to be read, if that pays.
 
-    def receive_all(self) -> list[bytes]:
-        """Read the added sockets. Each gives up to SLOT_BYTES; b"" if a receive() must say why."""
-        return []
+        At the end of its stream or after an error a socket gets nothing: a receive() says why.
+        """
 
     def begin_sends(self, count: int) -> None:
         """Collect sends from now on, if that pays for about `count` of them."""
 
-    def add_send(self, owner: Sender, fd: int, pieces: list[bytes], size: int) -> bool:
-        """Copy pieces of `size` bytes in total, for send_all(); return False to decline.
+    def add_send(self, socket: Polled, pieces: list[bytes], size: int) -> bool:
+        """Move pieces of `size` bytes in total out of their list; return False to decline.
 
-        The socket must stay open until then, and nothing else may be sent on it.
+        The socket must stay open until send_all(), and nothing else may be sent on it.
         """
         return False
 
     def send_all(self) -> None:
-        """Make the collected sends, and give the owners what their sockets did not accept."""
+        """Make the collected sends, and call keep_unsent() with what was not accepted."""
 
     def end_sends(self) -> None:
         """send_all(), and decline further sends."""

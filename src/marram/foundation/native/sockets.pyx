@@ -5,17 +5,23 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.exc cimport PyErr_SetFromErrno
+from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE
 from cpython.mem cimport PyMem_Calloc, PyMem_Free
+from cpython.object cimport PyObject
+from cpython.ref cimport Py_XDECREF
 from libc.stdint cimport int32_t
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memset
 from posix.time cimport nanosleep, timespec
+from posix.uio cimport iovec
 
 from marram.foundation.native.ring cimport (
-    RING_CALLS, RING_RECV, RING_SEND, Ring, add_call, close_ring, open_ring, submit_calls,
+    RING_CALLS, RING_RECV, RING_SEND, RING_SENDMSG, Ring, add_call, close_ring, open_ring,
+    submit_calls,
 )
 
 cdef extern from "Python.h":
     int PyObject_AsFileDescriptor(object) except -1
+    void Py_SET_SIZE(list items, Py_ssize_t size)
 
 cdef extern from "sys/epoll.h" nogil:
     ctypedef union epoll_data_t:
@@ -29,41 +35,49 @@ cdef extern from "sys/epoll.h" nogil:
 cdef extern from "sys/socket.h" nogil:
     ssize_t c_recv "recv"(int, void*, size_t, int)
     ssize_t c_send "send"(int, const void*, size_t, int)
+    struct msghdr:
+        iovec* msg_iov
+        size_t msg_iovlen
+    ssize_t sendmsg(int, const msghdr*, int)
     int MSG_DONTWAIT
     int MSG_NOSIGNAL
 
 cdef enum:
     _EVENTS = 512
-    _SHARED_PAIRS = 1024
     _BATCH_MIN = 3
     _SLOT_BYTES = 4096
-    _BUFFER_BYTES = RING_CALLS * _SLOT_BYTES
-    _SEND_BYTES = 32768  # a larger send gains nothing from a batch
+    _SEND_BYTES = RING_CALLS * _SLOT_BYTES  # the most that _lay_out() takes
+    _LONG_BYTES = 4096  # a piece of this size is sent from where it is; a shorter one is copied
+    _SEND_VECTORS = 129  # the most that _lay_out() fills: two for each long piece, and one more
+    _FEW_PIECES = 16
 
-BATCH_MIN, BATCH_MAX, SLOT_BYTES = _BATCH_MIN, RING_CALLS, _SLOT_BYTES
+BATCH_MIN, BATCH_MAX, SEND_BYTES, SLOT_BYTES = _BATCH_MIN, RING_CALLS, _SEND_BYTES, _SLOT_BYTES
 
 cdef extern from "<sys/prctl.h>" nogil:
     int PR_SET_TIMERSLACK
     int prctl(int, unsigned long, unsigned long, unsigned long, unsigned long)
 
-cdef char _room[262144]  # all bytes pass through here, so a result is allocated at its exact size
+cdef char _room[_SEND_BYTES]  # receive() reads into it, to allocate its result at the exact size
 cdef epoll_event _events[_EVENTS]
-cdef list _readable = [None] * _SHARED_PAIRS  # by descriptor: the usual result, made only once
 
 
-cpdef list ready(watched):
+cdef class Polled:
+    def __init__(self, int fd):
+        self.fd = fd
+
+
+cpdef list ready(watched, dict by_fd):
     cdef int at, count = epoll_wait(PyObject_AsFileDescriptor(watched), _events, _EVENTS, 0)
+    cdef list found = []
+    cdef Polled socket
     if count < 0:
         PyErr_SetFromErrno(OSError)
-    return [_pair(_events[at].data.fd, _events[at].events) for at in range(count)]
-
-
-cdef inline tuple _pair(int fd, unsigned int events):
-    if events != EPOLLIN or not 0 <= fd < _SHARED_PAIRS:
-        return (fd, events)
-    if _readable[fd] is None:
-        _readable[fd] = (fd, events)
-    return _readable[fd]
+    for at in range(count):
+        socket = by_fd.get(_events[at].data.fd)
+        if socket is not None:
+            socket.events = _events[at].events
+            found.append(socket)
+    return found
 
 
 cpdef pause(int ns):
@@ -82,99 +96,169 @@ cpdef bytes receive(int fd, Py_ssize_t size):
 
 
 cpdef Py_ssize_t send(int fd, list pieces) except -1:
-    cdef const char* data = _room
-    cdef Py_ssize_t size, used = 0
+    cdef iovec vectors[_SEND_VECTORS]
+    cdef msghdr message
     cdef ssize_t took
+    cdef int count = _lay_out(pieces, _SEND_BYTES, _room, vectors)
     cdef bytes joined
-    for piece in pieces:
-        size = len(piece)
-        if type(piece) is not bytes or used + size > <Py_ssize_t>sizeof(_room):
-            joined = b"".join(pieces)
-            data, used = PyBytes_AS_STRING(joined), PyBytes_GET_SIZE(joined)
-            break
-        memcpy(_room + used, PyBytes_AS_STRING(piece), size)
-        used += size
-    took = c_send(fd, data, used, MSG_DONTWAIT | MSG_NOSIGNAL)
+    if not count:
+        joined = b"".join(pieces)
+        vectors[0] = iovec(PyBytes_AS_STRING(joined), PyBytes_GET_SIZE(joined))
+    if count <= 1:
+        took = c_send(fd, vectors[0].iov_base, vectors[0].iov_len, MSG_DONTWAIT | MSG_NOSIGNAL)
+    else:
+        memset(&message, 0, sizeof(message))
+        message.msg_iov, message.msg_iovlen = vectors, count
+        took = sendmsg(fd, &message, MSG_DONTWAIT | MSG_NOSIGNAL)
     if took < 0:
         PyErr_SetFromErrno(OSError)
     return took
 
 
+cdef inline int _lay_out(list pieces, Py_ssize_t limit, char* room, iovec* vectors) noexcept:
+    """Describe the pieces by vectors; return how many. The last one ends with the used `room`.
+
+    Returns 0 unless the pieces are bytes, and at most `limit` <= _SEND_BYTES together.
+    """
+    cdef iovec* last = vectors
+    cdef PyObject* piece
+    cdef Py_ssize_t at, size
+    last[0] = iovec(room, 0)
+    for at in range(PyList_GET_SIZE(pieces)):
+        piece = PyList_GET_ITEM(pieces, at)
+        size = PyBytes_GET_SIZE(<object>piece) if type(<object>piece) is bytes else limit + 1
+        limit -= size
+        if limit < 0:
+            return 0
+        if size < _LONG_BYTES:
+            memcpy(room, PyBytes_AS_STRING(<object>piece), size)
+            room += size
+            last.iov_len += size
+        else:
+            last[1] = iovec(PyBytes_AS_STRING(<object>piece), size)
+            last += 2
+            last[0] = iovec(room, 0)
+    return last - vectors + 1
+
+
+cdef inline void _empty(list pieces) noexcept:
+    """Clear a list of bytes. A short one keeps its memory, which saves a free() and a malloc()."""
+    cdef Py_ssize_t at, count = PyList_GET_SIZE(pieces)
+    if count > _FEW_PIECES:
+        pieces.clear()
+        return
+    Py_SET_SIZE(pieces, 0)
+    for at in range(count):
+        Py_XDECREF(PyList_GET_ITEM(pieces, at))
+
+
+# Sends are made once they have used the first half of `vectors` or of `buffer`. So there is always
+# room for one more.
 cdef struct State:
     Ring ring
     int32_t results[RING_CALLS]
-    int32_t starts[RING_CALLS + 1]  # the bytes of send n are buffer[starts[n]:starts[n + 1]]
-    char buffer[_BUFFER_BYTES]
+    int32_t starts[RING_CALLS + 1]  # send n has vectors[starts[n]:starts[n + 1]]
+    Py_ssize_t sizes[RING_CALLS]
+    Py_ssize_t used  # bytes of `buffer`, by sends
+    msghdr messages[RING_CALLS]
+    iovec vectors[2 * _SEND_VECTORS]
+    char buffer[2 * _SEND_BYTES]
+
+
+cdef _receive_all(State* state, PyObject** sockets):
+    """Make the collected receives, and give each socket its bytes."""
+    cdef int at, count = state.ring.count
+    submit_calls(&state.ring, state.results)
+    for at in range(count):
+        if state.results[at] > 0:
+            (<Polled>sockets[at]).read_ahead = PyBytes_FromStringAndSize(
+                state.buffer + at * _SLOT_BYTES, state.results[at]
+            )
+
+
+cdef _give_back(socket, iovec* vector, iovec* stop, size_t took):
+    """Hand a socket the bytes of its send that follow the first `took`."""
+    while vector < stop:
+        if took < vector.iov_len:
+            socket.keep_unsent((<char*>vector.iov_base)[took:vector.iov_len])
+        took -= min(took, vector.iov_len)
+        vector += 1
 
 
 @cython.final
 cdef class SocketBatch:
     def __cinit__(self):
-        self._owners = []
+        self._senders = []
+        self._pieces = []  # of the collected sends that point to them
 
     def __dealloc__(self):
         if self._state != NULL:
             close_ring(&(<State*>self._state).ring)
             PyMem_Free(self._state)
 
-    cpdef bint add_receive(self, int fd) noexcept:
-        if not self._is_usable():
-            return False
+    cpdef read_ahead(self, list sockets):
+        if len(sockets) < _BATCH_MIN or not self._is_usable():
+            return
         cdef State* state = <State*>self._state
-        if state.ring.count == RING_CALLS:
-            return False
-        cdef char* slot = state.buffer + state.ring.count * _SLOT_BYTES
-        add_call(&state.ring, RING_RECV, fd, slot, _SLOT_BYTES, MSG_DONTWAIT)
-        return True
-
-    cpdef list receive_all(self):
-        cdef State* state = <State*>self._state
-        if state == NULL or not state.ring.count:
-            return []
-        cdef int at, count = state.ring.count
-        submit_calls(&state.ring, state.results)
-        return [
-            PyBytes_FromStringAndSize(state.buffer + at * _SLOT_BYTES, max(state.results[at], 0))
-            for at in range(count)
-        ]
+        cdef PyObject* readers[RING_CALLS]
+        cdef Polled socket
+        cdef char* slot
+        for socket in sockets:
+            if socket.events == EPOLLIN and not socket.own_reads and state.ring.calls != NULL:
+                readers[state.ring.count] = <PyObject*>socket
+                slot = state.buffer + state.ring.count * _SLOT_BYTES
+                add_call(&state.ring, RING_RECV, socket.fd, slot, _SLOT_BYTES, MSG_DONTWAIT)
+                if state.ring.count == RING_CALLS:
+                    _receive_all(state, readers)
+        if state.ring.count:
+            _receive_all(state, readers)
 
     cpdef void begin_sends(self, Py_ssize_t count) noexcept:
         if count >= _BATCH_MIN and self._is_usable():
             self.is_sending = True
 
-    cpdef bint add_send(self, owner, int fd, list pieces, Py_ssize_t size) except -1:
+    cpdef bint add_send(self, Polled socket, list pieces, Py_ssize_t size) except -1:
         if not self.is_sending or size > _SEND_BYTES:
             return False
         cdef State* state = <State*>self._state
-        if state.ring.count == RING_CALLS or state.starts[state.ring.count] + size > _BUFFER_BYTES:
+        cdef int at = state.ring.count, flags = MSG_DONTWAIT | MSG_NOSIGNAL
+        if at == RING_CALLS or state.starts[at] > _SEND_VECTORS or state.used > _SEND_BYTES:
             self.send_all()
-        if state.ring.calls == NULL:
+            at = 0
+        cdef iovec* vectors = state.vectors + state.starts[at]
+        cdef int count = _lay_out(pieces, size, state.buffer + state.used, vectors)
+        if not count or state.ring.calls == NULL:
             return False
-        cdef char* start = state.buffer + state.starts[state.ring.count]
-        cdef Py_ssize_t used = 0
-        for piece in pieces:
-            if type(piece) is not bytes or used + PyBytes_GET_SIZE(piece) > size:
-                return False
-            memcpy(start + used, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-            used += PyBytes_GET_SIZE(piece)
-        self._owners.append(owner)
-        add_call(&state.ring, RING_SEND, fd, start, used, MSG_DONTWAIT | MSG_NOSIGNAL)
-        state.starts[state.ring.count] = start + used - state.buffer
+        if count > 1:
+            self._pieces += pieces
+        self._senders.append(socket)
+        if count > 1:
+            state.messages[at].msg_iov, state.messages[at].msg_iovlen = vectors, count
+            add_call(&state.ring, RING_SENDMSG, socket.fd, &state.messages[at], 1, flags)
+        else:
+            add_call(&state.ring, RING_SEND, socket.fd, vectors.iov_base, vectors.iov_len, flags)
+        state.starts[at + 1], state.sizes[at] = state.starts[at] + count, size
+        state.used = <char*>vectors[count - 1].iov_base + vectors[count - 1].iov_len - state.buffer
+        _empty(pieces)
         return True
 
     cpdef send_all(self):
-        if not self._owners:
+        if not self._senders:
             return
         cdef State* state = <State*>self._state
-        cdef list owners = self._owners
-        cdef Py_ssize_t at, start, stop
-        self._owners = []
+        cdef list senders = self._senders
+        cdef Py_ssize_t at
+        self._senders = []
         self.number += 1
+        state.used = 0
         submit_calls(&state.ring, state.results)
-        for at in range(len(owners)):
-            start, stop = state.starts[at] + max(state.results[at], 0), state.starts[at + 1]
-            if start < stop:
-                owners[at].keep_unsent(state.buffer[start:stop])
+        for at in range(len(senders)):
+            if state.results[at] < state.sizes[at]:
+                _give_back(
+                    senders[at], state.vectors + state.starts[at],
+                    state.vectors + state.starts[at + 1], max(state.results[at], 0),
+                )
+        self._pieces.clear()
 
     cpdef end_sends(self):
         self.is_sending = False

@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.foundation.native.sockets cimport SocketBatch, pause, ready, receive, send
+from marram.foundation.native.sockets cimport Polled, SocketBatch, pause, ready, receive, send
 from marram.foundation.protocol.resp cimport RequestParser, encode_into
 from marram.server.commit cimport Committer
 from marram.server.listeners.connection cimport Connection
@@ -21,8 +21,7 @@ cdef int _CLOSING
 cdef Py_ssize_t _GATHER_BYTES
 cdef Py_ssize_t _OUT_HIGH_BYTES
 cdef Py_ssize_t _TURN_REQUESTS
-cdef Py_ssize_t _BATCH_MIN
-cdef Py_ssize_t _BATCH_MAX
+cdef Py_ssize_t _SEND_BYTES
 cdef Py_ssize_t _SLOT_BYTES
 cdef int _OWN_READS
 cdef object _NO_REPLY
@@ -55,16 +54,12 @@ cdef class RespConnection(Connection):
 
 
 @cython.final
-cdef class EpollTransport:
+cdef class EpollTransport(Polled):
     cdef EpollListener listener
-    cdef int events
-    cdef bytes read_ahead
-    cdef int _own_reads
     cdef SocketBatch _batch
     cdef long long _batch_number
     cdef long long last_round
     cdef object _sock
-    cdef int _fd
     cdef RespConnection _connection
     cdef int _watched
     cdef bint _is_reading
@@ -85,7 +80,6 @@ cdef class EpollTransport:
     cpdef abort(self)
 
     cdef bint expect_input(self) noexcept
-    cdef bint join_batch(self) noexcept
 
     @cython.locals(data=bytes)
     cpdef bytes take_read_ahead(self)
@@ -129,14 +123,11 @@ cdef class EpollListener:
     @cython.locals(committer=Committer, began_ns="long long", now_ns="long long")
     cdef _serve_all(self)
 
-    @cython.locals(found=list, events=int, transport=EpollTransport)
+    @cython.locals(transports=list, transport=EpollTransport)
     cdef list _gather(self, long long now_ns)
 
     @cython.locals(transport=EpollTransport)
     cdef bint _serve(self, list transports) except -1
-
-    @cython.locals(joined=list, at=Py_ssize_t, transport=EpollTransport, reader=EpollTransport)
-    cdef _read_ahead(self, list transports)
 
     @cython.locals(connection=RespConnection)
     cdef _answer(self, list connections)

@@ -42,9 +42,9 @@ from itertools import islice
 from typing import Any, Final, cast
 
 from marram.foundation.native.sockets import (
-    BATCH_MAX,
-    BATCH_MIN,
+    SEND_BYTES,
     SLOT_BYTES,
+    Polled,
     SocketBatch,
     pause,
     ready,
@@ -96,7 +96,7 @@ _NO_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 # Copies that are C variables when compiled (resp.pxd), so that using them needs no lookup by name.
 _CLOSING, _GATHER_BYTES, _OUT_HIGH_BYTES = CLOSING, GATHER_BYTES, OUT_HIGH_BYTES
 _TURN_REQUESTS = TURN_REQUESTS
-_BATCH_MIN, _BATCH_MAX, _SLOT_BYTES = BATCH_MIN, BATCH_MAX, SLOT_BYTES
+_SEND_BYTES, _SLOT_BYTES = SEND_BYTES, SLOT_BYTES
 _NO_REPLY, _OK, _OK_WIRE = NO_REPLY, OK, OK.wire
 
 
@@ -206,7 +206,7 @@ class RespConnection(Connection):
             or self._out_position > self._positions.committed
             or self._held
             or self._committer.next_heartbeat
-            or self._out_bytes >= _GATHER_BYTES
+            or self._out_bytes > _SEND_BYTES
         ):
             Connection.flush(self)
         elif out:  # HOT: nearly always the replies can be sent at once
@@ -216,7 +216,8 @@ class RespConnection(Connection):
             self._out_bytes = self._out_replies = self._out_position = self._sure_pieces = 0
             self._traffic.sent_bytes += size
             transport.write_all(out, size)
-            out.clear()
+            if out:  # else a batch has emptied it, and its memory is kept for the next replies
+                out.clear()
 
     def _check_parser(self) -> None:
         """After a run: adapt the parser's limits to a login, and report a protocol error."""
@@ -275,27 +276,23 @@ class RespConnection(Connection):
         return Connection._idle_limit_s(self)
 
 
-class EpollTransport:
+class EpollTransport(Polled):
     """One client's socket, with the part of asyncio.Transport that a connection needs."""
 
     __slots__ = (
-        "_batch", "_batch_number", "_connection", "_fd", "_high", "_is_closing", "_is_full",
-        "_is_lost", "_is_reading", "_own_reads", "_sock", "_unsent", "_unsent_bytes", "_watched",
-        "events", "last_round", "listener", "read_ahead",
+        "_batch", "_batch_number", "_connection", "_high", "_is_closing", "_is_full", "_is_lost",
+        "_is_reading", "_sock", "_unsent", "_unsent_bytes", "_watched", "last_round", "listener",
     )  # fmt: skip
 
     def __init__(
         self, listener: EpollListener, sock: socket.socket, connection: RespConnection
     ) -> None:
+        super().__init__(sock.fileno())
         self.listener: EpollListener = listener
         self._sock = sock
-        self._fd = sock.fileno()
         self._connection = connection
         self._watched = 0  # the events for which it is in the epoll set
         self._is_reading = True
-        self.events: int = 0  # what it is ready for in this turn
-        self.read_ahead: bytes | None = None  # what the turn's batch has read, until it is handled
-        self._own_reads = 0  # how many more reads bypass the batch
         self._batch: SocketBatch = self.listener.batch
         self._batch_number = -1  # of the last batch that had a send of this socket
         self.last_round: int = 0  # the listener's last round in which it was ready
@@ -318,11 +315,11 @@ class EpollTransport:
         if self._is_lost:
             return
         if not self._unsent_bytes:
-            if batch.is_sending and batch.add_send(self, self._fd, pieces, size):
+            if batch.is_sending and batch.add_send(self, pieces, size):
                 self._batch_number = batch.number
                 return
             try:
-                took = send(self._fd, pieces)
+                took = send(self.fd, pieces)
             except (BlockingIOError, InterruptedError):
                 pass
             except OSError as error:
@@ -422,10 +419,6 @@ class EpollTransport:
         self.events = _READ
         return self._watched == _READ
 
-    def join_batch(self) -> bool:
-        """Have the turn's batch read the socket, if that suits; return whether it will."""
-        return self.events == _READ and not self._own_reads and self._batch.add_receive(self._fd)
-
     def take_read_ahead(self) -> bytes | None:
         """Return the bytes that have left the socket and were not handled yet, if there are any."""
         data, self.read_ahead = self.read_ahead, None
@@ -447,7 +440,7 @@ class EpollTransport:
             if not (events & (_READ | _BROKEN) and self._is_reading):
                 return
             try:
-                data = receive(self._fd, _RECEIVE_BYTES)
+                data = receive(self.fd, _RECEIVE_BYTES)
             except (BlockingIOError, InterruptedError):
                 return
             except OSError as error:
@@ -455,9 +448,9 @@ class EpollTransport:
                 return
         connection = self._connection
         if len(data) >= _SLOT_BYTES:
-            self._own_reads = _OWN_READS
-        elif self._own_reads:
-            self._own_reads -= 1
+            self.own_reads = _OWN_READS
+        elif self.own_reads:
+            self.own_reads -= 1
         if not data:
             self._is_reading = False
             self.watch()
@@ -473,17 +466,17 @@ class EpollTransport:
         wanted = _READ if self._is_reading and not self._is_closing else 0
         if self._unsent_bytes:
             wanted |= _WRITE
-        if wanted != self._watched and self._fd >= 0:
-            self.listener.watch(self._fd, self._watched, wanted)
+        if wanted != self._watched and self.fd >= 0:
+            self.listener.watch(self.fd, self._watched, wanted)
             self._watched = wanted
 
     def end(self, error: Exception | None) -> None:
         """Close the socket, and call connection_lost(). It runs as a callback of its own."""
-        if self._fd < 0:
+        if self.fd < 0:
             return
         self._is_reading = False
         self.watch()
-        fd, self._fd = self._fd, -1
+        fd, self.fd = self.fd, -1
         self._sock.close()
         connection = self._connection
         self._connection = cast(RespConnection, None)  # leave no cycle for the garbage collector
@@ -609,47 +602,29 @@ class EpollListener:
 
     def _gather(self, now_ns: int) -> list[EpollTransport]:
         """Return the ready sockets, with their events. Under load, wait briefly if they are few."""
-        found = ready(self._epoll)
-        if self._is_crowd and len(found) < _FEW and self._is_quick(now_ns):
+        transports = ready(self._epoll, self._by_fd)
+        if self._is_crowd and len(transports) < _FEW and self._is_quick(now_ns):
             pause(_GATHER_NS)
-            found = ready(self._epoll)
-        transports = []
-        for fd, events in found:
-            transport = self._by_fd.get(fd)
-            if transport is not None:
-                if transport.last_round == self._round:
-                    self._is_crowd = self._round_clients >= _CROWD and self._is_quick(now_ns)
-                    self._round += 1
-                    self._round_ns = now_ns
-                    self._round_clients = 0
-                transport.last_round = self._round
-                self._round_clients += 1
-                transport.events = events
-                transports.append(transport)
+            transports = ready(self._epoll, self._by_fd)
+        for transport in transports:
+            if transport.last_round == self._round:
+                self._is_crowd = self._round_clients >= _CROWD and self._is_quick(now_ns)
+                self._round += 1
+                self._round_ns = now_ns
+                self._round_clients = 0
+            transport.last_round = self._round
+            self._round_clients += 1
         return transports
 
     def _serve(self, transports: list[EpollTransport]) -> bool:
         """Read these sockets, and run their requests; return whether there were any."""
-        if len(transports) >= _BATCH_MIN:
-            self._read_ahead(transports)
+        self.batch.read_ahead(transports)
         for transport in transports:
             try:
                 transport.handle_events()
             except Exception as error:
                 self._report(transport, error)
         return len(transports) > 0
-
-    def _read_ahead(self, transports: list[EpollTransport]) -> None:
-        """Read these sockets with few system calls, as far as the batch takes them."""
-        joined = []
-        for transport in transports:
-            if transport.join_batch():
-                joined.append(transport)
-            if len(joined) == _BATCH_MAX or transport is transports[-1]:
-                for at, data in enumerate(self.batch.receive_all()):
-                    reader = joined[at]
-                    reader.read_ahead = data
-                joined.clear()
 
     def _answer(self, connections: list[RespConnection]) -> None:
         """Send or hold the replies of the turn."""
