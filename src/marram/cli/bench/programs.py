@@ -128,7 +128,9 @@ def started(command: Sequence[str], directory: str, name: str) -> Iterator[subpr
     with open(_log(directory), "wb") as log:
         process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=stdout, stderr=log, cwd=directory, env=env,
-            start_new_session=True,  # a Ctrl-C is for this process, which then stops the server
+            # A Ctrl-C is for this process, which then stops the server. A new session would also
+            # have its own share of the processors (autogroup), and ignore the caller's priority.
+            process_group=0,
         )  # fmt: skip
     try:
         yield process
