@@ -229,6 +229,20 @@ def test_many_are_put_as_one_by_one(domain: int, expected: int | None) -> None:
     assert packed.put_many([b"a", b"b", b"c"], [b"", Held(b"", 1, 0), b""], 0) == 1
 
 
+@pytest.mark.parametrize("stored", ["remove", b"a value of another size", None])
+def test_a_key_of_a_large_batch_can_be_changed_before_the_order_is_needed(stored: Any) -> None:
+    rng = random.Random(5)
+    packed, model = Packed(Held), dict[bytes, Any]()
+    for _ in range(2):
+        keys = [b"%d" % rng.randrange(10**5) for _ in range(4096)]
+        packed.put_many(keys, [b"v"] * len(keys), 0)
+        model |= dict.fromkeys(keys, b"v")
+
+    change(packed, model, keys[7], stored)
+
+    check(packed, model, rng)
+
+
 def test_a_hidden_key_is_seen_from_its_position_on() -> None:
     rng = random.Random(3)
     packed, model = Packed(Held), dict[bytes, Any]()

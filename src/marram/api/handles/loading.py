@@ -43,6 +43,7 @@ def _take(pairs: Iterator[Pair], done: int, rows: int, size_bytes: int) -> Colum
         size_bytes -= _append(item, keys, values, done)
         if size_bytes <= 0 or len(keys) >= rows:
             break
+        del item  # so that zip() and dict.items() reuse their tuple
     return Columns(keys, values)
 
 
@@ -50,7 +51,8 @@ def _append(item: Pair, keys: list[bytes], values: list[bytes], done: int) -> in
     """Add a pair to a batch, and return its size. It copies buffers, which may be reused."""
     try:
         given_key, given_value = item
-        key, value = to_bytes(given_key, "key"), to_bytes(given_value, "value")
+        key = given_key if type(given_key) is bytes else to_bytes(given_key, "key")
+        value = given_value if type(given_value) is bytes else to_bytes(given_value, "value")
     except InvalidType as error:
         raise InvalidType(f"item {done + len(keys) + 1}: {error}") from None
     except (TypeError, ValueError):

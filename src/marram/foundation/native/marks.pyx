@@ -40,6 +40,8 @@ cdef class Marks:
 
     cpdef add_all(self, keys):
         cdef bytes key
+        while 2 * (self._count + len(keys)) > self._room:  # at once, while there is little to move
+            self._grow()
         for key in keys:
             self._add(_number_of(key))
 

@@ -144,7 +144,8 @@ class Packed:
         """put() each of keys[at:], stopping at the first value that is not bytes.
 
         Returns the index at which it stopped. Hot: compiled, new keys are sorted before they enter
-        the tree, so that adjacent keys are inserted together.
+        the tree, so that adjacent keys are inserted together. Those of a large batch wait for the
+        next batches, unless a call needs the order.
         """
         while at < len(keys) and type(values[at]) is bytes:
             self.put(keys[at], values[at])

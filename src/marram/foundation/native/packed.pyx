@@ -61,6 +61,8 @@ cdef extern from "Python.h":
 cdef enum:
     _TURN = 64  # rows whose table slots are prefetched together
     _FEW = 4096  # this many keys fit in the processor's cache, and need no prefetch
+    _BULK = 4096  # a batch of this many keys is taken for a part of a bulk load
+    _WAITING = 1 << 16  # keys of such batches that enter the tree together, in about 10 ms
     _DRAWS = 64  # random slots that are tried before falling back to near()
     _COPY_ROOM = 1 << 17  # the initial size of the buffer of copies(), in bytes
     _COPY_MOST = 1 << 22
@@ -227,27 +229,25 @@ cdef class Packed:
     cpdef Py_ssize_t put_many(self, list keys, list values, Py_ssize_t at) except -1:
         cdef Map* map = <Map*>self._map
         cdef uint64_t numbers[_TURN]
-        cdef Py_ssize_t row, start, end, stop = len(keys)
+        cdef Py_ssize_t ahead = at, stop = len(keys)
         cdef bytes key, value
         try:
-            while at < stop:
-                start, end = at, min(stop, at + _TURN)
-                for row in range(start, end):
-                    key = keys[row]
-                    numbers[row - start] = hash_of_key(key)
-                    fetch(home_of(&map.table, numbers[row - start]))
-                while at < end:
-                    if type(values[at]) is not bytes:
-                        return at
-                    key, value = keys[at], values[at]
-                    if not self._add(
-                        numbers[at - start], PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key),
-                        PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0,
-                    ):
-                        self.put(key, value)
-                    at += 1
+            while at < stop and type(values[at]) is bytes:
+                while ahead < min(stop, at + 2 * AHEAD):
+                    numbers[ahead % _TURN] = hash_of_key(keys[ahead])
+                    fetch(home_of(&map.table, numbers[ahead % _TURN]))
+                    ahead += 1
+                key, value = keys[at], values[at]
+                if not self._add(
+                    numbers[at % _TURN], PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key),
+                    PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0,
+                ):
+                    self.put(key, value)
+                at += 1
         finally:
-            insert_late(&map.tree)
+            # One batch has about one key for each leaf of a large tree, and would wait for each.
+            if stop < _BULK or map.tree.late_count >= _WAITING:
+                insert_late(&map.tree)
         return at
 
     cdef int put_rows(

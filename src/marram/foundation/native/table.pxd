@@ -366,9 +366,9 @@ cdef inline void _split(Table* table, Py_ssize_t first) noexcept:
                 item = item_of(slots[at])
                 whole = hash_of(table, key_of(item), key_size_of(item))
                 slots[at] = _slot(whole, item, depth + 1)
-    for side in range(2):
+    for side in range(2):  # with room for a quarter more keys, or the next few would resize it
         halves[side] = _new_segment(
-            SLOTS if table.is_loading else _room_for(counts[side]), depth + 1
+            SLOTS if table.is_loading else _room_for(counts[side] + counts[side] // 4), depth + 1
         )
     for at in range(SLOTS):
         if slots[at]:

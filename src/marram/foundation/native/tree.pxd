@@ -274,19 +274,8 @@ cdef inline void insert_late(Tree* tree) noexcept:
 
 
 cdef inline void _insert_many(Tree* tree, Placed* new, Py_ssize_t count) noexcept:
-    cdef Py_ssize_t at, ahead, same, size, turn, skip = key_size_of(new[0].item)
-    cdef const char* key
+    cdef Py_ssize_t at, ahead, turn, skip = _set_words(new, count)
     cdef bint are_scattered = False
-    for at in range(1, count):
-        if at + 2 * AHEAD < count:
-            fetch_line(new[at + 2 * AHEAD].item)
-        same = _shared(new[0].item, new[at].item)
-        skip = min(skip, same)
-        if not skip:
-            break
-    for at in range(count):
-        key, size = key_of(new[at].item), key_size_of(new[at].item)
-        new[at].word = <uint64_t>_head(key, size, skip) << 32 | _head(key, size, skip + 4)
     sort(new, count)
     for at in range(0, count, _TURN):
         turn = min(count - at, <Py_ssize_t>_TURN)
@@ -294,7 +283,28 @@ cdef inline void _insert_many(Tree* tree, Placed* new, Py_ssize_t count) noexcep
             fetch_line(new[ahead].item)
         if are_scattered:  # as the last turn's keys were; otherwise the extra searches don't pay
             _fetch_leaves(tree, new + at, turn)
-        are_scattered = 8 * _insert_sorted(tree, new + at, turn) > turn
+        are_scattered = 3 * _insert_sorted(tree, new + at, turn, skip) > turn
+
+
+cdef inline Py_ssize_t _set_words(Placed* new, Py_ssize_t count) noexcept:
+    """Set the items' words; return the length of the prefix that their keys share."""
+    cdef Py_ssize_t at, same, stale = 0, skip = _shared(new[0].item, new[count - 1].item)
+    for at in range(count):
+        if at + 2 * AHEAD < count:
+            fetch_line(new[at + 2 * AHEAD].item)
+        same = _shared(new[0].item, new[at].item)
+        if same < skip:  # nearly always among the first few, so most items are read only once
+            skip, stale = same, at
+        new[at].word = _word(new[at].item, skip)
+    for at in range(stale):
+        new[at].word = _word(new[at].item, skip)
+    return skip
+
+
+cdef inline uint64_t _word(Item* item, Py_ssize_t skip) noexcept:
+    cdef const char* key = key_of(item)
+    cdef Py_ssize_t size = key_size_of(item)
+    return <uint64_t>_head(key, size, skip) << 32 | _head(key, size, skip + 4)
 
 
 cdef inline void _fetch_leaves(Tree* tree, Placed* new, Py_ssize_t count) noexcept:
@@ -329,30 +339,56 @@ cdef inline void fetch_entries(Node* node) noexcept:
         line += 64
 
 
-cdef inline Py_ssize_t _insert_sorted(Tree* tree, Placed* new, Py_ssize_t count) noexcept:
+cdef inline Py_ssize_t _insert_sorted(
+    Tree* tree, Placed* new, Py_ssize_t count, Py_ssize_t skip
+) noexcept:
     """Insert items that are in order; return how often that took a search from the root."""
-    cdef Py_ssize_t at, before, size, place = -1, searches = 0
+    cdef Py_ssize_t at, before, size, place = 0, searches = 0
+    cdef uint64_t stop = 0  # the items with words below this belong in `leaf`
     cdef Node* leaf = NULL
-    cdef Item* low
     cdef const char* key
     cdef bint is_there
     for at in range(count):
         key, size = key_of(new[at].item), key_size_of(new[at].item)
-        if leaf != NULL and leaf.after != NULL:
-            low = leaf.after.low
-            if compare(key, size, key_of(low), key_size_of(low)) >= 0:
-                leaf = NULL
-        if leaf == NULL:
-            leaf, place = descend(tree, key, size), -1
-            searches += 1
-        if place != leaf.count or leaf.after != NULL:  # otherwise it is appended to the last leaf
+        if new[at].word < stop or (new[at].word == stop and stop and _is_in(leaf, key, size)):
+            place = _place_from(leaf, place, key, size)
+        else:
+            leaf = descend(tree, key, size)
             place = find(leaf, key, size, &is_there)
+            searches += 1
+            stop = <uint64_t>-1
+            if leaf.after != NULL and _shared(leaf.after.low, new[at].item) >= skip:
+                stop = _word(leaf.after.low, skip)
+                if at + 1 < count and new[at + 1].word < stop:  # they will reach the next leaf, too
+                    fetch_entries(leaf.after)
+                    fetch_line(leaf.after.after)
         before = leaf.count
         insert(tree, tree.depth, place, new[at].item)
         place += 1
         if leaf.count != before + 1:
-            leaf = NULL  # it was split
+            stop = 0  # it was split
     return searches
+
+
+cdef inline bint _is_in(Node* leaf, const char* key, Py_ssize_t size) noexcept:
+    """Whether a key is below the next leaf's bound."""
+    if leaf.after == NULL:
+        return True
+    return compare(key, size, key_of(leaf.after.low), key_size_of(leaf.after.low)) < 0
+
+
+cdef inline Py_ssize_t _place_from(
+    Node* leaf, Py_ssize_t at, const char* key, Py_ssize_t size
+) noexcept:
+    """find() of a new key that belongs in the leaf, at index `at` or soon after it."""
+    cdef unsigned int mine = _head(key, size, leaf.skip)
+    cdef bint is_there
+    if not leaf.is_open:
+        while at < leaf.count and leaf.heads[at] < mine:
+            at += 1
+    if at < leaf.count and (leaf.is_open or leaf.heads[at] == mine):
+        return find(leaf, key, size, &is_there)
+    return at
 
 
 cdef inline void insert(Tree* tree, int level, Py_ssize_t at, void* item) noexcept:
