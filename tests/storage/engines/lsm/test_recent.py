@@ -64,3 +64,21 @@ def test_new_keys_find_their_places_among_those_held(held: int, added: int, shif
 
     space._check()
     assert len(space.order) == held + added
+
+
+def test_the_keys_of_a_bulk_load_are_in_the_order_for_every_call() -> None:
+    keys = [b"%08d" % (number * 7 % 10_000) for number in range(10_000)]
+
+    def loaded() -> MemtableSpace:
+        space = MemtableSpace()
+        space.put_many(keys[:5000], keys[:5000], 1, -1)
+        space.put(keys[5000], b"", 2, -1)
+        space.put_many(keys[4000:], keys[4000:], 3, -1)
+        return space
+
+    assert len(loaded().order) == len(keys)
+    assert loaded().order.at(9000) == b"%08d" % 9000
+    assert loaded().order.chunk(b"", None, 20_000, reverse=True) == sorted(keys, reverse=True)
+    space = loaded()
+    assert space.delete(keys[9000], 4, -1) == keys[9000]
+    space._check()

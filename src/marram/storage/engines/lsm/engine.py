@@ -293,6 +293,11 @@ class LsmEngine(EngineBase):
         for batch in by_column(batches):
             self.apply(batch, sequence)
 
+    def end_replay(self) -> None:
+        """See contract.Engine. Sorts the keys that were loaded."""
+        for space in self.tree.active.spaces:
+            space.order.sort_in()
+
     def _change(self, changes: list[Change], sequence: int) -> None:
         for kind, keyspace, key, value, number, type_ in changes:
             space = self.spaces[keyspace]

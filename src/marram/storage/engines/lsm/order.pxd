@@ -48,10 +48,14 @@ cdef bytes _shared(bytes first, bytes last)
 cdef class KeyOrder:
     cdef list _blocks
     cdef KeyBlock _lasts
+    cdef list _late
     cdef Py_ssize_t _size
     cdef Py_ssize_t _block_keys
 
-    cpdef refill(self, list ascending)
+    cpdef add_late(self, list keys)
+
+    @cython.locals(late=list, made=KeyOrder)
+    cpdef sort_in(self)
 
     @cython.locals(part=Py_ssize_t, at=Py_ssize_t, blocks=list, lasts=KeyBlock, block=KeyBlock)
     cpdef append_many(self, list ascending)

@@ -1,8 +1,11 @@
 """A sorted set of keys: the index that gives a memtable's dict its order.
 
 It is a sorted list of short sorted lists, the *blocks*. Adding or removing a key costs a binary
-search over the blocks and one short memmove. No step is longer than a block, so the time for which
-the interpreter lock is held doesn't grow with the set.
+search over the blocks and one short memmove. No such step is longer than a block, so the time for
+which the interpreter lock is held doesn't grow with the set.
+
+The keys of a bulk load are only noted, in `_late`, and are sorted in by the next call that needs
+the order. A flush sorts for itself, so a memtable that is not scanned never pays for its index.
 
 The blocks hold each key once, ascending, and no block is empty. _lasts.keys[i] is the last key of
 _blocks[i].
@@ -19,6 +22,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
+
+from marram.storage.engines.sstable.sorting import sort_keys
 
 if False:  # seen by the compiler only
     import cython
@@ -38,6 +43,14 @@ if not cython.compiled:  # else they are inlined
 
 # Swept 128..4096 with 1 M random 16-byte keys: flat from 512 to 1500.
 BLOCK_KEYS = 512
+
+# No more keys than these wait for their places; sorting them in takes about 50 ms. Interpreted none
+# wait, because a signal handler could raise in the middle of a reader's sort_in().
+_LATE_MAX = 2**18 if cython.compiled else 0
+
+# If the blocks have this many keys for each new one, adding them one by one is faster than merging.
+# Compiled, adding a key compares only heads, while a merge reads every key.
+_ONE_BY_ONE = 1 if cython.compiled else 16
 
 # A binary search compares twenty keys that are scattered in memory: twenty cache misses. Heads lie
 # side by side. Eight bytes nearly always differ; four would be only four decimal digits.
@@ -193,7 +206,7 @@ class KeyOrder:
     [b'c', b'b']
     """
 
-    __slots__ = ("_block_keys", "_blocks", "_lasts", "_size")
+    __slots__ = ("_block_keys", "_blocks", "_lasts", "_late", "_size")
 
     def __init__(self, ascending: Iterable[bytes] = (), block_keys: int = BLOCK_KEYS) -> None:
         """Take keys that are already distinct and ascending; O(n).
@@ -203,14 +216,15 @@ class KeyOrder:
         self._block_keys = block_keys
         self._blocks: list[KeyBlock] = []
         self._lasts = KeyBlock([])
-        self._size = 0
+        self._late: list[bytes] = []
+        self._size = 0  # of the blocks
         self.append_many(list(ascending))
 
     def __len__(self) -> int:
-        return self._size
+        return self._size + len(self._late)
 
     def append_many(self, ascending: list[bytes]) -> None:
-        """Add keys that are all greater than every key in the set; O(len(ascending))."""
+        """Add keys that are all greater than every key in the blocks; O(len(ascending))."""
         if not ascending:
             return
         # Room is left for keys that come in between.
@@ -230,12 +244,30 @@ class KeyOrder:
             lasts.insert(len(blocks) - 1, ascending[at - 1])
         self._size += len(ascending)
 
-    def refill(self, ascending: list[bytes]) -> None:
-        """Replace all keys by these, which are distinct and ascending; O(n)."""
-        self._blocks = []
-        self._lasts = KeyBlock([])
-        self._size = 0
-        self.append_many(ascending)
+    def add_late(self, keys: list[bytes]) -> None:
+        """Add distinct keys that are not there yet, in any order. sort_in() is put off."""
+        self._late += keys
+        if len(self._late) > _LATE_MAX:
+            self.sort_in()
+
+    def sort_in(self) -> None:
+        """Move the late keys into the blocks. After a MemoryError the rest are still late."""
+        late = self._late
+        if not late:
+            return
+        sort_keys(late)
+        if len(late) < self._size // _ONE_BY_ONE:
+            late.reverse()
+            while late:
+                self.add(late[len(late) - 1])
+                late.pop()
+            return
+        if self._size:
+            late = self.forward(b"", None, self._size) + late
+            late.sort()  # of two sorted runs, so this is a merge
+        made = KeyOrder(late, self._block_keys)
+        self._blocks, self._lasts, self._size = made._blocks, made._lasts, made._size
+        self._late = []
 
     def add(self, key: bytes) -> None:
         """Add a key that is not there yet; O(log n)."""
@@ -267,6 +299,7 @@ class KeyOrder:
 
     def remove(self, key: bytes) -> None:
         """Remove a key that is there; O(log n)."""
+        self.sort_in()
         at = self._lasts.find(key)
         block = self._blocks[at]
         index = block.find(key)
@@ -289,17 +322,18 @@ class KeyOrder:
         """
         if limit <= 0:
             return []
+        self.sort_in()
         return self.backward(start, stop, limit) if reverse else self.forward(start, stop, limit)
 
     def forward(self, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
-        """chunk(), ascending; limit > 0."""
+        """chunk() of the blocks, ascending; limit > 0."""
         found: list[bytes] = []
         for block, first, last in self._spans(start, stop, limit):
             found += block.keys[first:last]
         return found
 
     def backward(self, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
-        """chunk(), descending; limit > 0."""
+        """chunk() of the blocks, descending; limit > 0."""
         found: list[bytes] = []
         for block, first, last in self._spans_back(start, stop, limit):
             found += block.keys[first:last][::-1]
@@ -357,6 +391,7 @@ class KeyOrder:
 
     def at(self, index: int) -> bytes:
         """The key at `index` in [0, len); O(number of blocks)."""
+        self.sort_in()
         for block in self._blocks:
             size = len(block.keys)
             if index < size:

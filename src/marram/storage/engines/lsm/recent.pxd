@@ -25,9 +25,6 @@ cdef class MemtableSpace(Keyspace):
 
     cpdef delete(self, bytes key, int64_t sequence, int64_t pinned)
 
-    @cython.locals(order=KeyOrder, count=Py_ssize_t, merged=list)
-    cdef _order(self, list added)
-
     cdef _account(self, bytes key, object entry)
 
     cdef _forget(self, bytes key, object entry)

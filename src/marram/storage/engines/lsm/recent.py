@@ -13,19 +13,16 @@ Threading: changes under the store's lock; get() and get_at() need none (memory/
 
 from __future__ import annotations
 
-from marram.compiled import state
 from marram.foundation.coding.entry import Entry, Stored, deadline_of
 from marram.foundation.native.packed import Packed
 from marram.storage.engines.lsm.order import KeyOrder
 from marram.storage.engines.memory.keyspace import Keyspace
-from marram.storage.engines.sstable.sorting import sort_keys
 
 # From this many keys on, put_many() fills the dict first and sorts the new keys in afterwards.
 _MANY = 256
 
-# If the index has this many keys for each new one, adding them one by one is faster than merging.
-# Compiled, adding a key compares only heads (order.py), while a merge reads every key.
-_ONE_BY_ONE = 1 if state() == "compiled" else 16
+# A batch of this many keys is taken for a part of a bulk load: its keys are sorted in when needed.
+_BULK = 4096
 
 
 class MemtableSpace(Keyspace):
@@ -125,7 +122,9 @@ class MemtableSpace(Keyspace):
                 map_[key] = entry
                 self._forget(key, old)
             self._account(key, entry)
-        self._order(added)
+        self.order.add_late(added)
+        if len(keys) < _BULK:
+            self.order.sort_in()
         return before
 
     def delete(self, key: bytes, sequence: int, pinned: int) -> Stored | None:
@@ -144,24 +143,6 @@ class MemtableSpace(Keyspace):
         return before
 
     # -- private ---------------------------------------------------------------------------------
-
-    def _order(self, added: list[bytes]) -> None:
-        """Add keys that are new in `map` to `order`."""
-        if not added:
-            return
-        sort_keys(added)
-        order = self.order
-        count = len(order)
-        if not count or order.chunk(b"", None, 1, reverse=True)[0] < added[0]:
-            order.append_many(added)
-        elif len(added) < count // _ONE_BY_ONE:
-            for key in added:
-                order.add(key)
-        else:
-            merged = order.chunk(b"", None, count)
-            merged += added
-            merged.sort()  # of two sorted runs, so this is a merge
-            order.refill(merged)
 
     def _vanish(self, ghost: bytes) -> None:
         self.order.remove(ghost)
