@@ -25,7 +25,7 @@ from marram.errors import (
     StoreFailed,
     StoreFull,
 )
-from marram.foundation.coding.batch import Batch, delete, expire, put, put_of
+from marram.foundation.coding.batch import Batch, delete, expire, put, put_of, puts_of
 from marram.foundation.coding.position import Position
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.options import ENGINES, Options
@@ -291,6 +291,16 @@ def test_a_checkpoint_is_due_by_bytes_and_by_ratio() -> None:
     env.run_background()
     assert store.stats()["checkpoint"]["count"] == 1
     assert store.logs.live_bytes() < 1000
+    store.close()
+
+
+def test_a_log_of_bulk_loads_is_due_for_a_checkpoint_only_once_keys_are_overwritten() -> None:
+    store = open_store(MemoryEnv(), checkpoint_log_bytes=10_000)
+    keys = [b"%d" % number for number in range(2000)]
+    store.wait(store.write(puts_of(None, 0, keys, keys)))
+    assert not store.checkpoint_due()
+    store.wait(store.write(puts_of(None, 0, keys[:500], keys[:500])))
+    assert store.checkpoint_due()
     store.close()
 
 

@@ -47,6 +47,8 @@ from marram.storage.log.writer import GROW_MAX, GROW_MIN
 # What a growing dict allocates at once, per key. The compiled index grows in small steps instead.
 _ROW_BYTES = 0 if state() == "compiled" else 100
 
+_LOGGED_BYTES = 16  # what a key takes in the log besides its data, in a large batch; rounded up
+
 
 class MemoryEngine(EngineBase):
     """The whole map in memory. pinned: the newest live snapshot's position, or -1."""
@@ -250,6 +252,9 @@ class MemoryEngine(EngineBase):
     def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
         """Whether the log exceeds checkpoint_log_bytes, and checkpoint_log_ratio times the data.
 
+        The data counts as large as the log would hold it. A log of nothing but large batches of new
+        keys is therefore never due: its checkpoint would be a copy of it.
+
         It is due earlier if the disk will soon have no room for a checkpoint, and writing one now
         would free some.
         """
@@ -258,7 +263,8 @@ class MemoryEngine(EngineBase):
         data_bytes = self.data_bytes()
         if not minimum or log_bytes < min(minimum, data_bytes + GROW_MIN):
             return False
-        if log_bytes >= max(minimum, options.checkpoint_log_ratio * data_bytes):
+        logged_bytes = data_bytes + _LOGGED_BYTES * sum(map(len, self.spaces))
+        if log_bytes >= max(minimum, options.checkpoint_log_ratio * logged_bytes):
             return True
         free_bytes = context.env.free_bytes(context.directory)
         return log_bytes >= data_bytes + GROW_MIN and free_bytes < data_bytes + 2 * GROW_MAX
