@@ -229,6 +229,17 @@ def test_every_road_by_which_a_key_changes_is_seen(both: tuple[Any, Any], road: 
     assert db.get(b"k") is None
 
 
+def test_a_bulk_load_is_seen(plain: tuple[Any, Any]) -> None:
+    db, other = plain
+    other.put(b"7", b"old")
+    assert (db.get(b"7"), db.get(b"8")) == (b"old", None)
+
+    other.load((b"%d" % number, b"new") for number in range(5000))
+
+    assert db.get(b"7") == db.get(b"8") == b"new"
+    other.clear()
+
+
 def test_a_transaction_and_a_batch_are_seen(both: tuple[Any, Any]) -> None:
     db, other = both
     for number, begin in enumerate((other.transaction, other.batch)):

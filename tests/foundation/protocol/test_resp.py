@@ -450,6 +450,20 @@ def test_limit_max_buffer_bytes_counts_the_whole_request() -> None:
         assert parse(chunks, SMALL) == ([], "Protocol error: too big request")
 
 
+def test_a_request_of_many_arguments_has_the_same_limits_however_it_is_cut() -> None:
+    command = [b"%d" % number * (number % 9) for number in range(100)]
+    data, longest = encode_command(command), max(map(len, command))
+    for step in (1, 50, 700, len(data)):
+        chunks = cut(data * 2, list(range(0, 2 * len(data), step)))
+        exact = RespLimits(max_bulk_bytes=longest, max_buffer_bytes=len(data))
+        assert parse(chunks, exact) == ([command] * 2, None)
+        for limits, error in (
+            (RespLimits(max_bulk_bytes=longest - 1), "invalid bulk length"),
+            (RespLimits(max_buffer_bytes=len(data) - 1), "too big request"),
+        ):
+            assert parse(chunks, limits) == ([], f"Protocol error: {error}")
+
+
 @pytest.mark.parametrize(
     ("limits", "fits"),
     [

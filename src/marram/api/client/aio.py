@@ -28,7 +28,7 @@ from marram.api.client.elements import AsyncRemoteElements
 from marram.api.client.feeds import places_of
 from marram.api.client.foreign import is_foreign
 from marram.api.client.key_methods import AsyncKeyMethods
-from marram.api.client.near_cache import Unknown
+from marram.api.client.near_cache import BATCH_KEYS, Unknown
 from marram.api.client.pool import Pool
 from marram.api.client.router import Router, SnapshotConnection
 from marram.api.client.shards import single_answer
@@ -51,6 +51,7 @@ from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound, U
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     NOT_GIVEN,
+    Columns,
     Duration,
     check_keyspace,
     checked_count,
@@ -243,22 +244,23 @@ class AsyncRemoteDB(
 
         So if this raises in a cluster, the keys of some shards may have been set.
         """
-        pairs = calls.pairs_of(items, ttl)
+        given = calls.pairs_of(items, ttl)
 
         async def put(part: list[int]) -> None:
-            chosen = pairs if len(part) == len(pairs) else [pairs[index] for index in part]
+            chosen = given
+            if len(part) < len(given):
+                chosen = Columns([given.keys[at] for at in part], [given.values[at] for at in part])
             if ttl is None:
                 call, near = acked(calls.put_many(chosen), acks), self._home.near
-                if near is not None and call.commands:
-                    words = call.commands[-1]
-                    call = near.writing(call, list(zip(words[1::2], words[2::2], strict=True)))
+                if near is not None and len(chosen) <= BATCH_KEYS:
+                    call = near.writing(call, list(chosen))
                 await self._send(call)
                 return
             async with self.batch(acks=acks) as batch:
                 for key, value in chosen:
                     batch.put(key, value, ttl)
 
-        await self._router.by_shard([key for key, _ in pairs], self._home, put)
+        await self._router.by_shard(given.keys, self._home, put)
 
     async def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
         """Like expire() for each key, in one call; return whether each key exists.

@@ -24,6 +24,7 @@ from marram.commands.call import Call as Call  # noqa: PLC0414 - re-exported
 from marram.errors import Error, InvalidArgument, ProtocolError
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
+    Columns,
     Duration,
     check_key,
     check_no_ttl,
@@ -134,11 +135,11 @@ def get_many(keys: Iterable[bytes]) -> Call[list[bytes | None]]:
     return Call(commands, read, key=wanted[0] if wanted else None)
 
 
-def pairs_of(items: Mapping[bytes, bytes] | Iterable[Pair], ttl: Duration | None) -> list[Pair]:
-    """Return the argument of put_many() as a list. All is checked before any part is sent."""
+def pairs_of(items: Mapping[bytes, bytes] | Iterable[Pair], ttl: Duration | None) -> Columns:
+    """Return the argument of put_many() as Columns. All is checked before any part is sent."""
     if ttl is not None:
         check_seconds(ttl, "ttl")
-    return list(zip(*checked_columns(items, MAX_KEY_BYTES, MAX_VALUE_BYTES), strict=True))
+    return Columns(*checked_columns(items, MAX_KEY_BYTES, MAX_VALUE_BYTES))
 
 
 def put_many(items: Mapping[bytes, bytes] | Iterable[Pair]) -> Call[None]:

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 from marram import compiled
 from marram.errors import InvalidArgument, InvalidType
-from marram.foundation.native.bulks import ARRAY, SET, Bulks, write_bulks
+from marram.foundation.native.bulks import ARRAY, SET, Bulks, read_bulks, write_bulks
 from marram.foundation.native.digits import decimal, integer_line
 from marram.foundation.native.requests import MOST, take_requests
 from marram.foundation.protocol.partial import PartialBytes
@@ -67,6 +67,9 @@ _NULL_3: Final = b"_\r\n"
 
 # A longer read skips the fast path: bulk strings that large are better sliced out.
 _FAST_BYTES: Final = 1 << 20
+
+# A request that lacks more arguments than these is read by read_bulks().
+_MANY_ARGS: Final = 16
 
 # What Redis's string2ll takes: no sign but "-", no leading zero, no "-0", no blank.
 _LENGTH_LINE: Final = re.compile(rb"[*$](0|-?[1-9][0-9]{0,18})\r\n")
@@ -276,6 +279,13 @@ class RequestParser:
         end = len(data)
         args = self._args
         max_line = self._max_line
+        if self._missing_args > _MANY_ARGS and (
+            self._request_bytes + end - at <= self._limits.max_buffer_bytes
+        ):  # HOT: a bulk load. Whatever this leaves, the loop below reads or refuses.
+            count, start = len(args), at
+            at = read_bulks(args, data, start, self._missing_args, self._max_bulk)
+            self._missing_args -= len(args) - count
+            self._request_bytes += at - start
         while self._missing_args and at < end:
             start = data.find(b"\n", at, at + max_line) + 1
             if not start:

@@ -23,6 +23,9 @@ from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.env.layout import OWNER_TOUCHES
 from marram.storage.engines.contract import Engine
 
+_MANY_KEYS = 4096
+"""A batch of this many puts invalidates all keys: a few such batches reach most counters anyway."""
+
 
 def version_writer_for(env: Env, directory: str, engine: Engine) -> KeyVersionWriter | None:
     """Set up the version counters of a store that was just opened; None if there is no room.
@@ -60,8 +63,12 @@ def invalidate(version_writer: KeyVersionWriter, batch: Batch) -> None:
             version_writer.note_deadline()
         return
     if type(batch) is Puts:
-        for key, value in zip(batch.keys, batch.values, strict=True):
-            version_writer.invalidate(key)
+        if len(batch.keys) >= _MANY_KEYS:
+            version_writer.invalidate_all()
+        else:
+            for key in batch.keys:
+                version_writer.invalidate(key)
+        for value in batch.values:
             if type(value) is not bytes:
                 version_writer.note_deadline()
         return
