@@ -17,7 +17,11 @@ import pytest
 from marram import compiled
 
 # Types, and what goes with them, that are inlined into leaves: its module serves the others.
-INLINED = {"marram.foundation.coding.folding", "marram.foundation.coding.raw"}
+INLINED = {
+    "marram.api.recipes.objects",
+    "marram.foundation.coding.folding",
+    "marram.foundation.coding.raw",
+}
 
 SOURCE = Path(__file__).parents[2] / "src"
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from marram.api.recipes.columns import column_of
 from marram.foundation.coding.batch import PUT, Batch, Change, puts_of
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import TYPE_STRING
@@ -93,7 +94,7 @@ class Batches:
             room = BATCH_ROWS - len(self._rows)
             taken, rows = rows[:room], rows[room:]
             self._rows += taken
-            self._size_bytes += sum([len(row[1]) + len(row[2]) for row in taken])
+            self._size_bytes += sum(map(len, column_of(taken, 1) + column_of(taken, 2)))
         return self.written > before
 
     def write(self) -> None:
@@ -120,9 +121,10 @@ class StoreSink:
 
     def apply(self, rows: list[Row]) -> None:
         """Write the rows as one batch. Here they may belong to several keyspaces."""
-        keyspaces, keys, values, deadlines, types = zip(*rows, strict=True)
-        if len(set(keyspaces)) == 1 and not any(deadlines) and set(types) == {TYPE_STRING}:
-            plain = puts_of(None, keyspaces[0], list(keys), list(values))  # HOT: marram load
+        keyspaces, keys, values, deadlines, types = (column_of(rows, place) for place in range(5))
+        are_plain = deadlines.count(0) == types.count(TYPE_STRING) == len(rows)
+        if are_plain and keyspaces.count(keyspaces[0]) == len(rows):
+            plain = puts_of(None, keyspaces[0], keys, values)  # HOT: marram load
             self._store.wait(self._store.write(plain))
             return
         ahead_ms = self._store.clock.ahead_ms

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
+from marram.api.recipes.columns import column_of
 from marram.cli import progress
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
@@ -185,7 +186,7 @@ def _sum(figures: list[dict[str, int]]) -> dict[str, int]:
 
 def _write(target: BinaryIO, slices: Iterable[list[Row]]) -> None:
     for rows in slices:
-        if sum([len(row[2]) for row in rows]) <= _JOINED_BYTES:
+        if sum(map(len, column_of(rows, 2))) <= _JOINED_BYTES:
             target.write(dump_lines(rows))
         else:
             target.writelines(dump_lines([row]) for row in rows)
@@ -258,9 +259,9 @@ def _load(source: BinaryIO, sink: Sink, size: int, on_progress: Callback | None)
 
 def _are_all_fine(rows: list[Row], sink: Sink, now_ms: int) -> bool:
     """Whether the rows are of one keyspace, and none has expired or may be too long."""
-    keyspaces, keys, values, deadlines, _ = zip(*rows, strict=True)
+    keyspaces, keys, values, deadlines = (column_of(rows, place) for place in range(4))
     return (
-        len(set(keyspaces)) == 1
+        keyspaces.count(keyspaces[0]) == len(rows)
         and min(filter(None, deadlines), default=now_ms + 1) > now_ms
         and max(map(len, keys)) <= sink.max_key_bytes
         and max(map(len, values)) <= min(sink.max_value_bytes, sink.max_collection_bytes)

@@ -384,6 +384,9 @@ def test_what_is_not_an_array_of_the_type_is_refused():
     for data in (b"", b"|O8 1\n12345678", b"<f4 2\n1234", b"<f4 -1\n1234", b"<z4 1\n1234"):
         with pytest.raises(marram.WrongType):
             decoded(value_codec("numpy"), data, "key")
+        for column in ([data], [b"<f4 2\n12345678", data]):
+            with pytest.raises(REFUSALS):
+                decoded_many(value_codec("numpy"), column)
 
 
 @dataclass

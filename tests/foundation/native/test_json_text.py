@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from random import Random
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.compiled import state
-from marram.foundation.native.json_text import dumped_strings, loads_many, quoted
+from marram.foundation.native.json_text import dumped_strings, loads_many, member_columns
 from marram.storage.interchange.dump import dump_lines, parse_line
 from tests.depth import deep
 
@@ -85,12 +86,25 @@ def test_exactly_what_is_utf8_is_quoted_and_without_controls():
     firsts, laters = range(0x100), (0x7F, 0x80, 0x8F, 0x90, 0x9F, 0xA0, 0xBF, 0xC0)
     for start in (bytes((first, later)) for first in firsts for later in laters):
         for data in (start[:1], start, start + b"\x80", start + b"\x80\xbf", start + b"\x80a"):
+            line = dump_lines([(0, b"k", data, 0, 0)]).decode().removeprefix('{"key": "k", "value')
             if outcome(bytes.decode, data) is None:
-                assert quoted(data) is None, data
+                assert line == f'_base64": "{b64encode(data).decode()}"}}\n', data
                 continue
             text = json.dumps(data.decode(), ensure_ascii=False)
             escaped = (f"\\u{ord(it):04x}" if 0x7F <= ord(it) < 0xA0 else it for it in text)
-            assert quoted(data) == "".join(escaped).encode(), data
+            assert line == f'": {"".join(escaped)}}}\n', data
+
+
+def test_members_are_read_as_json_reads_them_or_left_to_it():
+    whole, names, random = '{"a":[1.5,{"b":null}],"é":"x"}'.encode(), ["a", "é"], Random(4)
+    encoded = [name.encode() for name in names]
+
+    columns = [[[1.5, {"b": None}]] * 2, ["x"] * 2]
+    assert member_columns([whole] * 2, encoded) == (columns if state() == "compiled" else None)
+    assert member_columns([whole], encoded[::-1]) is member_columns([whole], encoded[:1]) is None
+    for text in (damaged(whole, random) for _ in range(deep(5000))):
+        if (found := member_columns([whole, text], encoded)) is not None:
+            assert json.loads(text) == {n: it[1] for n, it in zip(names, found, strict=True)}, text
 
 
 def test_lines_are_read_as_the_parser_of_dumps_reads_them_or_left_to_it():

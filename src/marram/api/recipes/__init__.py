@@ -28,6 +28,7 @@ Typed views
     sampling.py     the random choice of sample()
     keys.py         order-preserving encodings of keys
     columns.py      the inner loops of scans; compiled
+    objects.py      what those take from Python's C API
     codecs.py       encodings of values
     shapes.py       converts dataclasses to and from JSON
     arrays.py       the encoding of numpy arrays

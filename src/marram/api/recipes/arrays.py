@@ -13,11 +13,13 @@ Threading: pure functions.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable
 from functools import lru_cache
 from importlib import import_module
+from math import prod
 from typing import Any, Final, get_args, get_origin
 
+from marram.api.recipes.columns import are_alike, arrays_of
 from marram.errors import Unsupported
 
 _PLAIN_KINDS: Final = "biufcmMSU"  # numpy's letters for numbers, times and fixed-width strings
@@ -58,18 +60,14 @@ class Arrays:
         dtype, shape = self._layout(data[:start])
         return self._numpy.frombuffer(data, dtype, offset=start).reshape(shape).copy()
 
-    def decode_many(self, column: Sequence[bytes]) -> list[Any]:
+    def decode_many(self, column: list[bytes]) -> Iterable[Any]:
         """Return the arrays in these values; faster if they have the same layout."""
-        first, numpy = column[0], self._numpy
+        first = column[0]
         header = first[: first.index(b"\n", 0, _HEADER_MAX) + 1]
         dtype, shape = self._layout(header)
-        if not shape or set(map(len, column)) != {len(first)}:
-            return list(map(self.decode, column))
-        rows = numpy.frombuffer(b"".join(column), numpy.uint8).reshape(len(column), len(first))
-        if rows[:, : len(header)].tobytes() != header * len(column):
-            return list(map(self.decode, column))
-        arrays = rows[:, len(header) :].copy().view(dtype).reshape(len(column), *shape)
-        return list(map(numpy.ndarray.copy, arrays))
+        if are_alike(column, header, len(header) + prod(shape) * dtype.itemsize):
+            return arrays_of(column, len(header), self._numpy.empty, shape, dtype)
+        return list(map(self.decode, column))
 
     def _write_header(self, dtype: Any, shape: tuple[int, ...]) -> bytes:
         self._check(dtype)

@@ -19,7 +19,7 @@ Threading: pure functions; codecs hold no state.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -51,11 +51,12 @@ class Codec(Generic[T]):
 class KindCodec(Codec[T]):
     """The codec for a name or a type. It is pickled as that name or type.
 
-    decode_many: decode() for one or more values at once, which is faster.
+    decode_many: decode() for one or more values at once, which is faster. It refuses them when it
+    is called, not while its result is read.
     """
 
     kind: Any
-    decode_many: Callable[[list[bytes]], list[T]]
+    decode_many: Callable[[list[bytes]], Iterable[T]]
 
     def __reduce__(self) -> Any:
         return value_codec, (self.kind,)
@@ -79,7 +80,7 @@ def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
         raise WrongType(f"{key!r} does not fit this view: {error}") from error
 
 
-def decoded_many(codec: Codec[T], column: list[bytes]) -> list[T]:
+def decoded_many(codec: Codec[T], column: list[bytes]) -> Iterable[T]:
     """Decode one or more values. After one of REFUSALS, decoded() tells which value is wrong."""
     if isinstance(codec, KindCodec):
         return codec.decode_many(column)
@@ -115,7 +116,7 @@ class _Functions(NamedTuple):
 
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
-    decode_many: Callable[[list[bytes]], list[Any]] | None = None
+    decode_many: Callable[[list[bytes]], Iterable[Any]] | None = None
 
 
 def _functions_of(kind: Any) -> _Functions:
@@ -152,7 +153,7 @@ def _functions_of(kind: Any) -> _Functions:
     return _Functions(
         lambda value: to_json(shape.write(value)),
         lambda data: shape.read(json.loads(data)),
-        lambda column: shape.read_all(loads_many(column)),
+        shape.load_all,
     )
 
 

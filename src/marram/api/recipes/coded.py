@@ -171,7 +171,7 @@ class Coded(Generic[K, V]):
         except REFUSALS:
             return map(self._read_pair, chunk)
 
-    def _key_column(self, chunk: list[Pair]) -> list[K]:
+    def _key_column(self, chunk: list[Pair]) -> Iterable[K]:
         keys, size = column_of(chunk, 0), len(self._prefix)
         if isinstance(self._keys, KeyCodec):
             return self._keys.decode_all(keys, size)

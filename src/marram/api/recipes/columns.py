@@ -9,6 +9,7 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime
 from typing import Any
 
@@ -16,6 +17,9 @@ if False:  # seen by the compiler only
     import cython
 else:
     from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # else they are inlined
+    from marram.api.recipes.objects import fill, new_datetime
 
 TEXT = 255
 BYTES = 254
@@ -34,7 +38,7 @@ _FIRST_TIME = 2**63 - (date(1970, 1, 1) - date.min).days * _DAY_US
 _STOP_TIME = _FIRST_TIME + date.max.toordinal() * _DAY_US
 
 
-def column_of(rows: list[Any], place: Any) -> list[Any]:
+def column_of(rows: list[Any], place: int) -> list[Any]:
     """Return row[place] of each row."""
     return [row[place] for row in rows]
 
@@ -62,14 +66,30 @@ def datetimes(times: list[int], rests: list[int]) -> list[datetime]:
             ordinal = time // _DAY_US + 1
             today = date.fromordinal(ordinal)
             year, month, day = today.year, today.month, today.day
-        second = time % _DAY_US // 1_000_000
-        found.append(
-            datetime(
-                year, month, day, second // 3600, second // 60 % 60, second % 60, time % 1_000_000,
-                UTC if rest else None,
-            )
-        )  # fmt: skip
+        second, zone = time % _DAY_US // 1_000_000, UTC if rest else None
+        found.append(new_datetime(year, month, day, second, time % 1_000_000, zone))
     return found
+
+
+def are_alike(column: list[bytes], header: bytes, size: int) -> bool:
+    """Return whether all values begin with `header`, and have `size` bytes."""
+    for data in column:  # noqa: SIM110 - HOT
+        if len(data) != size or not data.startswith(header):
+            return False
+    return True
+
+
+def arrays_of(
+    column: list[bytes], start: int, empty: Callable[..., Any], shape: Any, dtype: Any
+) -> Iterator[Any]:
+    """Yield an array with the bytes of each value from `start` on. empty: numpy.empty().
+
+    One at a time: numpy then reuses the memory of the previous one, if the caller is done with it.
+    """
+    for data in column:
+        array = empty(shape, dtype)
+        fill(array, data, start)
+        yield array
 
 
 def read_fields(keys: list[bytes], start: int, layout: bytes) -> list[list[Any]]:
@@ -81,18 +101,19 @@ def read_fields(keys: list[bytes], start: int, layout: bytes) -> list[list[Any]]
     [['ada', 'bob'], [5, 0]]
     """
     columns: list[list[Any]] = [[] for _ in range(len(layout))]
-    last = len(layout) - 1
+    last, kinds = len(layout) - 1, layout
     for key in keys:
-        at = start
+        at, where = min(start, len(key)), key  # compiled, `kinds` and `where` are pointers
         for place in range(last + 1):
-            kind, column = layout[place], columns[place]
+            kind, column = kinds[place], columns[place]
             if kind < _BYTES:
                 at = _read_number(key, at, kind, column)
             elif place < last:
                 at = _read_item(key, at, kind, column)
             else:
-                column.append(key[at:].decode() if kind == _TEXT else key[at:])
-                at = len(key)
+                end = len(key)
+                column.append(where[at:end].decode("utf-8") if kind == _TEXT else where[at:end])
+                at = end
         if at != len(key):
             raise ValueError("the key has trailing bytes")
     return columns
@@ -101,30 +122,31 @@ def read_fields(keys: list[bytes], start: int, layout: bytes) -> list[list[Any]]
 def _read_item(key: bytes, at: int, kind: int, column: list[Any]) -> int:
     """Append the str or bytes at offset `at` to the column; return the offset after its END."""
     end = at if cython.compiled else key.index(0, at)  # compiled, the loop is faster than a call
-    while end < len(key) and key[end]:
+    where, size = key, len(key)
+    while end < size and where[end]:
         end += 1
-    if end + 1 < len(key) and key[end + 1] == 1:
-        item = key[at:end]
+    if end + 1 < size and where[end + 1] == 1:
+        column.append(where[at:end].decode("utf-8") if kind == _TEXT else where[at:end])
     else:
         end = key.index(END, at)
         item = key[at:end].replace(ESCAPED, b"\0")
-    column.append(item.decode() if kind == _TEXT else item)
+        column.append(item.decode() if kind == _TEXT else item)
     return end + 2
 
 
 def _read_number(key: bytes, at: int, kind: int, column: list[Any]) -> int:
     """Append the number at offset `at` to the column; return the offset after it."""
-    size = kind
+    size, where = kind, key
     if kind == _INT and at < len(key):
-        size = key[at] - 0x80  # negative for a negative number
+        size = where[at] - 0x80  # negative for a negative number
         at += 1
-    end = at + abs(size)
+    end = at + max(size, -size)
     if end > len(key):
         raise ValueError("the key is cut short")
     if cython.compiled and 0 <= size <= 8:
         small = 0
         for offset in range(at, end):
-            small = small << 8 | key[offset]
+            small = small << 8 | where[offset]
         column.append(small)
     else:
         number = int.from_bytes(key[at:end])

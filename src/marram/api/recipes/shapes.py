@@ -41,24 +41,32 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID  # noqa: TID251 - only the type
 
 from marram.api.recipes.arrays import Arrays, is_array
-from marram.api.recipes.columns import column_of, if_all
+from marram.api.recipes.columns import if_all
 from marram.errors import InvalidType
+from marram.foundation.native.json_text import loads_many, member_columns
 
 
 class Shape(NamedTuple):
     """The conversions of one type to JSON values and back. They raise ValueError.
 
     read_column: a shortcut for read_all(), which returns None where it does not apply.
+    load_column: the same for load_all().
     """
 
     write: Callable[[Any], Any]
     read: Callable[[Any], Any]
     read_column: Callable[[list[Any]], list[Any] | None] = lambda column: None
+    load_column: Callable[[list[bytes]], list[Any] | None] = lambda texts: None
 
     def read_all(self, column: list[Any]) -> list[Any]:
         """Read many values. This may return `column` itself if none needs a conversion."""
         found = self.read_column(column)
         return list(map(self.read, column)) if found is None else found
+
+    def load_all(self, texts: list[bytes]) -> list[Any]:
+        """Read many values from their JSON texts."""
+        found = self.load_column(texts)
+        return self.read_all(loads_many(texts)) if found is None else found
 
 
 def shape_of(kind: Any) -> Shape:
@@ -340,15 +348,23 @@ def _dataclass(kind: Any, known: dict[Any, Shape]) -> Shape:
         if not column or not is_positional or if_all(dict, column) is None:
             return None
         try:
-            given = [column_of(column, name) for name in shapes]
+            given = [[value[name] for value in column] for name in shapes]
         except KeyError:  # read() gives that field its default
             return None
+        return create(given)
+
+    def load_column(texts: list[bytes]) -> list[Any] | None:
+        given = member_columns(texts, names) if is_positional else None
+        return None if given is None else create(given)
+
+    def create(given: list[list[Any]]) -> list[Any]:
         return list(map(kind, *map(Shape.read_all, shapes.values(), given)))
 
+    names = [field.name.encode() for field in fields]
     parameters = inspect.signature(kind).parameters.values()
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
     is_positional = bool(fields) and places == [field.name for field in fields]
-    known[kind] = shape = Shape(write, read, read_column)
+    known[kind] = shape = Shape(write, read, read_column, load_column)
     try:
         hints = typing.get_type_hints(kind)
     except NameError as error:

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import json
 import re
+from binascii import b2a_base64
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from json.encoder import encode_basestring
 from typing import Any, Final
@@ -33,19 +35,41 @@ def loads_many(texts: list[bytes]) -> list[Any]:
     return list(map(json.loads, texts))
 
 
-def quoted(data: bytes) -> bytes | None:
-    r"""Return UTF-8 text as a JSON string without control characters; None if it is not UTF-8.
+def member_columns(texts: list[bytes], names: list[bytes]) -> list[list[Any]] | None:
+    """Return for each name the values that the texts have for it; None to use loads_many().
 
-    >>> print(quoted(b'a"\n\x7f').decode())
-    "a\"\n\u007f"
+    Compiled, it reads objects without spaces that have exactly these members, in this order, and
+    makes no dicts. names: one or more identifiers. The fallback reads none.
     """
+    return None
+
+
+def dumped_lines(
+    rows: Iterable[tuple[int, bytes, bytes, int, int]], more: Callable[[int, int, int], bytes]
+) -> bytes:
+    r"""Return a dump's lines for the rows.
+
+    more(keyspace, deadline_ms, type): returns a record's further fields; not called if all are 0.
+
+    >>> print(dumped_lines([(0, b'a"\n\x7f', b"\xff", 0, 0)], print).decode(), end="")
+    {"key": "a\"\n\u007f", "value_base64": "/w=="}
+    """
+    parts: list[bytes] = []
+    for keyspace, key, value, deadline_ms, type_ in rows:
+        rest = more(keyspace, deadline_ms, type_) if keyspace or deadline_ms or type_ else b""
+        parts += (b'{"key', *_field(key), b', "value', *_field(value), rest, b"}\n")
+    return b"".join(parts)
+
+
+def _field(data: bytes) -> tuple[bytes, bytes]:
+    """Return the rest of a record's field, after "key" or "value" in its name."""
     try:
         text = encode_basestring(data.decode())
     except UnicodeDecodeError:
-        return None
+        return b'_base64": ', b'"%b"' % b2a_base64(data, newline=False)
     if not text.isascii() or "\x7f" in text:
         text = _CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
-    return text.encode()
+    return b'": ', text.encode()
 
 
 def dumped_strings(lines: bytes, keyspaces: int) -> list[tuple[int, bytes, bytes, int, int]] | None:

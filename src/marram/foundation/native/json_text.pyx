@@ -4,9 +4,10 @@
 # The readers keep no end of their input: a bytes object is followed by a zero byte, which is valid
 # nowhere in JSON, and stops every loop. They raise ValueError for whatever they leave to json.
 
-from binascii import a2b_base64
+from binascii import a2b_base64, b2a_base64
 from json import loads
 
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_Resize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint64_t
@@ -15,9 +16,12 @@ from libc.string cimport memchr, memcpy, strncmp
 cdef extern from *:
     """
     #include <math.h>
-    /* The double nearest to above / below, neither 0. The quotient has 63 bits or more, and its
-       last one is set if there is a remainder, so converting it rounds as the exact one would. */
+    /* The double nearest to above / below, neither 0; below is a power of 10. The wide quotient
+       has 63 bits or more, and its last one is set if there is a remainder, so converting it
+       rounds as the exact one would. */
     static double marram_quotient(uint64_t above, uint64_t below) {
+        if (above >> 53 == 0)  /* a double holds both exactly */
+            return (double)(int64_t)above / (double)(int64_t)below;
         int up = __builtin_clzll(above), down = __builtin_clzll(below);
         unsigned __int128 wide = (unsigned __int128)(above << up) << 63;
         uint64_t whole = wide / (below << down);
@@ -34,6 +38,7 @@ cdef enum:
     _NAMES = 64  # the size of the cache of names
     _NAME_BYTES = 64  # longer names are not cached
     _DIGITS = 18  # always fit into 63 bits
+    _SHORT = 1024  # strings of up to this many bytes are converted without being measured first
 
 # For each byte, what follows the backslash in its escape; 0 if it has none. 0xC2 begins the controls
 # from 0x80 on, and some other characters.
@@ -67,23 +72,39 @@ def loads_many(list texts not None):
     return found
 
 
-def quoted(bytes data not None):
-    cdef chars first = <chars>PyBytes_AS_STRING(data)
-    cdef chars end = first + PyBytes_GET_SIZE(data)
-    cdef Py_ssize_t size
-    cdef bytes made
-    cdef char* to
-    if not _is_utf8(first, end):
+def member_columns(list texts not None, list names not None):
+    cdef list columns = [[] for _ in names], heads = [b',"%b":' % name for name in names]
+    cdef bytes text
+    cdef chars at, end
+    cdef Py_ssize_t place
+    heads[0] = b"{" + heads[0][1:]
+    try:
+        for text in texts:
+            at = <chars>PyBytes_AS_STRING(text)
+            end = at + len(text)
+            for place in range(len(heads)):
+                if not _skips(&at, PyBytes_AS_STRING(heads[place])):
+                    return None
+                (<list>columns[place]).append(_value(&at, _DEEPEST))
+            if at[0] != c"}" or at + 1 != end:
+                return None
+    except ValueError:
         return None
-    size = _escape(first, end, NULL)
-    made = PyBytes_FromStringAndSize(NULL, size + 2)
-    to = PyBytes_AS_STRING(made)
-    to[0] = to[size + 1] = c'"'
-    if size == end - first:
-        memcpy(to + 1, first, size)
-    else:
-        _escape(first, end, to + 1)
-    return made
+    return columns
+
+
+def dumped_lines(rows, more):
+    cdef bytearray out = bytearray()
+    cdef Py_ssize_t used = 0
+    for keyspace, key, value, deadline_ms, type_ in rows:
+        _write(out, &used, b'{"key')
+        _write_field(out, &used, key)
+        _write(out, &used, b', "value')
+        _write_field(out, &used, value)
+        if keyspace or deadline_ms or type_:
+            _write(out, &used, more(keyspace, deadline_ms, type_))
+        _write(out, &used, b'}\n')
+    return PyByteArray_AS_STRING(out)[:used]
 
 
 def dumped_strings(bytes lines not None, int keyspaces):
@@ -185,12 +206,12 @@ cdef inline unsigned char _after_spaces(chars* at) noexcept:
 
 cdef inline bint _skips(chars* at, const char* word) noexcept:
     """Pass `word` if it follows."""
-    cdef Py_ssize_t size = 0
-    while word[size]:
-        if at[0][size] != word[size]:
+    cdef chars now = at[0], wanted = <chars>word
+    while wanted[0]:
+        if now[0] != wanted[0]:
             return False
-        size += 1
-    at[0] += size
+        now, wanted = now + 1, wanted + 1
+    at[0] = now
     return True
 
 
@@ -229,13 +250,15 @@ cdef int64_t _positive(chars* at) except -1:
 
 cdef inline Py_ssize_t _digits(chars* at, uint64_t* number) except -1:
     """Append one or more digits to a number, which may overflow; return how many there were."""
-    cdef chars first = at[0]
-    while c"0" <= at[0][0] <= c"9":
-        number[0] = 10 * number[0] + (at[0][0] - c"0")
-        at[0] += 1
-    if at[0] == first:
+    cdef chars first = at[0], now = first
+    cdef uint64_t found = number[0]
+    while c"0" <= now[0] <= c"9":
+        found = 10 * found + (now[0] - c"0")
+        now += 1
+    if now == first:
         raise ValueError
-    return at[0] - first
+    at[0], number[0] = now, found
+    return now - first
 
 
 # -- strings ---------------------------------------------------------------------------------------
@@ -273,6 +296,35 @@ cdef str _text(chars* at):
     return PyUnicode_DecodeUTF8(<const char*>first, end - first, NULL)
 
 
+cdef inline char* _room(bytearray out, Py_ssize_t used, Py_ssize_t size) except NULL:
+    """Make room for `size` bytes after the first `used`, and return where they begin."""
+    if used + size > len(out):
+        PyByteArray_Resize(out, used + size + 16 * _SHORT)
+    return PyByteArray_AS_STRING(out) + used
+
+
+cdef inline int _write(bytearray out, Py_ssize_t* used, bytes data) except -1:
+    cdef Py_ssize_t size = len(data)
+    memcpy(_room(out, used[0], size), PyBytes_AS_STRING(data), size)
+    used[0] += size
+    return 0
+
+
+cdef int _write_field(bytearray out, Py_ssize_t* used, bytes data) except -1:
+    """Write the rest of a record's field, after "key" or "value" in its name."""
+    cdef Py_ssize_t most = 6 * len(data)
+    cdef chars first = <chars>PyBytes_AS_STRING(data), end = first + len(data)
+    if _is_utf8(first, end):
+        _write(out, used, b'": "')
+        if end - first > _SHORT:
+            most = _escape(first, end, NULL)
+        used[0] += _escape(first, end, _room(out, used[0], most))
+    else:
+        _write(out, used, b'_base64": "')
+        _write(out, used, b2a_base64(data, newline=False))
+    return _write(out, used, b'"')
+
+
 cdef bytes _field(chars* at):
     """Read the rest of a record's field, after "key" or "value" in its name."""
     if _skips(at, b'": '):
@@ -286,16 +338,19 @@ cdef bytes _unquoted(chars* at):
     """Read a string as UTF-8."""
     cdef chars first = at[0] + 1
     cdef Py_ssize_t size
+    cdef unsigned char begun[_SHORT]
     cdef bytes made
     if not _skips(at, b'"'):
         raise ValueError
-    size = _unescape(at, NULL)
+    size = _unescape(at, begun, _SHORT)
     if not _is_utf8(first, at[0]):
         raise ValueError
+    if size <= _SHORT:
+        return begun[:size]
     if size == at[0] - first - 1:
         return first[:size]
     made = PyBytes_FromStringAndSize(NULL, size)
-    _unescape(&first, <unsigned char*>PyBytes_AS_STRING(made))
+    _unescape(&first, <unsigned char*>PyBytes_AS_STRING(made), size)
     return made
 
 
@@ -304,27 +359,31 @@ cdef inline bint _is_itself(unsigned char byte) noexcept:
     return byte >= 0x20 and byte != c'"' and byte != c"\\"
 
 
-cdef Py_ssize_t _unescape(chars* at, unsigned char* to) except -1:
-    """Pass the rest of a string and copy it to `to`, unless that is NULL; return its size."""
+cdef Py_ssize_t _unescape(chars* at, unsigned char* to, Py_ssize_t room) except -1:
+    """Pass the rest of a string, and return its size. Copy it to `to` if it fits into `room`."""
     cdef chars now = at[0]
     cdef Py_ssize_t size = 0
+    cdef unsigned char byte
     cdef bytes meant
-    while now[0] != c'"':
-        if _is_itself(now[0]):
-            if to != NULL:
-                to[size] = now[0]
+    while True:
+        byte = now[0]
+        if _is_itself(byte):
+            if size < room:
+                to[size] = byte
             size, now = size + 1, now + 1
-        elif now[0] != c"\\":
+        elif byte == c'"':
+            break
+        elif byte != c"\\":
             raise ValueError
         elif now[1] == c"u":
             meant = chr(_code_point(&now)).encode()  # refuses half a surrogate pair
-            if to != NULL:
+            if size + len(meant) <= room:
                 memcpy(to + size, <const char*>meant, len(meant))
             size += len(meant)
         else:
             if not _BYTE_OF[now[1]]:
                 raise ValueError
-            if to != NULL:
+            if size < room:
                 to[size] = _BYTE_OF[now[1]]
             size, now = size + 1, now + 2
     at[0] = now + 1
@@ -382,6 +441,12 @@ cdef Py_ssize_t _escape(chars at, chars end, char* to) noexcept:
 cdef bint _is_utf8(chars at, chars end) noexcept:
     """Whether bytes.decode() would accept these bytes. It would take ten times as long to refuse."""
     cdef unsigned int point, more, each
+    cdef uint64_t word
+    while end - at >= 8:  # ASCII, eight bytes at a time
+        memcpy(&word, at, 8)
+        if word & <uint64_t>0x8080808080808080:
+            break
+        at += 8
     while at < end:
         point, at = at[0], at + 1
         if point < 0x80:

@@ -36,7 +36,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import TYPE_NAMES, TYPE_NUMBERS, made_by
-from marram.foundation.native.json_text import dumped_strings, quoted
+from marram.foundation.native.json_text import dumped_lines, dumped_strings
 
 Row = tuple[int, bytes, bytes, int, int]
 """(keyspace, key, value, deadline_ms or 0, type), as in the lists that Store.rows() yields."""
@@ -55,23 +55,18 @@ _NO_OBJECT = "a record is a JSON object"
 
 def dump_lines(rows: Iterable[Row]) -> bytes:
     """Return the lines of the rows. Raises InvalidArgument if a row's type has no name."""
-    parts: list[bytes] = []
-    for keyspace, key, value, deadline_ms, type_ in rows:
-        # HOT: json.dumps() of a dict takes five times as long.
-        more = b', "deadline_ms": %d' % deadline_ms if deadline_ms else b""
-        if keyspace:
-            more += b', "keyspace": %d' % keyspace
-        if type_ != TYPE_STRING:
-            if type_ not in TYPE_NAMES:
-                raise InvalidArgument(f"values of type {type_} have no text form")
-            more += b', "type": "%b"' % TYPE_NAMES[type_].encode()
-        key_text, value_text = quoted(key), quoted(value)
-        parts += (
-            b'{"key": ' if key_text else b'{"key_base64": ', key_text or _base64(key),
-            b', "value": ' if value_text else b', "value_base64": ', value_text or _base64(value),
-            more, b"}\n",
-        )  # fmt: skip
-    return b"".join(parts)
+    return dumped_lines(rows, _further_fields)
+
+
+def _further_fields(keyspace: int, deadline_ms: int, type_: int) -> bytes:
+    more = b', "deadline_ms": %d' % deadline_ms if deadline_ms else b""
+    if keyspace:
+        more += b', "keyspace": %d' % keyspace
+    if type_ != TYPE_STRING:
+        if type_ not in TYPE_NAMES:
+            raise InvalidArgument(f"values of type {type_} have no text form")
+        more += b', "type": "%b"' % TYPE_NAMES[type_].encode()
+    return more
 
 
 def dump_line(row: Row) -> bytes:
@@ -131,7 +126,7 @@ def read_rows(
                 for at, line in enumerate(whole.split(b"\n"), number):
                     if line.strip():
                         yield at, [parse_line(line, at)], done
-            number += whole.count(b"\n") + 1
+            number += whole.count(b"\n") + 1 if rows is None else len(rows)
         if begun:
             line = _whole_line(stream, begun, number, max_line_bytes)
             done += len(line)
@@ -186,10 +181,6 @@ def _no_memory(number: int, size: int) -> InvalidArgument:
         f"line {number}: not enough memory for a line of {size >> 20} MiB or more; "
         "loading a line takes about four times its size"
     )
-
-
-def _base64(data: bytes) -> bytes:
-    return b'"%b"' % binascii.b2a_base64(data, newline=False)
 
 
 def _escape(match: re.Match[str]) -> str:
