@@ -26,7 +26,7 @@ from marram.foundation.native.items cimport (
     compare, deadline_of, external_of, fetch, fetch_line, key_bytes, key_of, key_size_of, size_of,
     value_of, words, words_of,
 )
-from marram.foundation.native.map cimport Map, find_item, free_map, give, new_map, show
+from marram.foundation.native.map cimport Map, find_again, find_item, free_map, give, new_map, show
 from marram.foundation.native.slabs cimport made
 from marram.foundation.native.table cimport (
     SLOTS, Table, begin_loading, end_loading, enter, enter_soon, hash_of, hash_of_key, home_of,
@@ -113,7 +113,7 @@ cdef class Packed:
         return None if item == NULL else self._stored(item)
 
     cpdef live(self, bytes key, int type_, int64_t now_ms):
-        cdef Item* item = _find(self._map, key)
+        cdef Item* item = find_again(<Map*>self._map, key)
         cdef object value
         if item == NULL or item.type != type_ or not item.flags & IS_EXTERNAL:
             return None
@@ -306,7 +306,7 @@ cdef class Packed:
         give(map, item)
 
     cpdef grow(self, bytes key, int64_t size):
-        cdef Item* item = _find(self._map, key)
+        cdef Item* item = find_again(<Map*>self._map, key)
         cdef External stored = external_of(item)
         stored.size += size
         memcpy(value_of(item), &stored, sizeof(External))
