@@ -162,7 +162,8 @@ class Options:
         unit="bytes", redis="checkpoint-log-bytes",
     )
     checkpoint_log_ratio: float = _option(
-        1.0, "start a checkpoint only when the log is this many times as large as the live data",
+        1.0, "start a checkpoint only when the log is this many times as large as the live data, "
+        "with 16 bytes added for each key",
         server_maximum=10**6,
     )
     replica_log_bytes: int = _option(
