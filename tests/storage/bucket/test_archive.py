@@ -16,6 +16,7 @@ import pytest
 
 from marram.errors import Corruption, InvalidArgument, LogGone, NotAStore, UnsupportedFormat
 from marram.foundation.coding.batch import Batch, put
+from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.storage.bucket import copies, uploader
 from marram.storage.bucket.archive import BLOCK, Archive, block_name, segment_name
@@ -665,3 +666,11 @@ def write_golden(world: World, kinds: dict[str, bytes | None]) -> None:
                 member = tarfile.TarInfo(f"{engine}/{name}")
                 member.size = len(data)
                 tar.addfile(member, BytesIO(data))
+
+
+def test_a_folder_among_the_files_of_an_archive_is_no_object(tmp_path):
+    objects = DirectoryObjects(posix_env(), str(tmp_path))
+    objects.create("log/a", b"12")
+    (tmp_path / "log" / "@eaDir").mkdir()
+
+    assert objects.sizes("log") == {"a": 2}

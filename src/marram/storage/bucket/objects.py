@@ -146,7 +146,8 @@ class DirectoryObjects:
         env, path, found = self._env, f"{self.url}/{folder}", {}
         for name in env.list_dir(path) if env.exists(path) else []:
             if name > after:
-                with suppress(FileNotFoundError):  # deleted meanwhile
+                # It was deleted meanwhile, or is a folder, such as a NAS makes for its index.
+                with suppress(FileNotFoundError, IsADirectoryError):
                     found[name] = layout.size_of(env, f"{path}/{name}")
         return found
 
