@@ -38,10 +38,10 @@ class Release(NamedTuple):
     def listening(self, sock: socket.socket) -> dict[str, Any]:
         """Likewise, of a server that gets its listener as from systemd: clients wait for it."""
         number = sock.fileno()
-        script = f'LISTEN_PID=$$ exec "$0" "$@" 3<&{number}'
+        script = f'LISTEN_PID=$$ exec "$0" "$@" 3<&{number}'  # dash takes only one digit
         about = {"LISTEN_FDS": "1", "LISTEN_FDNAMES": "resp"}
         return {
-            "program": ("sh", "-c", script, self.python),
+            "program": ("bash", "-c", script, self.python),
             "variables": self.variables | about,
             "pass_fds": (number,),
         }
