@@ -215,8 +215,8 @@ __all__ = [
     "redis_url",
 ]
 
-# Programs save a Position or an Event to resume a watch, and pickles of 0.2 name these modules.
-for _name in "coding", "coding.event", "coding.position":
+# Pickles of 0.2 name these modules for Position, Event, Options and Acks.
+for _name in "coding", "coding.event", "coding.position", "options", "client", "client.levels":
     _sys.modules[f"marram.{_name}"] = _sys.modules[__name__]
 
 

@@ -171,3 +171,12 @@ def test_loading_leaves_the_garbage_collector_as_it_was(before):
     done = bare(f"import gc, marram; gc.{before}(); marram.open; print(gc.isenabled())")
 
     assert done.stdout == f"{before == 'enable'}\n", done.stderr
+
+
+def test_options_and_acks_that_0_2_pickled_load():
+    start = b"ccopyreg\n__newobj__\n("
+    options = start + b"cmarram.options\nOptions\ntR(Vlsm\nVnone\nlb."
+    acks = start + b"cmarram.client.levels\nAcks\ntR(I2\nI00\nNlb."
+
+    assert pickle.loads(options) == marram.Options("lsm", "none")
+    assert pickle.loads(acks) == marram.Acks(2, on_disk=False)

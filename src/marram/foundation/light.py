@@ -223,6 +223,11 @@ class _Frozen:
 
     __delattr__ = __setattr__
 
+    def __setstate__(self, state: dict[str, Any] | list[Any]) -> None:
+        """A pickle may lack newer fields. One of 0.2 has a list, as a dataclass with slots does."""
+        given = zip(self._defaults, state, strict=False) if isinstance(state, list) else state
+        vars(self).update(self._defaults, **dict(given))
+
     def __eq__(self, other: object) -> bool:
         return vars(self) == vars(other) if type(other) is type(self) else NotImplemented
 
