@@ -14,7 +14,6 @@ from typing import Any
 from marram.api.client.foreign.engine import (
     Commit,
     Count,
-    Done,
     Engine,
     Feed,
     Found,
@@ -59,7 +58,7 @@ class DictEngine(Engine):
         newest, state = self._state()
         return Count(newest, sum(_is_in(key, within) for key in state))
 
-    async def commit(self, commit: Commit) -> Done:
+    async def commit(self, commit: Commit) -> int:
         with self._lock:
             newest, state = self._state()
             if any(_changed(state, key) != then for key, then in commit.unchanged.items()) or any(
@@ -72,7 +71,7 @@ class DictEngine(Engine):
             sequence = newest.sequence + bool(removed or commit.puts)
             left |= {key: Row(key, value, sequence, to) for key, value, to in commit.puts}
             self._keep(sequence, left)
-        return Done(Position(1, sequence), removed)
+        return removed
 
     async def grant(self, ttl_ms: int) -> int:
         lease = next(self._leases)

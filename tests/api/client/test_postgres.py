@@ -20,7 +20,7 @@ import pytest
 
 import marram
 from marram.api.client.foreign import postgres as engine
-from marram.api.client.foreign import postgres_group, postgres_sql
+from marram.api.client.foreign import postgres_connection, postgres_group, postgres_sql
 from marram.api.client.foreign.postgres_connection import Connection
 from marram.api.client.foreign.postgres_url import parse_postgres_url
 from marram.cli import app
@@ -73,7 +73,7 @@ def test_sql_reads_the_keys_and_what_they_replaced(db, sql):
     db[b"user:1"] = b"Grace"
     assert sql.execute("TABLE marram_keys").fetchall() == [(b"user:1", b"Grace", 3, 0)]
     history = sql.execute("SELECT sequence, value FROM marram_history ORDER BY 1").fetchall()
-    assert history == [(2, None), (3, b"Ada")]
+    assert history == [(1, None), (2, None), (3, b"Ada")]
 
 
 def test_clients_that_start_together_create_one_store(url):
@@ -108,7 +108,7 @@ def test_the_limits_are_its_own_and_not_etcds(db):
 @pytest.mark.parametrize("recent", [0, 256])
 def test_every_snapshot_and_the_feed_agree_with_a_dict(db, monkeypatch, recent):
     monkeypatch.setattr(engine, "_RECENT_COMMITS", recent)
-    db._foreign_engine._pool.unions_keep_order = bool(recent)
+    db._foreign_engine._pool.is_distributed = not recent
     rng, keys = random.Random(recent), [b"%02d" % number for number in range(12)]
     begin, model, past = db.position, {}, []
     for step in range(30):
@@ -150,19 +150,52 @@ def test_writers_remove_expired_keys_and_old_history(db, sql, monkeypatch):
             read()
 
 
+def test_the_sequence_goes_on_after_all_history_is_too_old(db, sql):
+    db.put(b"k", b"1")
+    before = db.position
+    sql.execute("UPDATE marram_head SET history_s = 0")
+    db._foreign_engine._upkeep_at_ns = 0
+    assert not db.delete(b"missing")  # does the upkeep, and changes nothing
+    assert db.position == before
+    assert sql.execute("SELECT sequence FROM marram_history").fetchall() == [(before.sequence,)]
+    db.put(b"k", b"2")
+    assert [event.value for event in db.watch(after=before, timeout=0)] == [b"2"]
+
+
+def test_trimming_a_large_commit_reads_each_row_a_few_times(db, sql):
+    db.put_many({b"%d" % number: b"" for number in range(300)})
+    db.put(b"last", b"")
+    sql.execute("UPDATE marram_head SET oldest = 3")
+    for name, value in postgres_connection._SETTINGS.items():
+        sql.execute("SELECT set_config(%s, %s, false)", (name, value))
+    with sql.transaction():
+        sql.execute(f"PREPARE trim AS {postgres_sql.TRIM}")
+        assert sql.execute("EXECUTE trim(1000)").rowcount == 301
+        fetched = "SELECT idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relid = %s::regclass"
+        assert 300 < sql.execute(fetched, ["marram_history"]).fetchone()[0] < 1000
+
+
 def test_a_range_whose_history_is_gone_conflicts(db, sql):
     with pytest.raises(marram.Conflict), db.transaction() as t:
         t.put(b"count", b"%d" % len(list(t.scan(b"user:"))))
         db.put(b"user:1", b"")
-        sql.execute("DELETE FROM marram_history; UPDATE marram_head SET oldest = sequence")
+        db.put(b"other", b"")
+        sql.execute("DELETE FROM marram_history WHERE sequence < 3")
+        sql.execute("UPDATE marram_head SET oldest = 3")
 
 
 # -- concurrency -----------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("listen", ["on", "off"])
-def test_a_feed_misses_nothing_of_concurrent_writers(url, listen):
+@pytest.mark.parametrize("way", ["listen", "poll", "read committed", "repeatable read"])
+def test_a_feed_misses_nothing_of_concurrent_writers(url, sql, monkeypatch, way):
+    monkeypatch.setattr(postgres_group, "_SMALL_BYTES", 0)  # each writer has its own transaction
+    if "read" in way:  # as on YugabyteDB, which has either level
+        monkeypatch.setattr(postgres_sql, "VERSION", "SELECT 'PostgreSQL 15-YB-2'::text")
+        monkeypatch.setitem(postgres_connection._SETTINGS, "default_transaction_isolation", way)
+        sql.execute(postgres_sql.LOCK.replace("_xact", ""))  # no commit may wait for this
+    listen = "off" if way == "poll" else "on"
     db = marram.connect(f"{url}&listen={listen}", timeout=DEADLINE_S, max_connections=3)
     with db, db.watch(timeout=DEADLINE_S) as feed, ThreadPoolExecutor(5) as threads:
         counts = threads.map(lambda _: db.increment(b"n"), range(40))
@@ -183,6 +216,15 @@ def test_a_notification_wakes_a_feed_without_polling(db, sql, monkeypatch):
     sql.execute(listening.replace("SELECT", "SELECT pg_terminate_backend(pid)"))
 
 
+def test_commits_notify_only_while_a_feed_listens(db, sql, schema):
+    sql.execute(f"LISTEN {schema}")
+    for expected in (0, 1):
+        db.put(b"k", b"")
+        sql.execute(f"NOTIFY {schema}, 'end'")
+        assert [each.payload for each in sql.notifies(timeout=0)] == [*[""] * expected, "end"]
+        sql.execute(postgres_sql.LISTENING)
+
+
 def test_a_serialization_failure_is_retried(db, sql):
     sql.execute("""CREATE SEQUENCE tries;
         CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -200,7 +242,7 @@ def test_tasks_share_a_few_connections_and_survive_cancellation(url, sql, monkey
     async def main() -> None:
         async with marram.connect_async(url, timeout=DEADLINE_S) as db:
             with sql.transaction():
-                sql.execute("SELECT FROM marram_head FOR UPDATE")
+                sql.execute(postgres_sql.LOCK)
                 puts = [asyncio.create_task(db.put(b"%02d" % n, b"")) for n in range(40)]
                 async with asyncio.timeout(DEADLINE_S):
                     while len(blocked(sql)) < 16:
@@ -313,12 +355,18 @@ def test_a_job_that_was_delivered_before_keeps_its_place_and_its_count(queue):
     assert [(job.value, job.attempt) for job in jobs] == [(b"first", 2), (b"second", 1)]
 
 
-@pytest.mark.parametrize("lock", [postgres_sql.LOCK_IF_READY, "SELECT $1::bytea, $2::bytea"])
-def test_a_claim_that_waited_does_not_take_a_job_that_is_gone(db, queue, sql, monkeypatch, lock):
-    monkeypatch.setattr(postgres_sql, "LOCK_IF_READY", lock)  # the other one found no job yet
+def test_a_job_that_is_both_ready_and_taken_does_not_block_the_queue(db, queue):
+    id_ = queue.put(b"job")
+    dumped = list(db.scan())
+    queue.take()
+    db.put_many(dumped)
+    assert queue.take(timeout=0).id == id_
+
+
+def test_a_claim_that_waited_does_not_take_a_job_that_is_gone(queue, sql):
     gone, kept = queue.put(b"gone"), queue.put(b"kept")
     with ThreadPoolExecutor(1) as thread, sql.transaction():
-        sql.execute(postgres_sql.ADVANCE)
+        sql.execute(postgres_sql.LOCK)
         job = thread.submit(queue.take)
         eventually(lambda: blocked(sql))
         sql.execute("DELETE FROM marram_keys WHERE position(%s IN key) > 0", [gone.encode()])
@@ -352,7 +400,7 @@ def queued(db: Any) -> int:
 def grouped(db: Any, sql: Any, *calls: Callable[[], object]) -> Iterator[list[Future[Any]]]:
     """Queue the commits of these calls in order. They are sent as one group after the block."""
     with ThreadPoolExecutor(2 + len(calls)) as threads, sql.transaction():
-        sql.execute("SELECT FROM marram_head FOR UPDATE")
+        sql.execute(postgres_sql.LOCK)
         for count in (1, 2):  # one that its caller sends, and one that occupies the thread
             threads.submit(db.put, b"ahead", b"")
             eventually(lambda count=count: len(blocked(sql)) == count)
@@ -375,7 +423,7 @@ def test_each_commit_of_a_group_has_its_own_sequence_and_outcome(db, sql):
     assert [future.result() for future in futures] == [None, True, False, None]
     events = list(db.watch(after=begin, timeout=0))[2:]
     assert [event[1:3] for event in events] == [(b"z", b"1"), (b"old", None), (b"z", b"2")]
-    assert [read_feed_position(event.position)[1] - begin[1] for event in events] == [3, 5, 7]
+    assert [read_feed_position(event.position)[1] - begin[1] for event in events] == [3, 4, 5]
     transactions = "SELECT DISTINCT xmin::text FROM marram_history WHERE sequence > %s"
     assert sql.execute(transactions, [begin[1] + 2]).rowcount == 1
 
@@ -429,7 +477,7 @@ def test_a_cancelled_task_leaves_the_other_commits_alone(url, sql):
     async def main() -> None:
         async with marram.connect_async(url, timeout=DEADLINE_S) as db:
             with sql.transaction():
-                sql.execute("SELECT FROM marram_head FOR UPDATE")
+                sql.execute(postgres_sql.LOCK)
                 puts = []
                 for key in (b"alone", b"sent", b"queued", b"kept"):
                     puts.append(asyncio.create_task(db.put(key, b"")))
@@ -469,7 +517,7 @@ def test_a_child_process_does_not_send_its_parents_queue(db, sql):
 def test_a_write_that_the_server_cancels_has_not_happened(db, sql):
     db.put(b"k", b"1")
     with ThreadPoolExecutor(1) as thread, sql.transaction():
-        sql.execute("SELECT FROM marram_head FOR UPDATE")
+        sql.execute(postgres_sql.LOCK)
         put = thread.submit(db.put, b"k", b"2")
         eventually(lambda: blocked(sql))
         sql.execute("SELECT pg_cancel_backend(%s)", blocked(sql))
@@ -497,7 +545,7 @@ def test_a_server_killed_in_a_write_leaves_it_in_doubt_and_counts_nothing_twice(
         thread.start()
         eventually(lambda: len(counted) > 5)
         with server.session() as sql:
-            sql.execute("BEGIN; SELECT FROM app.marram_head FOR UPDATE")
+            sql.execute(f"SET search_path = app; BEGIN; {postgres_sql.LOCK}")
             eventually(lambda: blocked(sql))
             server.kill()
             sql.close()

@@ -157,7 +157,11 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         at_least: every read sees the newest state, so this only raises Behind if the position is
         not one of this engine's.
         """
-        position, (row,) = await self._keys.read([to_bytes(key, "key")])
+        key, keys = to_bytes(key, "key"), self._keys
+        if key and at_least is None:
+            value = await keys.engine.value(keys.prefix + key)
+            return default if value is None else value
+        position, (row,) = await keys.read([key])
         _check_reached(position, at_least)
         return default if row is None else row.value
 
@@ -178,16 +182,22 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         if the write may have happened.
         """
         self._check_acks(acks)
-        changes = Changes().put(key, value, ttl, keep_ttl=keep_ttl)
+        keys = self._keys
+        if not keep_ttl:
+            key, value = keys.prefix + checked_key(key), checked_value(value)
+            lease = 0 if ttl is None else await keys.lease(check_seconds(ttl, "ttl"))
+            await keys.engine.put([(key, value, lease)])
+            return
+        changes = Changes().put(key, value, ttl, keep_ttl=True)
         while True:
-            with suppress(Conflict):  # only with keep_ttl, which reads the key first
-                await self._keys.commit(changes)
+            with suppress(Conflict):  # the key has changed since its ttl was read
+                await keys.commit(changes)
                 return
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         """Delete `key`; return whether it existed."""
         self._check_acks(acks)
-        return (await self._keys.commit(Changes().delete(key))).removed > 0
+        return await self._keys.commit(Changes().delete(key)) > 0
 
     async def contains(self, key: bytes) -> bool:
         """Return whether `key` exists."""
@@ -347,9 +357,11 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         acks: int | Acks = 0,
     ) -> None:
         """Set many keys in one atomic batch. The engine may refuse it as too large."""
-        async with self.batch(acks=acks) as batch:
-            for key, value in pairs_of(items, ttl):
-                batch.put(key, value, ttl)
+        self._check_acks(acks)
+        keys = self._keys
+        if pairs := dict(pairs_of(items, ttl)):
+            lease = 0 if ttl is None else await keys.lease(check_seconds(ttl, "ttl"))
+            await keys.engine.put([(keys.prefix + key, pairs[key], lease) for key in pairs])
 
     async def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
         """Like expire() for each key, in one call; return whether each key exists.

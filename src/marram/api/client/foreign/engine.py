@@ -21,7 +21,7 @@ Threading: an engine is used from any thread, and from any event loop.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from marram.api.handles.loading import Portion
@@ -90,15 +90,7 @@ class Count(NamedTuple):
     keys: int
 
 
-class Done(NamedTuple):
-    """The result of a commit. at: its position. removed: how many keys it deleted."""
-
-    at: Position
-    removed: int
-
-
-@dataclass(frozen=True, slots=True)
-class Commit:
+class Commit(NamedTuple):
     """Changes that are applied atomically, and their preconditions. No key is changed twice.
 
     unchanged: for each key, the sequence that its last change must have; 0 if it must be missing.
@@ -107,7 +99,7 @@ class Commit:
 
     puts: Sequence[Put] = ()
     deletes: Sequence[Range] = ()
-    unchanged: Mapping[bytes, int] = field(default_factory=dict)
+    unchanged: Mapping[bytes, int] = MappingProxyType({})
     quiet: Sequence[Range] = ()
     since: int = 0
 
@@ -156,6 +148,11 @@ class Engine(Protocol):
         """Read keys by name. Raises LogGone if the state at `at` is no longer kept."""
         ...
 
+    async def value(self, key: bytes) -> bytes | None:
+        """Return the newest value of a key. An engine overrides this if it can read less."""
+        (row,) = (await self.read([key])).rows
+        return None if row is None else row.value
+
     async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
         """Return at most `limit` rows in key order. Raises as read()."""
         ...
@@ -178,13 +175,17 @@ class Engine(Protocol):
         """
         ...
 
-    async def commit(self, commit: Commit) -> Done:
-        """Apply changes atomically.
+    async def commit(self, commit: Commit) -> int:
+        """Apply changes atomically, and return how many keys they deleted.
 
         Raises Conflict if a precondition does not hold: nothing has changed then. Also raises
         OutcomeUnknown, StoreFull, and InvalidArgument if the commit is too large.
         """
         ...
+
+    async def put(self, puts: Sequence[Put]) -> None:
+        """As commit(), for one or more puts alone. An engine overrides this if that is quicker."""
+        await self.commit(Commit(puts))
 
     async def grant(self, ttl_ms: int) -> int:
         """Create a lease that ends after this time, or as soon after it as the engine can."""

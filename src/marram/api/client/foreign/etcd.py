@@ -24,7 +24,6 @@ from marram.api.client.foreign.engine import (
     Change,
     Commit,
     Count,
-    Done,
     Engine,
     Feed,
     Found,
@@ -121,7 +120,7 @@ class EtcdEngine(Engine):
         ]
         return position if counts[0] == counts[1] else None
 
-    async def commit(self, commit: Commit) -> Done:
+    async def commit(self, commit: Commit) -> int:
         compare = messages.Compare
         unchanged = [
             compare(key=key, target=compare.MOD, result=compare.EQUAL, mod_revision=revision)
@@ -149,7 +148,7 @@ class EtcdEngine(Engine):
         answer = await self._txn(request, writes=True)
         if not answer.succeeded:
             raise Conflict("something that was read has changed or expired since")
-        return Done(_position(answer), sum(each.delete_range.deleted for each in answer.responses))
+        return sum(each.delete_range.deleted for each in answer.responses)
 
     async def grant(self, ttl_ms: int) -> int:
         request = messages.LeaseGrantRequest(ttl=-(-ttl_ms // 1000))

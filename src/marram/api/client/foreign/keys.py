@@ -18,7 +18,6 @@ from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_va
 from marram.api.client.foreign.engine import (
     Commit,
     Count,
-    Done,
     Engine,
     Found,
     Page,
@@ -96,13 +95,18 @@ class Keys:
         """Engine.count()."""
         return await self.engine.count(self.within(b"", None))
 
+    async def lease(self, ttl_ms: int) -> int:
+        """Engine.grant(). Raises Unsupported."""
+        self.need("ttl")
+        return await self.engine.grant(ttl_ms)
+
     async def commit(
         self,
         changes: Changes,
         unchanged: Mapping[bytes, int] | None = None,
         quiet: Sequence[Range] = (),
         since: int = 0,
-    ) -> Done:
+    ) -> int:
         """Engine.commit(). A ttl counts from now. A key that keeps its ttl counts as read."""
         kept: dict[bytes, int] = {}  # their leases
         if keys := [key for key, (_, ttl_ms) in changes.puts.items() if ttl_ms == _KEEP]:
@@ -112,8 +116,7 @@ class Keys:
             unchanged = {**seen, **(unchanged or {})}
         leases = {0: 0}
         for ttl_ms in {ttl_ms for _, ttl_ms in changes.puts.values()} - {0, _KEEP}:
-            self.need("ttl")
-            leases[ttl_ms] = await self.engine.grant(ttl_ms)
+            leases[ttl_ms] = await self.lease(ttl_ms)
         return await self.engine.commit(
             Commit(
                 puts=[
@@ -286,7 +289,7 @@ class Pages:
         elif self._splits:
             onward = self._splits.pop()
         slices.taken(Slice(onward, rows))
-        if page.more and not self._notes:  # `changed` is of one chunk
+        if not slices.done and page.more and not self._notes:  # `changed` is of one chunk
             self._chunks_at_once = self._chunks_that_fit(rows)
         chunk = slices.chunk
         if len(rows) <= chunk:

@@ -1,7 +1,7 @@
 """PostgreSQL as an engine: three tables, which docs/formats/postgres.md describes.
 
 * A position is (the schema's random epoch, sequence). A commit that conflicts or changes nothing
-  uses up a sequence too.
+  writes nothing, and gets no sequence.
 * A read at a past position reads the newest state first, and asks the history only for what may
   have changed since. So a snapshot holds no connection and no transaction open.
 * A lease is a key's deadline in ms since 1970, by the server's clock. grant() returns the time to
@@ -27,7 +27,6 @@ from marram.api.client.foreign import postgres_sql as sql
 from marram.api.client.foreign.engine import (
     Commit,
     Count,
-    Done,
     Engine,
     Found,
     Limits,
@@ -39,7 +38,7 @@ from marram.api.client.foreign.engine import (
 )
 from marram.api.client.foreign.postgres_connection import Statement, rows_of
 from marram.api.client.foreign.postgres_feed import Listener, PostgresFeed, check_kept
-from marram.api.client.foreign.postgres_group import GroupCommit
+from marram.api.client.foreign.postgres_group import LOCK, GroupCommit, putting
 from marram.api.client.foreign.postgres_jobs import PostgresJobs
 from marram.api.client.foreign.postgres_pool import Pool
 from marram.api.client.foreign.postgres_sql import bigint, bigints, byteas
@@ -83,8 +82,8 @@ class PostgresEngine(Engine):
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
         self._pool = Pool(target, timeout_s)
-        self._commits = GroupCommit(self._pool, self._putting)
-        self.job_steps = PostgresJobs(self._pool, self._commits, self._upkeep)
+        self._commits = GroupCommit(self._pool)
+        self.job_steps = PostgresJobs(self._commit)
         self._listener = Listener(self._pool)
         self._now_ns = posix_env().monotonic_ns
         self._upkeep_at_ns = 0
@@ -108,6 +107,10 @@ class PostgresEngine(Engine):
             rows = _in_order(keys, known + replaced)
         return Found(position, rows)
 
+    async def value(self, key: bytes) -> bytes | None:
+        (result,) = await self._pool.run((sql.VALUE, (key,)))
+        return result.get_value(0, 0) if result.ntuples else None
+
     async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
         return Page(*await self._scan(within, limit, reverse, at, is_bare=False))
 
@@ -125,17 +128,19 @@ class PostgresEngine(Engine):
         check_kept(since, _number(result, 2))
         return _position(result) if result.get_value(0, 3) is None else None
 
-    async def commit(self, commit: Commit) -> Done:
-        puts = commit.puts
-        _check_size(puts)
-        await self._upkeep()  # first, so that its failure says nothing about this commit
-        if puts and not (commit.deletes or commit.unchanged or commit.quiet):
-            head, _ = await self._commits.run(puts=puts)
-            return Done(_position(head), 0)
-        head, checked, *_ = await self._commits.run(self._pool.advance(), *_statements(commit))
-        if not checked.ntuples:
+    async def commit(self, commit: Commit) -> int:
+        if commit.puts and not (commit.deletes or commit.unchanged or commit.quiet):
+            await self.put(commit.puts)
+            return 0
+        _check_size(commit.puts)
+        result = await self._commit(_statement(commit))
+        if not result.ntuples:
             raise Conflict("something that was read has changed or expired since")
-        return Done(_position(head), _number(checked, 0))
+        return _number(result, 0)
+
+    async def put(self, puts: Sequence[Put]) -> None:
+        _check_size(puts)
+        await self._commit(putting(puts), puts)
 
     async def grant(self, ttl_ms: int) -> int:
         return -ttl_ms
@@ -170,7 +175,7 @@ class PostgresEngine(Engine):
     ) -> tuple[Position, list[Any], bool]:
         low, high = _bounds(within)
         rest = bigint(limit + 1), bigint(at or _NEWEST)
-        text = sql.scan(reverse, is_bare, self._pool.unions_keep_order)
+        text = sql.scan(reverse, is_bare, self._pool.is_distributed)
         position, rows = await self._rows(text, (low, high, *rest))
         if at and at < position.sequence:
             if len(rows) > limit:  # what lies beyond these rows is for a later page
@@ -193,12 +198,10 @@ class PostgresEngine(Engine):
         check_kept(at, oldest)
         return Position(epoch, sequence), rows
 
-    def _putting(self, puts: Sequence[Put]) -> list[Statement]:
-        """Return the two statements of a commit that only puts."""
-        if len(puts) > sql.FEW_PUTS:
-            return [self._pool.advance(), *_statements(Commit(puts))]
-        parameters = [each for key, value, lease in puts for each in (key, value, bigint(lease))]
-        return [self._pool.advance(), (sql.put(len(puts)), parameters)]
+    async def _commit(self, statement: Statement, puts: Sequence[Put] = ()) -> PGresult:
+        if self._now_ns() >= self._upkeep_at_ns:
+            await self._upkeep()  # first, so that its failure says nothing about this commit
+        return await self._commits.run(statement, puts)
 
     async def _upkeep(self) -> None:
         """Remove some expired keys and old history, if it is time to look for them."""
@@ -210,31 +213,26 @@ class PostgresEngine(Engine):
         removed = []
         with suppress(ReadOnly, ServerError, StoreFull):  # a role that only reads can still watch
             if has_expired:
-                removed.append(
-                    (await run(self._pool.advance(), (sql.EXPIRE, most), (sql.REMOVE, ())))[1]
-                )
+                removed.append((await run(LOCK, (sql.EXPIRE, most)))[1])
             if has_old:
-                await run((sql.RAISE_OLDEST, most))  # by itself, to hold the head row briefly
+                await run((sql.RAISE_OLDEST, most))  # by itself, because ROW_LOCK waits for it
                 removed += await run((sql.TRIM, most))
         if any(result.command_tuples == _UPKEEP_ROWS for result in removed):
             self._upkeep_at_ns = 0  # there is more
 
 
-def _statements(commit: Commit) -> list[Statement]:
-    """Return the statements that follow ADVANCE. The first has a row if the checks passed."""
+def _statement(commit: Commit) -> Statement:
     puts, deletes, unchanged, quiet = commit.puts, commit.deletes, commit.unchanged, commit.quiet
     parameters: list[bytes] = []
     if puts:
-        keys, values, leases = zip(*puts, strict=True)
-        parameters += byteas(keys), byteas(values), bigints(leases)
+        parameters += sql.columns(puts)
     if deletes:
         parameters += _disjoint(deletes)
     if unchanged:
         parameters += byteas([*unchanged]), bigints([*unchanged.values()])
     if quiet:
         parameters += *_disjoint(quiet), bigint(commit.since)
-    first = sql.commit(bool(puts), bool(deletes), bool(unchanged), bool(quiet)), parameters
-    return [first, (sql.REMOVE, ())] if deletes else [first]
+    return sql.commit(bool(puts), bool(deletes), bool(unchanged), bool(quiet)), parameters
 
 
 def _disjoint(ranges: Sequence[Range]) -> tuple[bytes, bytes]:

@@ -38,7 +38,7 @@ Statement = tuple[str, Sequence[bytes]]
 """SQL, and its parameters in binary format."""
 
 _SETTINGS: Final = {
-    # Stricter levels are correct too, but a commit that waited for the head row must start again.
+    # Stricter levels are correct too, but a commit that waited for the lock must start again.
     "default_transaction_isolation": "read committed",
     # Every statement is written for an index. A plan is kept, and must still fit when a table that
     # was empty has grown.
@@ -49,12 +49,14 @@ _SETTINGS: Final = {
     "enable_mergejoin": "off",
     "max_parallel_workers_per_gather": "0",
     "jit": "off",
-    # A client whose machine fails while it sends a large commit holds the head row until then.
+    # A client whose machine fails while it sends a large commit holds the lock until then.
     "tcp_keepalives_idle": "10",
     "tcp_keepalives_interval": "2",
     "tcp_keepalives_count": "3",
 }
 """Settings of the session, for PostgreSQL and for YugabyteDB, which has its planner."""
+_COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}
+"""A commit both puts and deletes in marram_keys. That is safe there, as no row is changed twice."""
 
 _GRACE_S: Final = 1.0  # the server's own timeout comes first, because its outcome is known
 _CREATE_TRIES: Final = 10
@@ -68,6 +70,10 @@ _REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba
 _SYNC: Final = int(pq.ExecStatus.PIPELINE_SYNC)
 _FAILED: Final = int(pq.ExecStatus.FATAL_ERROR)
 _BINARY: Final = [[1] * count for count in range(3 * sql.FEW_PUTS + 1)]
+
+
+class KeyExists(ServerError):
+    """A statement has inserted a key that it took to be new. Nothing has changed."""
 
 
 class Refused(Exception):
@@ -84,6 +90,8 @@ class Refused(Exception):
             return StoreFull(f"{self}; free some space on the server")
         if self.state == "25006":
             return ReadOnly(f"{self}; connect to the primary")
+        if self.state == "23505":
+            return KeyExists(str(self))
         if self.state == "57014":
             return ServerError(f"{self}; nothing has changed; connect with a longer timeout")
         return InvalidArgument(str(self)) if self.state[:2] == "54" else ServerError(str(self))
@@ -118,9 +126,8 @@ class Connection:
         self._socket = Readiness(self._libpq.socket)
         self._prepared: dict[str, bytes] = {}
         self.version: str = ""
-        self.notifies: bool = False
-        self.unions_keep_order: bool = False
-        """Whether UNION ALL returns one part after the other, as PostgreSQL's serial plans do."""
+        self.is_distributed: bool = True
+        """Whether this is CockroachDB or YugabyteDB: without LISTEN and advisory locks."""
         try:
             self._libpq.enter_pipeline_mode()
             block_on(self._set_up(target, timeout_s))
@@ -139,10 +146,7 @@ class Connection:
         try:
             for text, _ in statements:
                 if text not in prepared:
-                    name = b"marram%d" % len(prepared)
-                    libpq.send_prepare(name, text.encode())
-                    await self._results()
-                    prepared[text] = name
+                    await self._prepare(text)
             for text, parameters in statements:
                 libpq.send_query_prepared(prepared[text], parameters, _BINARY[len(parameters)], 1)
             return await self._results()
@@ -168,6 +172,13 @@ class Connection:
     def close(self) -> None:
         """Close the connection; idempotent."""
         self._session.close()
+
+    async def _prepare(self, text: str) -> None:
+        name = b"marram%d" % len(self._prepared)
+        sent = sql.ROW_LOCK if self.is_distributed and text == sql.LOCK else text
+        self._libpq.send_prepare(name, sent.encode())
+        await self._results()
+        self._prepared[text] = name
 
     async def _results(self) -> list[PGresult]:
         """End the transaction, and wait for the results of what was sent."""
@@ -203,14 +214,12 @@ class Connection:
         return rows_of((await self.run([(text, parameters)]))[0])
 
     async def _set_up(self, target: PostgresTarget, timeout_s: float | None) -> None:
-        ((self.version,),) = await self._rows("SELECT version()")
-        is_yugabyte = "-YB-" in self.version
-        self.notifies = target.listens and not is_yugabyte and "CockroachDB" not in self.version
+        ((self.version,),) = await self._rows(sql.VERSION)
+        is_yugabyte, is_cockroach = "-YB-" in self.version, "CockroachDB" in self.version
+        self.is_distributed = is_yugabyte or is_cockroach
         timeout_ms = min(ceil(1000 * (timeout_s or 0)), 2**31 - 1)
         settings = {"search_path": f'"{target.schema}"', "statement_timeout": str(timeout_ms)}
-        if "CockroachDB" not in self.version:
-            settings |= _SETTINGS
-            self.unions_keep_order = not is_yugabyte
+        settings |= _COCKROACH_SETTINGS if is_cockroach else _SETTINGS
         await self.run([(sql.SET, (k.encode(), v.encode())) for k, v in settings.items()])
         for left in reversed(range(_CREATE_TRIES)):
             try:

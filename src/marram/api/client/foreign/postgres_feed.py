@@ -1,6 +1,6 @@
 """The change feed of the PostgreSQL engine: it reads the history in the order of the sequences.
 
-It has no gaps, because sequences become visible in order (rule head-row-orders-commits). A feed
+It has no gaps, because sequences become visible in order (rule lock-orders-commits). A feed
 polls; a notification only ends the pause between two polls, so a lost one delays and loses nothing.
 
 Threading: a feed's more() by one thread or task at a time, its close() from any thread. One thread
@@ -51,6 +51,11 @@ class Listener:
         self._used_ns = 0
         self._pid = posix_env().pid()
 
+    @property
+    def is_possible(self) -> bool:
+        """Whether the server has LISTEN, and the URL allows it."""
+        return self._pool.target.listens and not self._pool.is_distributed
+
     @contextmanager
     def alarm(self) -> Iterator[Future[None]]:
         """Yield a future that completes at the next notification."""
@@ -69,15 +74,16 @@ class Listener:
     def start(self) -> None:
         """Start listening, unless that has been done or the server has no LISTEN."""
         with self._lock:
-            if self._pool.notifies and not self._is_running:
+            if self.is_possible and not self._is_running:
                 posix_env().start("marram-listen", self._listen)
                 self._is_running = True
 
     def _listen(self) -> None:
         pool, now_ns = self._pool, posix_env().monotonic_ns
+        listen = f'LISTEN "{pool.target.schema}"'
         try:
             with suppress(Error, Refused), closing(pool.connect()) as connection:
-                block_on(connection.run([(f'LISTEN "{pool.target.schema}"', ())]))
+                block_on(connection.run([(sql.LISTENING, ()), (listen, ())]))
                 self._wake()  # for the commits before LISTEN
                 while not pool.is_closed and now_ns() - self._used_ns < _LINGER_NS:
                     if block_on(connection.is_notified(_LISTENING_POLL_S)):
@@ -124,7 +130,7 @@ class PostgresFeed(Feed):
                 if changes or timeouts.is_over(until_ns):
                     return changes
                 self._listener.start()
-                poll_s = _LISTENING_POLL_S if self._pool.notifies else _POLL_S
+                poll_s = _LISTENING_POLL_S if self._listener.is_possible else _POLL_S
                 left_s = timeouts.left_s(until_ns)
                 with suppress(TimeoutError):
                     await until(self._alarm, poll_s if left_s is None else min(poll_s, left_s))

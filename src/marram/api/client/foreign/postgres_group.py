@@ -10,21 +10,21 @@ only its own commit: that is withdrawn if it is still queued.
 * If the server refuses a group, each caller sends its commit alone and gets its own answer.
 * If the outcome of a group is unknown, each of its callers gets OutcomeUnknown.
 
-Not here: the statements of a commit (postgres.py), connections and retries (postgres_pool.py).
+Not here: the SQL (postgres_sql.py), connections and retries (postgres_pool.py).
 Threading: any thread, any event loop. After fork() the child drops its parent's queue.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Future
-from itertools import islice
 from threading import Lock
 from typing import Final, NamedTuple
 
 from psycopg.pq.abc import PGresult
 
+from marram.api.client.foreign import postgres_sql as sql
 from marram.api.client.foreign.engine import Put
 from marram.api.client.foreign.postgres_connection import Statement
 from marram.api.client.foreign.postgres_pool import Pool
@@ -36,23 +36,25 @@ _GROUP_COMMITS: Final = 64
 _SMALL_BYTES: Final = 64 << 10  # a larger commit is sent alone, which bounds the size of a group
 
 
-class _Queued(NamedTuple):
-    """A commit: its statements, or else its puts.
+LOCK: Final[Statement] = sql.LOCK, ()
 
-    results: None if it was not applied, and its caller has to send it.
+
+class _Queued(NamedTuple):
+    """A commit. puts: if it does nothing else.
+
+    result: None if it was not applied, and its caller has to send it.
     """
 
-    statements: Sequence[Statement]
+    statement: Statement
     puts: Sequence[Put]
-    results: Future[list[PGresult] | None]
+    result: Future[PGresult | None]
 
 
 class GroupCommit:
-    """Sends the commits of an engine. putting: returns the statements of a commit of puts."""
+    """Sends the commits of an engine."""
 
-    def __init__(self, pool: Pool, putting: Callable[[Sequence[Put]], list[Statement]]) -> None:
+    def __init__(self, pool: Pool) -> None:
         self._pool = pool
-        self._putting = putting
         self._current_pid = posix_env().pid
         self._start_empty()
 
@@ -63,33 +65,34 @@ class GroupCommit:
         self._is_caller_sending = False  # a hint: a wrong value only costs time
         self._pid = self._current_pid()
 
-    async def run(self, *statements: Statement, puts: Sequence[Put] = ()) -> list[PGresult]:
-        """Run one commit, and return the results of its statements. Raises as Pool.run().
+    async def run(self, statement: Statement, puts: Sequence[Put] = ()) -> PGresult:
+        """Run the statement of one commit, and return its result. Raises as Pool.run().
 
-        puts: in place of the statements, if the commit has no preconditions and no deletions.
+        puts: if the statement is putting(puts); then it may be merged with others.
         """
         if self._pid != self._current_pid():
             self._start_empty()
-        if (self._is_caller_sending or self._has_thread) and _is_small(statements, puts):
-            results = await self._in_group(_Queued(statements, puts, Future()))
-            if results is not None:
-                return results
+        is_busy = self._is_caller_sending or self._has_thread
+        if is_busy and sum(map(len, statement[1])) <= _SMALL_BYTES:
+            result = await self._in_group(_Queued(statement, puts, Future()))
+            if result is not None:
+                return result
         try:
             self._is_caller_sending = True
-            return await self._pool.run(*statements or self._putting(puts), writes=True)
+            return (await self._pool.run(LOCK, statement, writes=True))[1]
         finally:
             self._is_caller_sending = False
 
-    async def _in_group(self, queued: _Queued) -> list[PGresult] | None:
+    async def _in_group(self, queued: _Queued) -> PGresult | None:
         try:
             with self._lock:
                 if not self._has_thread:
                     posix_env().start("marram-commit", self._send_queue)
                     self._has_thread = True
                 self._queue.append(queued)
-            return await until(queued.results)
+            return await until(queued.result)
         except BaseException:
-            queued.results.cancel()  # has no effect once the thread has taken it
+            queued.result.cancel()  # has no effect once the thread has taken it
             raise
 
     def _send_queue(self) -> None:
@@ -99,36 +102,44 @@ class GroupCommit:
                     self._has_thread = False
                     return
                 taken = [self._queue.popleft() for _ in range(len(self._queue))[:_GROUP_COMMITS]]
-            if group := [each for each in taken if each.results.set_running_or_notify_cancel()]:
+            if group := [each for each in taken if each.result.set_running_or_notify_cancel()]:
                 self._send(group)
 
     def _send(self, group: list[_Queued]) -> None:
         try:
             runs = _merged(group)
-            commits = [
-                run[0].statements or self._putting([put for each in run for put in each.puts])
+            statements = [
+                putting([put for each in run for put in each.puts]) if run[1:] else run[0].statement
                 for run in runs
             ]
-            statements = [statement for commit in commits for statement in commit]
-            results = iter(block_on(self._pool.run(*statements, writes=True)))
+            _, *results = block_on(self._pool.run(LOCK, *statements, writes=True))
         except Exception as error:
             is_unapplied = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
             for each in group:
                 if is_unapplied:
-                    each.results.set_result(None)
+                    each.result.set_result(None)
                 else:
-                    each.results.set_exception(OutcomeUnknown(str(error)))
+                    each.result.set_exception(OutcomeUnknown(str(error)))
         else:
-            for run, commit in zip(runs, commits, strict=True):
-                own = [*islice(results, len(commit))]
+            for run, result in zip(runs, results, strict=True):
                 for each in run:
-                    each.results.set_result(own)
+                    each.result.set_result(result)
+
+
+def putting(puts: Sequence[Put]) -> Statement:
+    """Return the statement of a commit that only puts."""
+    if len(puts) > sql.FEW_PUTS:
+        return sql.put(0), sql.columns(puts)
+    parameters: list[bytes] = []
+    for key, value, lease in puts:
+        parameters += key, value, sql.bigint(lease)
+    return sql.put(len(puts)), parameters
 
 
 def _merged(group: list[_Queued]) -> list[list[_Queued]]:
     """Split a group into runs that are sent as one commit each. No run puts a key twice."""
     runs: list[list[_Queued]] = []
-    keys: set[bytes] = set()  # of the last run; empty if that has statements
+    keys: set[bytes] = set()  # of the last run; empty if that does more than put
     for each in group:
         own = {key for key, _, _ in each.puts}
         if own and keys and keys.isdisjoint(own):
@@ -138,8 +149,3 @@ def _merged(group: list[_Queued]) -> list[list[_Queued]]:
             runs.append([each])
             keys = own
     return runs
-
-
-def _is_small(statements: Sequence[Statement], puts: Sequence[Put]) -> bool:
-    size_bytes = sum(len(each) for _, parameters in statements for each in parameters)
-    return size_bytes + sum(len(key) + len(value) for key, value, _ in puts) <= _SMALL_BYTES

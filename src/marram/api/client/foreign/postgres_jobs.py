@@ -1,7 +1,7 @@
 """A queue's two frequent steps on PostgreSQL, each in one round trip: take a job, and complete it.
 
 They change the same keys, and write the same history, as the queue's transactions would. Workers
-don't conflict, because each chooses its job while it holds the head row's lock.
+don't conflict, because each chooses its job while it holds the lock of the commits.
 
 Not here: the keys (recipes/queue_keys.py), and all other steps (recipes/queue.py, recipes/jobs.py).
 Threading: any thread, any event loop.
@@ -10,48 +10,48 @@ Threading: any thread, any event loop.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import lru_cache
+
+from psycopg.pq.abc import PGresult
 
 from marram.api.client.foreign import postgres_sql as sql
-from marram.api.client.foreign.postgres_connection import rows_of
-from marram.api.client.foreign.postgres_group import GroupCommit
-from marram.api.client.foreign.postgres_pool import Pool
+from marram.api.client.foreign.postgres_connection import KeyExists, Statement
 from marram.api.client.foreign.postgres_sql import bigint
 from marram.api.recipes.jobs import FIRST_DELIVERY, NOT_DELIVERED, JobSteps
 from marram.api.recipes.queue_keys import QueueKeys
-from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.coding.prefix import after_prefix
 
 
 class PostgresJobs(JobSteps):
-    """See JobSteps. upkeep: removes expired keys and old history, if it is time to."""
+    """See JobSteps. commit: runs the statement of a commit."""
 
-    def __init__(
-        self, pool: Pool, commits: GroupCommit, upkeep: Callable[[], Awaitable[None]]
-    ) -> None:
-        self._pool = pool
-        self._commits = commits
-        self._upkeep = upkeep
+    def __init__(self, commit: Callable[[Statement], Awaitable[PGresult]]) -> None:
+        self._commit = commit
 
     async def claim(
         self, keys: QueueKeys, start: bytes, holder: bytes, lease_ms: int
     ) -> tuple[bytes, bytes] | None:
-        await self._upkeep()
-        low, high = prefix_range(keys.ready, keys.ready + start, None)
-        assert high is not None
-        suffix = keys.lease_key(b"", FIRST_DELIVERY).removeprefix(keys.held)
-        parameters = (
-            *(low, high, NOT_DELIVERED.encode(), bigint(len(keys.ready))),
-            *(keys.job, keys.taken, keys.held, FIRST_DELIVERY.encode()),
-            *(suffix, holder, bigint(lease_ms)),
-        )
-        _, claimed, _ = await self._commits.run(
-            (sql.LOCK_IF_READY, (low, high)),
-            (sql.claim(self._pool.notifies), parameters),
-            (sql.REMOVE, ()),  # without a claim, it finds the last commit's deletions done already
-        )
-        return rows_of(claimed)[0] if claimed.ntuples else None
+        parameters = keys.ready + start, *_constants(keys), holder, bigint(lease_ms)
+        try:
+            claimed = await self._commit((sql.CLAIM, parameters))
+        except KeyExists:  # the job is taken too, as after an old dump was loaded over the queue
+            return None
+        if not claimed.ntuples:
+            return None
+        return claimed.get_value(0, 0) or b"", claimed.get_value(0, 1) or b""
 
     async def complete(self, taken: bytes, lease: bytes, job: bytes, state: bytes) -> bool:
-        await self._upkeep()
-        statement = sql.COMPLETE, (taken, lease, job, state)
-        _, removed = await self._commits.run(self._pool.advance(), statement)
+        removed = await self._commit((sql.COMPLETE, (taken, lease, job, state)))
         return bool(removed.command_tuples)
+
+
+@lru_cache(64)
+def _constants(keys: QueueKeys) -> tuple[bytes, ...]:
+    """Return the parameters $2 to $9 of CLAIM."""
+    stop = after_prefix(keys.ready)
+    assert stop is not None
+    suffix = keys.lease_key(b"", FIRST_DELIVERY).removeprefix(keys.held)
+    return (
+        *(stop, NOT_DELIVERED.encode(), bigint(len(keys.ready))),
+        *(keys.job, keys.taken, keys.held, FIRST_DELIVERY.encode(), suffix),
+    )

@@ -17,7 +17,6 @@ from threading import Lock
 
 from psycopg.pq.abc import PGresult
 
-from marram.api.client.foreign import postgres_sql as sql
 from marram.api.client.foreign.postgres_connection import (
     Connection,
     Refused,
@@ -40,9 +39,7 @@ class Pool:
         self.is_closed: bool = False
         self.version: str = ""
         """The server's version(), once a connection has been opened."""
-        self.notifies: bool = False
-        """Whether commits are announced with NOTIFY, once a connection has been opened."""
-        self.unions_keep_order: bool = False
+        self.is_distributed: bool = True
         """As Connection has it, once a connection has been opened."""
         self._timeout_s = timeout_s
         self._current_pid = posix_env().pid
@@ -72,15 +69,10 @@ class Pool:
                 timeouts.lost(refused.error())
             await pause(pause_s())
 
-    def advance(self) -> Statement:
-        """Return the statement that begins a commit (rule head-row-orders-commits)."""
-        return sql.ADVANCE_AND_NOTIFY if self.notifies else sql.ADVANCE, ()
-
     def connect(self) -> Connection:
         """Open a connection that the caller owns. This blocks."""
         connection = Connection(self.target, self._timeout_s)
-        self.version, self.notifies = connection.version, connection.notifies
-        self.unions_keep_order = connection.unions_keep_order
+        self.version, self.is_distributed = connection.version, connection.is_distributed
         return connection
 
     def check_open(self) -> None:

@@ -1,15 +1,18 @@
 """The tables and statements of the PostgreSQL engine. docs/formats/postgres.md explains them.
 
-marram_keys has the newest state, marram_history what each commit replaced, and the one row of
-marram_head the newest sequence.
+marram_keys has the newest state, and marram_history what each commit replaced. The newest sequence
+is the history's last, so a commit writes nothing but its keys and their history. The one row of
+marram_head has what rarely changes.
 
-Rule head-row-orders-commits: a transaction updates the head row before it changes keys, and so
-holds that row's lock until it ends. Sequences therefore become visible in order, and the later
-statements of the transaction see every earlier commit.
+Rule lock-orders-commits: a transaction that changes keys begins with LOCK, and holds that lock
+until it ends. Sequences therefore become visible in order, and its later statements, one for each
+commit, see every earlier commit.
 
-The statements keep to what CockroachDB and YugabyteDB document too: no functions, triggers,
-advisory locks or transaction ids, and no statement changes one table twice. A statement that reads
-returns the head's columns with its rows, so that both are of one point in time.
+All parts of a statement read the tables as they were before it. So a commit finds the rows that it
+replaces, and a read returns a position and rows that are of one point in time.
+
+Except for LOCK and LISTENING, the statements keep to what CockroachDB and YugabyteDB document too:
+no functions, triggers or transaction ids.
 
 Threading: constants and pure functions.
 """
@@ -21,6 +24,8 @@ from functools import cache
 from struct import Struct
 from typing import Final
 
+_CLOCK: Final = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"
+
 # -- the layout ------------------------------------------------------------------------------------
 
 CREATE_HEAD: Final = """
@@ -28,12 +33,11 @@ CREATE TABLE IF NOT EXISTS marram_head (
     id bigint PRIMARY KEY CHECK (id = 1),
     layout bigint NOT NULL,
     epoch bigint NOT NULL,
-    sequence bigint NOT NULL,
     oldest bigint NOT NULL,
     history_s bigint NOT NULL CHECK (history_s BETWEEN 0 AND 1000000000)
 )"""
 INSERT_HEAD: Final = (
-    "INSERT INTO marram_head VALUES (1, 0, $1::bigint, 1, 1, 3600) ON CONFLICT DO NOTHING"
+    "INSERT INTO marram_head VALUES (1, 0, $1::bigint, 1, 3600) ON CONFLICT DO NOTHING"
 )
 MIGRATIONS: Final = (
     (
@@ -44,7 +48,7 @@ CREATE TABLE IF NOT EXISTS marram_keys (
     changed bigint NOT NULL,
     deadline_ms bigint NOT NULL,
     PRIMARY KEY (key{ascending})
-)""",
+) WITH (fillfactor = 90)""",  # room on its page lets an update skip the indexes
         """
 CREATE INDEX IF NOT EXISTS marram_keys_deadline ON marram_keys (deadline_ms ASC)
     WHERE deadline_ms > 0""",
@@ -61,10 +65,12 @@ CREATE TABLE IF NOT EXISTS marram_history (
 )""",
         """
 CREATE INDEX IF NOT EXISTS marram_history_sequence ON marram_history (sequence ASC)""",
+        f"INSERT INTO marram_history VALUES ('', 1, {_CLOCK}, true)",  # the empty store's sequence
     ),
 )
 """MIGRATIONS[n] turns layout n into n + 1. {ascending}: YugabyteDB hashes a key without ASC."""
 
+VERSION: Final = "SELECT version()"
 HAS_SCHEMA: Final = "SELECT 1 FROM pg_namespace WHERE nspname = $1::text"
 HAS_HEAD: Final = (
     "SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = 'marram_head'"
@@ -75,11 +81,12 @@ SET: Final = "SELECT set_config($1::text, $2::text, false)"
 
 # -- parts -----------------------------------------------------------------------------------------
 
-_CLOCK: Final = "(extract(epoch FROM statement_timestamp()) * 1000)::bigint"
 _NOW: Final = f"(SELECT {_CLOCK})"  # computed once, and not for each row
 _ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_NOW})"
+_ONE_ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_CLOCK})"  # cheaper for a single row
 _WAS_ALIVE: Final = "(deadline_ms = 0 OR deadline_ms > made_ms)"
 _HEAD: Final = "FROM marram_head WHERE id = 1"
+_NEWEST: Final = "(SELECT sequence FROM marram_history ORDER BY sequence DESC LIMIT 1)"
 _ROW: Final = "key, value, changed, deadline_ms"
 _IN_RANGE: Final = "key >= $1::bytea AND key < $2::bytea"
 # No index has this expression, so the planner has to find the rows by their sequence. The index by
@@ -93,7 +100,7 @@ def _with_head(rows: str, order: str | None = "", *, is_bare: bool = False) -> s
 
     order: None to rely on the order of the query.
     """
-    numbers = "(epoch::text || ' ' || sequence::text || ' ' || oldest::text)::bytea"
+    numbers = f"(epoch::text || ' ' || {_NEWEST}::text || ' ' || oldest::text)::bytea"
     head = f"SELECT ''::bytea AS key, {numbers}{'' if is_bare else ', 0, 0'} {_HEAD}"
     return f"{head} UNION ALL ({rows})" + ("" if order is None else f" ORDER BY key {order}")
 
@@ -107,12 +114,13 @@ def _next_change(key: str, after: str) -> str:
 # -- reads of the newest state ---------------------------------------------------------------------
 
 NOW: Final = f"SELECT {_NOW}"
-GET: Final = f"""SELECT epoch, sequence, value, changed, deadline_ms
-    FROM marram_head LEFT JOIN marram_keys ON key = $1::bytea AND {_ALIVE} WHERE id = 1"""
+VALUE: Final = f"SELECT value FROM marram_keys WHERE key = $1::bytea AND {_ONE_ALIVE}"
+GET: Final = f"""SELECT epoch, {_NEWEST}, value, changed, deadline_ms
+    FROM marram_head LEFT JOIN marram_keys ON key = $1::bytea AND {_ONE_ALIVE} WHERE id = 1"""
 GET_MANY: Final = _with_head(
     f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}"
 )
-COUNT: Final = f"""SELECT epoch, sequence,
+COUNT: Final = f"""SELECT epoch, {_NEWEST},
     (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE}) {_HEAD}"""
 STATS: Final = f"SELECT oldest, history_s, current_setting('synchronous_commit') {_HEAD}"
 
@@ -123,12 +131,12 @@ GET_PAST: Final = _with_head(
     LATERAL ({_next_change("name", "$2::bigint")}) AS replaced WHERE key = name AND {_WAS_ALIVE}"""
 )
 """The rows that these keys had at the sequence $2, and that have been replaced since."""
-UNCHANGED: Final = f"""SELECT epoch, sequence, oldest, (SELECT sequence FROM marram_history
+UNCHANGED: Final = f"""SELECT epoch, {_NEWEST}, oldest, (SELECT sequence FROM marram_history
     WHERE sequence > $3::bigint AND {_RECENT_IN_RANGE} ORDER BY sequence LIMIT 1) {_HEAD}"""
 CHANGES: Final = f"""
     WITH part AS (SELECT oldest, coalesce((SELECT sequence FROM marram_history
-        WHERE sequence > $3::bigint ORDER BY sequence LIMIT 1 OFFSET 1000), sequence) AS last,
-        sequence AS newest {_HEAD})
+        WHERE sequence > $3::bigint ORDER BY sequence LIMIT 1 OFFSET 1000), {_NEWEST}) AS last,
+        {_NEWEST} AS newest {_HEAD})
     SELECT oldest, last, newest, made.sequence, made.key,
         CASE WHEN NOT made.is_delete THEN coalesce(
         (SELECT value FROM ({_next_change("made.key", "made.sequence")}) AS replaced
@@ -146,16 +154,17 @@ The value that a change put is the one that the key's next change replaced, or e
 
 
 @cache
-def scan(reverse: bool, is_bare: bool, unions_keep_order: bool) -> str:
+def scan(reverse: bool, is_bare: bool, is_distributed: bool) -> str:
     """Return the query for the rows that a range had at $4, and still has.
 
-    unions_keep_order: see Connection. Merging the head in by key costs the server 8 % more.
+    In PostgreSQL's serial plans UNION ALL returns one part after the other. A distributed server
+    has to merge the head in by key, which costs 8 % more.
     """
     order = "DESC" if reverse else "ASC"
     rows = f"""SELECT {"key, value" if is_bare else _ROW} FROM marram_keys
         WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE}
         ORDER BY key {order} LIMIT $3::bigint"""
-    return _with_head(rows, None if unions_keep_order else order, is_bare=is_bare)
+    return _with_head(rows, order if is_distributed else None, is_bare=is_bare)
 
 
 @cache
@@ -172,134 +181,123 @@ def scan_past(reverse: bool, is_bare: bool, is_recent: bool) -> str:
 
 # -- commits ---------------------------------------------------------------------------------------
 
+_ADVISORY: Final = "'marram_head'::regclass::int"  # the first half of this store's lock keys
+
+LOCK: Final = f"""SELECT pg_advisory_xact_lock({_ADVISORY}, 1),
+    CASE WHEN NOT pg_try_advisory_xact_lock({_ADVISORY}, 2)
+    THEN pg_notify(current_schema(), '') END"""
+"""Wait for the earlier commits, and announce this one if a session is LISTENING.
+
+The transactions that notify are synced one after the other, in all databases of a server.
+"""
+LISTENING: Final = f"SELECT pg_advisory_lock_shared({_ADVISORY}, 2)"
+ROW_LOCK: Final = "UPDATE marram_head SET layout = layout WHERE id = 1"
+"""LOCK where there are no advisory locks. It writes, so that a stale snapshot fails with 40001."""
+
 FEW_PUTS: Final = 8
-"""The most keys that put() takes. Each count is a prepared statement of its own."""
+"""The most keys that put() takes one by one. Each count is a prepared statement of its own."""
 
-_NEXT: Final = "UPDATE marram_head SET sequence = sequence + 1"
-_NOTIFY: Final = ", pg_notify(current_schema(), '')"
-
-ADVANCE: Final = f"{_NEXT} WHERE id = 1 RETURNING epoch, sequence"
-ADVANCE_AND_NOTIFY: Final = ADVANCE + _NOTIFY
-
-_THIS: Final = f"SELECT sequence, {_CLOCK} AS now_ms {_HEAD}"
-_UPSERT: Final = """ON CONFLICT (key) DO UPDATE
-    SET value = excluded.value, changed = excluded.changed, deadline_ms = excluded.deadline_ms"""
+_NEXT: Final = f"{_NEWEST} + 1"
+_PUTS: Final = "unnest($1::bytea[], $2::bytea[], $3::bigint[])"
+_NOTE: Final = "INSERT INTO marram_history"
+_NOTE_PUT: Final = f"""SELECT name, sequence, {_CLOCK}, false, value, changed, deadline_ms
+    FROM put LEFT JOIN marram_keys ON key = name"""
+_NOTE_REMOVED: Final = f"""SELECT key, {_NEXT}, {_CLOCK}, true, value, changed, deadline_ms
+    FROM removed"""
 
 
-def _deadline(lease: str) -> str:
-    """A negative lease is a time to live, which starts at the commit."""
-    return f"CASE WHEN {lease} < 0 THEN now_ms - {lease} ELSE {lease} END"
+def _put(given: str, condition: str = "") -> str:
+    """The part `put` of a statement. A negative lease is a time to live, which starts now."""
+    return f"""put AS (INSERT INTO marram_keys
+        SELECT name, data, {_NEXT}, CASE WHEN lease < 0 THEN {_CLOCK} - lease ELSE lease END
+        FROM {given} AS given (name, data, lease) {condition} ON CONFLICT (key) DO UPDATE
+        SET value = excluded.value, changed = excluded.changed, deadline_ms = excluded.deadline_ms
+        RETURNING key AS name, changed AS sequence)"""
 
 
 @cache
 def put(count: int) -> str:
     """Return the statement for puts without preconditions; each has a key, a value and a lease.
 
-    It does what commit() does for them, and costs the server a fifth less.
+    count: 0 for three arrays, of any length.
     """
-    given = ", ".join(
+    rows = ", ".join(
         f"(${at + 1}::bytea, ${at + 2}::bytea, ${at + 3}::bigint)" for at in range(0, 3 * count, 3)
     )
-    return f"""WITH given AS (SELECT *, (SELECT sequence {_HEAD}) AS sequence, {_CLOCK} AS now_ms
-            FROM (VALUES {given}) AS given (name, data, lease)),
-        noted AS (INSERT INTO marram_history
-            SELECT name, sequence, now_ms, false, value, changed, deadline_ms
-            FROM given LEFT JOIN marram_keys ON key = name RETURNING 1)
-        INSERT INTO marram_keys SELECT name, data, sequence, {_deadline("lease")} FROM given
-        {_UPSERT}"""
+    return f"WITH {_put(f'(VALUES {rows})' if count else _PUTS)} {_NOTE} {_NOTE_PUT}"
 
 
 @cache
 def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
-    """Return the statement that checks a commit, writes its history and puts its keys.
+    """Return the statement that checks a commit, changes its keys and writes its history.
 
     The arguments say which parts the commit has. The parameters are those of these parts, in order:
     keys, values and leases; starts and stops; keys and sequences; starts, stops and `since`.
-    The statement returns how many live keys REMOVE will delete, or no row if a check fails.
+    The statement returns how many live keys it deleted, or no row if a check fails.
     """
-    numbers = iter(range(1, 11))
+    numbers = iter(range(4 if puts else 1, 11))
 
     def arrays(*types: str) -> str:
         return f"unnest({', '.join(f'${next(numbers)}::{each}[]' for each in types)})"
 
-    this, history, upsert = _THIS, [], ""
+    parts, history, checks, count = [], [], ["true"], "0::bigint"
     if puts:
-        given = f"{arrays('bytea', 'bytea', 'bigint')} AS given (name, data, lease)"
-        history.append(f"""SELECT name, sequence, now_ms, false, value, changed, deadline_ms
-            FROM this CROSS JOIN {given} LEFT JOIN marram_keys ON key = name""")
-        upsert = f""", put AS (INSERT INTO marram_keys SELECT name, data, sequence,
-            {_deadline("lease")} FROM this CROSS JOIN {given} {_UPSERT} RETURNING 1)"""
+        parts.append(_put(_PUTS, "WHERE EXISTS (SELECT 1 FROM passed)"))
+        history.append(_NOTE_PUT)
     if deletes:
-        history.append(f"""SELECT key, sequence, now_ms, true, value, changed, deadline_ms
-            FROM this CROSS JOIN {arrays("bytea", "bytea")} AS ranges (low, high)
-            JOIN marram_keys ON key >= low AND key < high""")
+        parts.append(f"""removed AS (
+            DELETE FROM marram_keys USING {arrays("bytea", "bytea")} AS ranges (low, high)
+            WHERE key >= low AND key < high AND EXISTS (SELECT 1 FROM passed) RETURNING {_ROW})""")
+        history.append(_NOTE_REMOVED)
+        count = f"(SELECT count(*) FROM removed WHERE {_ALIVE})"
+    if history:
+        parts.append(f"noted AS ({_NOTE} {' UNION ALL '.join(history)} RETURNING 1)")
     if unchanged:
-        this += f""" AND NOT EXISTS (SELECT 1 FROM {arrays("bytea", "bigint")} AS seen (name, was)
+        checks.append(f"""NOT EXISTS (SELECT 1 FROM {arrays("bytea", "bigint")} AS seen (name, was)
             WHERE was <> coalesce(
-                (SELECT changed FROM marram_keys WHERE key = name AND {_ALIVE}), 0))"""
+                (SELECT changed FROM marram_keys WHERE key = name AND {_ONE_ALIVE}), 0))""")
     if quiet:
         ranges, since = arrays("bytea", "bytea"), f"${next(numbers)}::bigint"
-        this += f""" AND oldest <= {since} AND NOT EXISTS (SELECT 1 FROM marram_history
+        checks.append(f"""(SELECT oldest {_HEAD}) <= {since}
+            AND NOT EXISTS (SELECT 1 FROM marram_history
             JOIN {ranges} AS ranges (low, high) ON {_RECENT_KEY} >= low AND {_RECENT_KEY} < high
-            WHERE sequence > {since} AND NOT is_delete)"""
-    if not history:
-        return f"SELECT 0::bigint FROM ({this}) AS this"
-    return f"""WITH this AS ({this}), noted AS (
-            INSERT INTO marram_history {" UNION ALL ".join(history)}
-            RETURNING is_delete AND {_WAS_ALIVE} AS is_removed){upsert}
-        SELECT (SELECT count(*) FROM noted WHERE is_removed) FROM this"""
+            WHERE sequence > {since} AND NOT is_delete)""")
+    passed = f"passed AS (SELECT 1 WHERE {' AND '.join(checks)})"
+    return f"WITH {', '.join([passed, *parts])} SELECT {count} FROM passed"
 
 
-REMOVE: Final = f"""DELETE FROM marram_keys WHERE key IN (
-    SELECT {_RECENT_KEY} FROM marram_history
-    WHERE sequence = (SELECT sequence {_HEAD}) AND is_delete)"""
-"""Delete the keys whose deletion this commit has written to the history."""
+# -- queues (recipes/queue_keys.py) ----------------------------------------------------------------
 
-# -- queues (recipes/queue_keys.py): $1 and $2 are the range of the ready jobs ---------------------
+_TAKEN: Final = "$6::bytea || name"
+_HELD: Final = "$7::bytea || name || $9::bytea"
 
-_OLDEST: Final = f"FROM marram_keys WHERE {_IN_RANGE} ORDER BY key LIMIT 1"
+CLAIM: Final = f"""WITH claimed AS (
+        DELETE FROM marram_keys AS ready USING marram_keys AS job
+        WHERE ready.key = (SELECT key FROM marram_keys WHERE {_IN_RANGE} ORDER BY key LIMIT 1)
+        AND ready.value = $3::bytea AND ready.deadline_ms = 0 AND job.deadline_ms = 0
+        AND job.key = $5::bytea || substring(ready.key FROM $4::bigint::int + 1)
+        RETURNING ready.key AS ready, ready.changed AS since, job.value AS data,
+            substring(ready.key FROM $4::bigint::int + 1) AS name,
+            {_NEXT} AS sequence, {_CLOCK} AS now_ms),
+    put AS (INSERT INTO marram_keys SELECT key, value, sequence, deadline_ms FROM claimed,
+        LATERAL (VALUES ({_TAKEN}, $8::bytea, 0), ({_HELD}, $10::bytea, now_ms + $11::bigint))
+        AS puts (key, value, deadline_ms) RETURNING 1),
+    noted AS ({_NOTE} SELECT key, sequence, now_ms, is_delete, value, changed, deadline_ms
+        FROM claimed, LATERAL (VALUES (ready, true, $3::bytea, since, 0),
+            ({_TAKEN}, false, NULL, NULL, NULL), ({_HELD}, false, NULL, NULL, NULL))
+        AS changes (key, is_delete, value, changed, deadline_ms) RETURNING 1)
+    SELECT name, data FROM claimed"""
+"""Take the first job from $1 to $2, if its state is $3. Return its id and its value, or no row.
 
-LOCK_IF_READY: Final = f"SELECT 1 {_HEAD} AND (SELECT key {_OLDEST}) IS NOT NULL FOR UPDATE"
-"""Lock the head row, so that claim() sees every commit. An empty queue costs no write."""
-
-
-@cache
-def claim(notifies: bool) -> str:
-    """Return the statement that takes the oldest ready job, if its state is $3. REMOVE follows it.
-
-    $4 is the length of the prefix of ready/, and $5, $6 and $7 are the prefixes of job/, taken/ and
-    held/. $8 is the new state. $9, $10 and $11 are the lease's suffix, holder and time to live.
-    The statement returns the job's id and value, or no row if it has changed nothing.
-
-    It advances the head itself, but only from the sequence that it has read. So it is correct, too,
-    if the job became ready only after LOCK_IF_READY.
-    """
-    taken, held = "$6::bytea || name", "$7::bytea || name || $9::bytea"
-    return f"""WITH this AS ({_NEXT}
-            FROM (SELECT *, substring(key FROM $4::bigint::int + 1) AS name {_OLDEST}) AS ready
-            JOIN marram_keys AS job ON job.key = $5::bytea || name
-            WHERE id = 1 AND sequence = (SELECT sequence {_HEAD})
-            AND ready.value = $3::bytea AND ready.deadline_ms = 0 AND job.deadline_ms = 0
-            RETURNING name, job.value AS data, ready.key AS ready, sequence, {_CLOCK} AS now_ms
-            {_NOTIFY if notifies else ""}),
-        noted AS (INSERT INTO marram_history
-            SELECT made, sequence, now_ms, is_delete, value, changed, deadline_ms FROM this
-            CROSS JOIN LATERAL (VALUES (ready, true), ({taken}, false), ({held}, false))
-            AS changes (made, is_delete) LEFT JOIN marram_keys ON key = made RETURNING 1),
-        put AS (INSERT INTO marram_keys SELECT key, value, sequence, deadline_ms FROM this
-            CROSS JOIN LATERAL
-            (VALUES ({taken}, $8::bytea, 0), ({held}, $10::bytea, now_ms + $11::bigint))
-            AS puts (key, value, deadline_ms) {_UPSERT} RETURNING 1)
-        SELECT name, data FROM this"""
-
+$4 is the length of the prefix of ready/, and $5, $6 and $7 are the prefixes of job/, taken/ and
+held/. $8 is the new state. $9, $10 and $11 are the lease's suffix, holder and time to live.
+"""
 
 COMPLETE: Final = f"""WITH removed AS (
         DELETE FROM marram_keys WHERE key IN ($1::bytea, $2::bytea, $3::bytea) AND $4::bytea =
-        (SELECT value FROM marram_keys WHERE key = $1::bytea AND {_ALIVE}) RETURNING {_ROW})
-    INSERT INTO marram_history
-    SELECT key, (SELECT sequence {_HEAD}), {_CLOCK}, true, value, changed, deadline_ms
-    FROM removed"""
-"""Delete three keys, if the first has the value $4. It follows ADVANCE."""
+        (SELECT value FROM marram_keys WHERE key = $1::bytea AND {_ONE_ALIVE}) RETURNING {_ROW})
+    {_NOTE} {_NOTE_REMOVED}"""
+"""Delete three keys, if the first has the value $4."""
 
 # -- upkeep: $1 is the most rows to remove ---------------------------------------------------------
 
@@ -307,23 +305,30 @@ _EXPIRED: Final = f"FROM marram_keys WHERE deadline_ms > 0 AND deadline_ms <= {_
 
 DUE: Final = f"""SELECT
     (SELECT deadline_ms + 200 <= {_NOW} {_EXPIRED} ORDER BY deadline_ms LIMIT 1),
-    (SELECT made_ms <= {_NOW} - 1010 * history_s FROM marram_history ORDER BY sequence LIMIT 1)
+    (SELECT made_ms <= {_NOW} - 1010 * history_s AND sequence < {_NEWEST}
+        FROM marram_history ORDER BY sequence LIMIT 1)
     {_HEAD}"""
 """Whether a key is 200 ms overdue, and whether the history is 1 % too long.
 
 Without these margins every handle of a busy store would find a little to do each time it looks,
-and their upkeep would compete with the commits for the head row.
+and their upkeep would compete with the commits for the lock.
 """
-EXPIRE: Final = f"""INSERT INTO marram_history
-    SELECT key, (SELECT sequence {_HEAD}), {_NOW}, true, value, changed, deadline_ms
-    {_EXPIRED} ORDER BY deadline_ms LIMIT $1::bigint"""
+EXPIRE: Final = f"""WITH removed AS (DELETE FROM marram_keys
+        WHERE key IN (SELECT key {_EXPIRED} ORDER BY deadline_ms LIMIT $1::bigint) RETURNING {_ROW})
+    {_NOTE} {_NOTE_REMOVED}"""
 RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (
     SELECT max(sequence) FROM
     (SELECT sequence, made_ms FROM marram_history ORDER BY sequence LIMIT $1::bigint) AS earliest
     WHERE made_ms <= {_NOW} - 1000 * history_s)) WHERE id = 1"""
-TRIM: Final = f"""DELETE FROM marram_history WHERE (key, sequence) IN (
-    SELECT key, sequence FROM marram_history WHERE sequence <= (SELECT oldest {_HEAD})
-    ORDER BY sequence LIMIT $1::bigint)"""
+TRIM: Final = f"""DELETE FROM marram_history AS old USING (
+        SELECT key, max(sequence) AS last FROM (SELECT key, sequence FROM marram_history
+            WHERE sequence <= least((SELECT oldest {_HEAD}), {_NEWEST} - 1)
+            ORDER BY sequence LIMIT $1::bigint) AS earliest GROUP BY key) AS due
+    WHERE old.key = due.key AND old.sequence <= due.last"""
+"""The last commit stays, because the next one counts on from its sequence.
+
+With "sequence =" the planner would find each row by its sequence, among all of its commit.
+"""
 
 # -- parameters, in PostgreSQL's binary format -----------------------------------------------------
 
@@ -344,3 +349,9 @@ def byteas(items: Sequence[bytes], type_: int = _BYTEA) -> bytes:
 def bigints(items: Sequence[int]) -> bytes:
     """Encode a bigint[]."""
     return byteas([*map(bigint, items)], _BIGINT)
+
+
+def columns(puts: Sequence[tuple[bytes, bytes, int]]) -> tuple[bytes, bytes, bytes]:
+    """Encode the arrays of the keys, the values and the leases of puts."""
+    keys, values, leases = zip(*puts, strict=True)
+    return byteas(keys), byteas(values), bigints(leases)
