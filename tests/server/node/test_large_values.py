@@ -199,3 +199,24 @@ def test_a_deleted_collection_is_freed_in_the_background(world: World, client: C
     world.settle()
     assert unfreed() == 0
     world.node.close()
+
+
+def test_a_long_string_gets_into_the_log_without_a_copy_and_is_recovered() -> None:
+    first, long = World(), bytes(range(256)) * 4096
+    client = first.client()
+    for args in (
+        [b"SET", b"short", b"v"],
+        [b"SET", b"long", long],
+        [b"SETEX", b"ttl", b"99", long],
+    ):
+        assert first.node.execute(client.session, args) == OK
+    (frame,) = first.store.writer.positions.open.frames
+    assert [piece is long for piece in frame.pieces] == [False, False, True, False, True]
+    for command in (["MULTI"], ["SET", "unit", long], ["SET", "last", "v"], ["EXEC"]):
+        client(*command)
+    first.close()
+    world = World(machine=first.machine)
+    client = world.client()
+    assert client("MGET", "short", "long", "ttl", "unit", "last") == [b"v", *[long] * 3, b"v"]
+    assert [client("TTL", key) for key in ("long", "ttl")] == [-1, 99]
+    world.close()

@@ -151,12 +151,12 @@ class Batch:
 class Single(Batch):
     """A batch of one change of one key, without a tuple. Nearly all batches are of this kind.
 
-    data: the encoded batch.
+    data: the encoded batch; None for a Put of 1 MiB or more, whose bytes are head_of() and `value`.
     """
 
     __slots__ = ("data", "deadline_ms", "key", "keyspace", "value")
 
-    data: bytes
+    data: bytes | None
     keyspace: int
     key: bytes
     value: bytes
@@ -429,7 +429,7 @@ def changes_of(batch: Batch) -> list[Change]:
 
 
 def encoded(batch: Batch) -> bytes:
-    """Encode any batch, like encode(changes_of(batch)). A Single has its bytes in `data`."""
+    """Encode any batch, like encode(changes_of(batch)). Most Singles have these in `data`."""
     if _COMPILED and type(batch) is Puts:
         found = _encode_puts(batch)
         if found is not None:
@@ -437,6 +437,14 @@ def encoded(batch: Batch) -> bytes:
     if type(batch) is not Batch and type(batch) is Transfer:  # HOT: the first test is cheaper
         return batch.encoding
     return encode(changes_of(batch))
+
+
+def head_of(batch: Put) -> bytes:
+    """The bytes of a Put that come before its value."""
+    key, number = batch.key, _NUMBER.pack(batch.deadline_ms) if batch.deadline_ms else b""
+    size = _SINGLE_SIZE - 4 + len(number) + len(key) + len(batch.value)
+    flags, sizes = _FLAG_NUMBER if number else 0, (len(key), len(batch.value))
+    return _SINGLE.pack(size, 1, PUT, batch.keyspace, TYPE_STRING, flags, *sizes) + number + key
 
 
 def encode(changes: Sequence[Change]) -> bytes:
@@ -526,8 +534,8 @@ def _written(changes: Sequence[Change], size: int) -> bytes:
 
 def _encode_one(
     kind: int, keyspace: int, type_: int, key: bytes, value: bytes, number: int
-) -> bytes:
-    """encode() of one change, without the tuple.
+) -> bytes | None:
+    """encode() of one change, without the tuple; None for a long PUT, which is slow to copy.
 
     Hot: 0.10 us with a value of 100 bytes, where a struct and two sums took 0.45.
     """
@@ -536,7 +544,7 @@ def _encode_one(
         flags, head_size = _FLAG_NUMBER, _SINGLE_SIZE + _NUMBER_SIZE
     key_size, value_size = len(key), len(value)
     size = head_size - 4 + key_size + value_size
-    if _COMPILED and keyspace >> 8 == 0 and size < _LONGEST:
+    if _COMPILED and keyspace >> 8 == 0 and size < 2**20:
         put_u32(_HEAD, 0, size)
         put_u32(_HEAD, 4, 1)
         put_u32(_HEAD, _BATCH_SIZE, kind | keyspace << 8 | type_ << 16 | flags << 24)
@@ -544,6 +552,8 @@ def _encode_one(
         put_u32(_HEAD, _BATCH_SIZE + 8, value_size)
         put_u64(_HEAD, _SINGLE_SIZE, number)  # beyond head_size, and so ignored, if it is 0
         return headed(_HEAD, head_size, key, value)
+    if value_size >= 2**20 and kind == _PUT:
+        return None
     head = _SINGLE.pack(size, 1, kind, keyspace, type_, flags, key_size, value_size)
     if number:
         head += _NUMBER.pack(number)

@@ -13,6 +13,9 @@ from __future__ import annotations
 
 from io import BytesIO
 
+_LONG_BYTES = 2 << 20
+_RESERVED_BYTES = 64 << 20  # malloc maps a buffer this large, and later grows it without a copy
+
 
 class PartialBytes:
     """An incomplete byte string. Call fill() until `missing` is 0, then take()."""
@@ -31,8 +34,10 @@ class PartialBytes:
     def fill(self, data: bytes, at: int) -> int:
         """Copy the missing bytes from data[at:], as far as they go; return the index after them."""
         stop = min(at + self.missing, len(data))
-        self._bytes.write(memoryview(data)[at:stop])
-        self.missing -= stop - at
+        written = self._bytes.write(memoryview(data)[at:stop])
+        self.missing -= written
+        if self.missing > _LONG_BYTES and self.received - written < _LONG_BYTES <= self.received:
+            self._reserve()
         return stop
 
     def take(self) -> bytes:
@@ -47,3 +52,12 @@ class PartialBytes:
             return None
         self._bytes.truncate(size)
         return self.take()
+
+    def _reserve(self) -> None:
+        """Move to a buffer with room for the rest, because growing one copies it in a long step.
+
+        That takes address space. bytes(n) maps no page yet, and BytesIO does not copy it.
+        """
+        begun = self._bytes.getvalue()
+        self._bytes = BytesIO(bytes(min(len(begun) + self.missing, _RESERVED_BYTES)))
+        self._bytes.write(begun)

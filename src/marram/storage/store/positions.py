@@ -97,6 +97,13 @@ class LogPositions:
         group.last = self.last = sequence
         return sequence
 
+    def append_rest(self, data: bytes) -> None:
+        """Complete the batch of which append() has just been given the beginning."""
+        frame = self.open.frames[-1]
+        frame.pieces.append(data)
+        frame.size_bytes += len(data)
+        self.open.size_bytes += len(data)
+
     def append_part(self, unit: Unit, data: bytes) -> int:
         """Add an encoded batch to a unit; return the one sequence number of all its parts."""
         group, frame = self.open, unit.frame

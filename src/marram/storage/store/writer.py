@@ -29,7 +29,16 @@ from contextlib import suppress
 from marram.compiled import state
 from marram.errors import ReadOnly, Reentered, StoreFull
 from marram.foundation.arguments import LOCK_WAIT_S
-from marram.foundation.coding.batch import Batch, Put, Single, adds_data, clears, encoded, largest
+from marram.foundation.coding.batch import (
+    Batch,
+    Put,
+    Single,
+    adds_data,
+    clears,
+    encoded,
+    head_of,
+    largest,
+)
 from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.light import TYPE_CHECKING, Protocol
@@ -154,10 +163,16 @@ class Writer:
                 data = batch.data if isinstance(batch, Single) else encoded(batch)
                 if type(batch) is not Put:
                     self._need_memory(self.engine.prepare(batch), batch)
-                end = self.group_commit.log.end + self.positions.open.size_bytes + len(data)
-                if end > self.group_commit.log.roomy_until or self.positions.in_flight is not None:
-                    self.reserve(len(data), batch)
-                sequence = self._number_and_apply(batch, data)
+                if data is None:
+                    sequence = self._write_long(batch)  # type: ignore[arg-type]
+                else:
+                    end = self.group_commit.log.end + self.positions.open.size_bytes + len(data)
+                    if (
+                        end > self.group_commit.log.roomy_until
+                        or self.positions.in_flight is not None
+                    ):
+                        self.reserve(len(data), batch)
+                    sequence = self._number_and_apply(batch, data)
             finally:
                 self._is_applying = False
             if self._is_limited and self.eviction.planned:
@@ -201,6 +216,20 @@ class Writer:
             self.positions.mark(batch, False)
             self.engine.apply(batch, sequence)
         except BaseException as error:  # the batch may be half numbered or half applied
+            self.group_commit.fail(error)
+            raise
+        return sequence
+
+    def _write_long(self, batch: Put) -> int:
+        """Steps 2 to 4 for a long value. An event loop does not copy it: that takes 1 ms a MB."""
+        head, value = head_of(batch), batch.value
+        self.reserve(len(head) + len(value), batch)
+        if self.may_block or self._unit is not None:
+            return self._number_and_apply(batch, head + value)
+        try:
+            sequence = self._number_and_apply(batch, head)
+            self.positions.append_rest(value)
+        except BaseException as error:  # the group may have half a batch
             self.group_commit.fail(error)
             raise
         return sequence
