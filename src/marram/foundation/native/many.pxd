@@ -11,8 +11,8 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from libc.stdint cimport uint32_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memmove
-from posix.mman cimport MADV_DONTNEED, madvise
 
+from marram.foundation.native.freeing cimport drop_pages
 from marram.foundation.native.items cimport fetch_line
 from marram.foundation.native.pieces cimport Seen, byte, needs, see, sized, write
 from marram.foundation.native.table cimport hash_of_text
@@ -24,8 +24,6 @@ cdef enum:
     ORDER_KEPT = 512  # elements.ORDERED
     _SLOTS_MIN = 256
     _PAGE_SLOTS = 512  # in the smallest page of memory
-    _PAGE_BYTES = 1 << 16  # a multiple of any page's size
-    _DROPPED_BYTES = 1 << 20
 
 
 cdef struct Slot:  # of the hash table
@@ -144,18 +142,6 @@ cdef inline void free_elements(Large* large, uint32_t start, uint32_t stop) noex
     cdef uint32_t at
     for at in range(start, stop):
         PyMem_Free(large.elements[at])
-
-
-cdef inline void drop_pages(void* memory, size_t size) noexcept nogil:
-    """Give the pages of memory that is about to be freed back to the kernel, a few at a time.
-
-    free() would drop all at once, and hold locks of malloc and of the kernel that the other threads
-    need, too. That takes 10 ms for 60 MB.
-    """
-    cdef size_t at = (<size_t>memory // _PAGE_BYTES + 1) * _PAGE_BYTES
-    while at + _DROPPED_BYTES <= <size_t>memory + size:
-        madvise(<void*>at, _DROPPED_BYTES, MADV_DONTNEED)
-        at += _DROPPED_BYTES
 
 
 cdef inline void free_large(Large* large) noexcept nogil:

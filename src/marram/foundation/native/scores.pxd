@@ -6,9 +6,10 @@
 # Threading: under the store's lock.
 
 from libc.stdint cimport uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, qsort
+from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memmove
 
+from marram.foundation.native.freeing cimport free_blocks
 from marram.foundation.native.pieces cimport Seen, byte, see, sized
 
 cdef enum:
@@ -174,20 +175,14 @@ cdef inline void take_out(Order* order, double score, byte* element) noexcept no
     memmove(run, run + 1, (order.count - at) * sizeof(Run))
 
 
-cdef inline int _by_address(const void* one, const void* other) noexcept nogil:
-    cdef size_t first = <size_t>(<Run*>one).members, second = <size_t>(<Run*>other).members
-    return (first < second) - (first > second)
-
-
 cdef inline void free_order(Order* order) noexcept nogil:
     cdef size_t at
     if order is NULL:
         return
-    # From the highest address down, so that malloc shrinks its heap in small steps, and not in one.
-    if order.count > 1:
-        qsort(order.runs, order.count, sizeof(Run), _by_address)
-    for at in range(order.count):
-        free(order.runs[at].members)
+    for at in range(order.count):  # the array of runs becomes one of their addresses
+        memcpy(<size_t*>order.runs + at, &order.runs[at].members, sizeof(size_t))
+    if order.count:
+        free_blocks(<size_t*>order.runs, order.count)
     free(order.runs)
     free(order)
 
