@@ -63,6 +63,7 @@ except ModuleNotFoundError as error:  # Windows
 T = TypeVar("T")
 
 # How often to try a lock that is taken although the kernel lists no holder for it.
+_REST_S, _REST_EVERY_S = 0.0003, 0.002  # see pause()
 _LOCK_TRIES = 10
 
 
@@ -221,6 +222,8 @@ class PosixEnv:
     """
 
     __slots__ = ("_directories",)
+
+    _rest_at = 0.0  # when a background thread of this process makes the next long pause
 
     def __init__(self, directories: tuple[_Directory, ...] = ()) -> None:
         self._directories = directories
@@ -413,7 +416,13 @@ class PosixEnv:
         )  # a method would be one more frame of the interpreter
 
     def pause(self) -> None:
-        time.sleep(0)  # drops the GIL, for 60 us; a waiting thread takes it
+        # sleep(0) drops the GIL for 60 us. A waiting thread on an idle core can take longer to wake
+        # up, and each drop restarts its switch interval: it has missed the GIL for 30 ms in a row.
+        if time.monotonic() < PosixEnv._rest_at or threading.get_ident() not in own_threads:
+            time.sleep(0)
+        else:
+            time.sleep(_REST_S)
+            PosixEnv._rest_at = time.monotonic() + _REST_EVERY_S
 
     def wait(self, seconds: float) -> None:
         time.sleep(seconds)
