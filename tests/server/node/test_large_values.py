@@ -9,7 +9,9 @@ import pytest
 
 from marram import compiled
 from marram.foundation.coding import live
+from marram.foundation.coding.collections import List
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES
+from marram.foundation.coding.streams import Stream
 from marram.foundation.native.elements import unfreed
 from marram.foundation.protocol.replies import OK, ErrorReply, loose
 from marram.server.node.deferred import Deferred
@@ -198,6 +200,37 @@ def test_a_deleted_collection_is_freed_in_the_background(world: World, client: C
     world.node.tick()
     world.settle()
     assert unfreed() == 0
+    world.node.close()
+
+
+@pytest.mark.skipif(compiled.state() != "compiled", reason="the fallback frees at once")
+@pytest.mark.parametrize("kind", [List, Stream])
+def test_a_list_or_stream_is_freed_in_the_background_but_not_what_a_copy_shares(
+    world: World, kind: Any
+) -> None:
+    def filled(byte: bytes) -> Any:
+        made = kind(0)
+        for number in range(1, 400):
+            if kind is List:
+                made.push(byte * 5000, False)
+            else:
+                made.add([number.to_bytes(16), b"field", byte * 5000])
+        return made
+
+    def check_freed_later() -> None:
+        assert unfreed()
+        world.node.tick()
+        world.settle()
+        assert not unfreed()
+
+    world.node.tick()
+    world.settle()
+    copy = filled(b"a").copy(1)
+    check_freed_later()
+    other = filled(b"b")  # in the memory that was freed, if any was
+    assert bytes(copy) == bytes(other).replace(b"b" * 5000, b"a" * 5000)
+    del copy
+    check_freed_later()
     world.node.close()
 
 

@@ -45,12 +45,17 @@ cdef inline byte* own_block(byte* block, size_t room) except NULL:
     return made
 
 
+cdef inline byte* given_up(byte* block, size_t room) noexcept:
+    """Give a block up. Return it if that was its last owner, which has to free it; or else NULL."""
+    if not is_shared(block, room):
+        return block
+    write_u32(block + room, u32_at(block + room) - 1)
+    return NULL
+
+
 cdef inline void release_block(byte* block, size_t room) noexcept:
     """Give a block up. Its last owner frees it."""
-    if is_shared(block, room):
-        write_u32(block + room, u32_at(block + room) - 1)
-    else:
-        free(block)
+    free(given_up(block, room))
 
 
 cdef inline byte* _copy_of(const byte* block, size_t room) except NULL:

@@ -86,7 +86,7 @@ def read_items(steps: bytes, at: int, count: int) -> tuple[list[bytes], int]:
 def defer_freeing(is_deferred: bool) -> None:
     """Promise to call free_some() whenever unfreed() is not 0, or take one such promise back.
 
-    While there is a promise, a large Table that loses its last reference takes O(1) to drop.
+    While there is a promise, a large collection that loses its last reference is quick to drop.
     The fallback always frees at once.
     """
 
@@ -96,13 +96,17 @@ def free_later(data: bytes) -> bytes:
     return data
 
 
+def discard_blocks(addresses: list[int]) -> None:
+    """Free the blocks of a large list or stream, or leave that to free_some(). Only compiled."""
+
+
 def unfreed() -> int:
-    """About how many elements and long values wait for free_some(); 0 only if none does."""
+    """About how much work waits for free_some(), in elements; 0 only if there is none."""
     return 0
 
 
 def free_some() -> bool:
-    """Free some thousand elements or one long value, on any thread; False if there were none."""
+    """Do some of it, on any thread, and keep the GIL only briefly; False if there was none."""
     return False
 
 

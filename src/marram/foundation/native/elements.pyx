@@ -17,7 +17,6 @@
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_Next
 from cpython.mem cimport PyMem_Free
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_DECREF, Py_INCREF
@@ -27,9 +26,10 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memmove
 
 from marram.foundation.native.bulks cimport Bulks
+from marram.foundation.native.freeing cimport free_listed, free_unused, key_of_unused
 from marram.foundation.native.items cimport fetch_line
 from marram.foundation.native.many cimport (
-    ORDER_KEPT, Large, Slot, add, drop, drop_pages, fetch_last, fetch_slot, free_elements,
+    ORDER_KEPT, Large, Slot, add, drop, fetch_last, fetch_slot, free_elements,
     free_large, hash_of, new_element, new_large, resize, slot_of, touch_slots,
 )
 from marram.foundation.native.pieces cimport (
@@ -56,6 +56,7 @@ cdef size_t _PIECE_BYTES = 8192
 cdef enum:
     _FREED_AT_ONCE = 8192  # elements
     _UNFREED_MAX = 1 << 24  # elements; beyond that, free_some() has fallen behind
+    _BLOCK_LISTS_MAX = 16  # likewise, lists and streams
     _LONG_BYTES = 8 << 20  # freeing so many takes a millisecond
     _AHEAD = 8  # how many elements a loop over all of them prefetches
 
@@ -717,6 +718,7 @@ cdef Unfreed* _unfreed = NULL  # a stack
 cdef size_t _unfreed_count = 0
 cdef int _freers = 0
 cdef dict _long = {}  # what free_later() was given, by id()
+cdef list _blocks = []  # what discard_blocks() was given
 
 
 def defer_freeing(bint is_deferred):
@@ -732,19 +734,16 @@ def free_later(bytes data not None):
     return data
 
 
-cdef PyObject* _unused() noexcept:
-    """The key of a value in _long that nothing else refers to, or NULL."""
-    cdef Py_ssize_t at = 0
-    cdef PyObject* key
-    cdef PyObject* data
-    while PyDict_Next(_long, &at, &key, &data):
-        if Py_REFCNT(data) == 1:
-            return key
-    return NULL
+def discard_blocks(list addresses not None):
+    if _freers > 0 and len(_blocks) < _BLOCK_LISTS_MAX:
+        _blocks.append(addresses)
+    else:
+        for address in addresses:
+            free(<void*><size_t>address)
 
 
 def unfreed():
-    return _unfreed_count + (_unused() is not NULL)
+    return _unfreed_count + len(_blocks) + (key_of_unused(_long) is not NULL)
 
 
 def free_some():
@@ -752,7 +751,7 @@ def free_some():
     cdef Unfreed* top = _unfreed
     cdef uint32_t some
     if top is NULL:
-        return _free_long()
+        return free_listed(_blocks.pop()) if _blocks else free_unused(_long)
     some = min(top.count, <uint32_t>_FREED_AT_ONCE)
     top.count -= some
     _unfreed_count -= some
@@ -763,19 +762,6 @@ def free_some():
             free_large(top.large)
             free_order(top.order)
             free(top)
-    return True
-
-
-cdef bint _free_long() except -1:
-    """Free one of the long values, its pages without the GIL; return whether there was one."""
-    cdef PyObject* key = _unused()
-    if key is NULL:
-        return False
-    data = _long.pop(<object>key)
-    cdef char* start = PyBytes_AS_STRING(data)
-    cdef size_t size = PyBytes_GET_SIZE(data)
-    with nogil:
-        drop_pages(start, size)
     return True
 
 

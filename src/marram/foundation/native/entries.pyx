@@ -7,14 +7,17 @@ from libc.stdlib cimport free
 from libc.string cimport memmove
 
 from marram.foundation.native.blocks cimport (
-    is_shared, own_block, release_block, resized_block, share_block,
+    given_up, is_shared, own_block, release_block, resized_block, share_block,
 )
 from marram.foundation.native.bulks cimport Bulks, bulks_of
 from marram.foundation.native.entry cimport (
     STEP_BYTES, Entry, Id, Piece, Text, entries_of, get_number, has_names, id_bytes, is_less,
     most_bytes, put_item, put_number, read_entry, read_id, show_entry, weight_of, write_step,
 )
+from marram.foundation.native.freeing cimport FEW_BLOCKS
 from marram.foundation.native.pieces cimport byte, sized
+
+from marram.foundation.native.elements import discard_blocks
 
 cdef enum:
     _PIECE_BYTES = 4096  # the limit for a piece that has more than one entry
@@ -25,8 +28,14 @@ cdef enum:
 cdef class Entries(Collection):
     def __dealloc__(self):
         cdef size_t at
-        for at in range(self._first, self._end):
-            release_block(self._pieces[at].memory, self._pieces[at].room)
+        if self._end - self._first > FEW_BLOCKS:
+            discard_blocks([
+                <size_t>given_up(self._pieces[at].memory, self._pieces[at].room)
+                for at in range(self._first, self._end)
+            ])
+        else:
+            for at in range(self._first, self._end):
+                release_block(self._pieces[at].memory, self._pieces[at].room)
         free(self._pieces)
 
     cpdef Py_ssize_t count(self) except -1:

@@ -3,10 +3,18 @@
 # dropped first, a few at a time.
 #
 # Not here: which memory is freed in the background (elements.pyx).
-# Threading: any thread, also without the GIL.
+# Threading: any thread.
 
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from cpython.dict cimport PyDict_Next
+from cpython.object cimport PyObject
 from libc.stdlib cimport free, qsort, realloc
 from posix.mman cimport MADV_DONTNEED, madvise
+
+from marram.foundation.native.pieces cimport sized
+
+cdef extern from "Python.h":
+    Py_ssize_t Py_REFCNT(PyObject* it) noexcept
 
 cdef enum:
     _PAGE_BYTES = 1 << 16  # a multiple of any page's size
@@ -49,3 +57,40 @@ cdef inline void free_blocks(size_t* addresses, size_t count) noexcept nogil:
         if joined is not NULL:
             drop_pages(joined, size)
         free(<void*>first if joined is NULL else joined)
+
+
+cdef inline bint free_listed(list blocks) except -1:
+    """free_blocks() of a list of addresses, without the GIL. An address of 0 is skipped."""
+    cdef size_t* addresses = <size_t*>sized(NULL, (len(blocks) + 1) * sizeof(size_t))
+    cdef size_t address, count = 0
+    for address in blocks:
+        addresses[count] = address
+        count += address != 0
+    with nogil:
+        free_blocks(addresses, count)
+        free(addresses)
+    return True
+
+
+cdef inline PyObject* key_of_unused(dict values) noexcept:
+    """The key of a value that nothing but the dict refers to, or NULL."""
+    cdef Py_ssize_t at = 0
+    cdef PyObject* key
+    cdef PyObject* data
+    while PyDict_Next(values, &at, &key, &data):
+        if Py_REFCNT(data) == 1:
+            return key
+    return NULL
+
+
+cdef inline bint free_unused(dict values) except -1:
+    """Free one such value, which is bytes, its pages without the GIL; False if there was none."""
+    cdef PyObject* key = key_of_unused(values)
+    if key is NULL:
+        return False
+    data = values.pop(<object>key)
+    cdef char* start = PyBytes_AS_STRING(data)
+    cdef size_t size = PyBytes_GET_SIZE(data)
+    with nogil:
+        drop_pages(start, size)
+    return True

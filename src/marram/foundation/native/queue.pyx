@@ -9,9 +9,14 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset
 
-from marram.foundation.native.blocks cimport own_block, release_block, resized_block, share_block
+from marram.foundation.native.blocks cimport (
+    given_up, own_block, release_block, resized_block, share_block,
+)
 from marram.foundation.native.bulks cimport Bulks, bulk_size, bulks_of, put_bulk
+from marram.foundation.native.freeing cimport FEW_BLOCKS
 from marram.foundation.native.pieces cimport byte, sized, write_u32
+
+from marram.foundation.native.elements import discard_blocks
 
 cdef uint32_t _PIECE_BYTES = 8192  # the limit for a piece that has more than one element
 
@@ -125,8 +130,14 @@ cdef bytes _written(Queue queue, Py_ssize_t start, Py_ssize_t count, bint is_rep
 cdef class Queue(Collection):
     def __dealloc__(self):
         cdef size_t at
-        for at in range(self._first, self._end):
-            release_block(self._pieces[at].memory, self._pieces[at].room)
+        if self._end - self._first > FEW_BLOCKS:
+            discard_blocks([
+                <size_t>given_up(self._pieces[at].memory, self._pieces[at].room)
+                for at in range(self._first, self._end)
+            ])
+        else:
+            for at in range(self._first, self._end):
+                release_block(self._pieces[at].memory, self._pieces[at].room)
         free(self._pieces)
 
     def __len__(self):
