@@ -125,6 +125,7 @@ def test_every_snapshot_and_the_feed_agree_with_a_dict(db, monkeypatch, recent):
     events, replayed = list(db.watch(after=begin, timeout=0)), {}
     for snapshot, state in past:
         assert snapshot.get_many(keys) == [state.get(key) for key in keys]
+        assert [snapshot.get(key) for key in keys] == [state.get(key) for key in keys]
         for reverse in (False, True):
             rows = [row for rows in snapshot.scan_chunks(reverse=reverse, chunk=2) for row in rows]
             assert rows == sorted(state.items(), reverse=reverse)

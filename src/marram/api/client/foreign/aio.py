@@ -33,7 +33,7 @@ from marram.api.client.calls import (
 )
 from marram.api.client.foreign import ENGINES, is_postgres
 from marram.api.client.foreign.engine import Commit, Engine, Row
-from marram.api.client.foreign.keys import Changes, Keys, Pages, View, has_room, value_of
+from marram.api.client.foreign.keys import Changes, Keys, OnePage, Pages, View, has_room, value_of
 from marram.api.client.foreign.postgres_url import parse_postgres_url
 from marram.api.client.foreign.url import ForeignTarget, parse_foreign_url
 from marram.api.client.foreign.views import (
@@ -47,7 +47,7 @@ from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.conditional import Outcome, checked_steps, checked_values
 from marram.api.handles.loading import Portion
-from marram.api.handles.opening import Opening, ScanArguments
+from marram.api.handles.opening import Chunks, Opening, ScanArguments
 from marram.api.handles.watch import parse_after
 from marram.api.recipes.counting import added
 from marram.api.recipes.jobs import JobSteps
@@ -157,12 +157,12 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         at_least: every read sees the newest state, so this only raises Behind if the position is
         not one of this engine's.
         """
-        key, keys = to_bytes(key, "key"), self._keys
-        if key and at_least is None:
-            value = await keys.engine.value(keys.prefix + key)
-            return default if value is None else value
-        position, (row,) = await keys.read([key])
-        _check_reached(position, at_least)
+        key = to_bytes(key, "key")
+        if at_least is None:
+            row = await self._keys.row(key)
+        else:
+            position, (row,) = await self._keys.read([key])
+            _check_reached(position, at_least)
         return default if row is None else row.value
 
     async def put(
@@ -241,7 +241,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         if ttl is not None:
             check_seconds(ttl, "ttl")
         while True:
-            (row,) = (await keys.read([key])).rows
+            row = await keys.row(key)
             if row is None and not create:
                 raise NotFound(repr(key))
             count = added(value_of(row), by)
@@ -257,7 +257,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     async def ttl(self, key: bytes) -> float | None:
         """Return the seconds until `key` expires, or None if it never does. Raises NotFound."""
         self._keys.need("ttl")
-        (row,) = (await self._keys.read([checked_key(key)])).rows
+        row = await self._keys.row(checked_key(key))
         if row is not None and not row.lease:
             return None
         left_s = None if row is None else await self._keys.engine.left_s(row.lease)
@@ -569,8 +569,11 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         if acks and checked_acks(acks).replicas:
             self._refuse("acks")
 
-    def _chunks(self, wanted: ScanArguments, at_least: Position | None) -> _Reached:
-        return _Reached(Pages(self._keys, Slices(*wanted), view := View()), view, at_least)
+    def _chunks(self, wanted: ScanArguments, at_least: Position | None) -> Chunks:
+        slices = Slices(*wanted)
+        if at_least is None and slices.left == slices.wanted:
+            return OnePage(self._keys, slices)
+        return _Reached(Pages(self._keys, slices, view := View()), view, at_least)
 
     async def _modify(
         self, key: bytes, change: Callable[[Row | None], Changes | None]
@@ -582,7 +585,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         """
         key = checked_key(key)
         while True:
-            (row,) = (await self._keys.read([key])).rows
+            row = await self._keys.row(key)
             changes = change(row)
             if changes is None:
                 return row, False

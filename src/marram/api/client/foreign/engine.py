@@ -134,7 +134,7 @@ class Engine(Protocol):
     the state after the commit with that sequence; 0 selects the newest.
 
     Every method may raise ConnectionLost, Closed, and ServerError for a refusal that has no class
-    of its own.
+    of its own. An engine overrides the methods that have a body if it can do less work for them.
     """
 
     name: str
@@ -144,14 +144,17 @@ class Engine(Protocol):
     job_steps: JobSteps | None = None
     """Its own way to take and complete a queue's jobs, if that is quicker than transactions."""
 
+    async def position(self) -> Position:
+        """Return the newest position."""
+        return (await self.read([b"\0"])).at
+
     async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
         """Read keys by name. Raises LogGone if the state at `at` is no longer kept."""
         ...
 
-    async def value(self, key: bytes) -> bytes | None:
-        """Return the newest value of a key. An engine overrides this if it can read less."""
-        (row,) = (await self.read([key])).rows
-        return None if row is None else row.value
+    async def row(self, key: bytes, at: int = 0) -> Row | None:
+        """As read(), for one key and without the position."""
+        return (await self.read([key], at)).rows[0]
 
     async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
         """Return at most `limit` rows in key order. Raises as read()."""
@@ -160,9 +163,13 @@ class Engine(Protocol):
     async def pairs(
         self, within: Range, limit: int, *, reverse: bool = False, at: int = 0
     ) -> Pairs:
-        """As scan(). An engine overrides this if it can read less."""
+        """As scan(), with only keys and values."""
         page = await self.scan(within, limit, reverse=reverse, at=at)
         return Pairs(page.at, [row[:2] for row in page.rows], page.more)
+
+    async def first(self, within: Range, limit: int, reverse: bool) -> list[tuple[bytes, bytes]]:
+        """Return the rows of pairs() at the newest position."""
+        return (await self.pairs(within, limit, reverse=reverse)).rows
 
     async def count(self, within: Range) -> Count:
         """Count the keys in a range."""
@@ -184,7 +191,7 @@ class Engine(Protocol):
         ...
 
     async def put(self, puts: Sequence[Put]) -> None:
-        """As commit(), for one or more puts alone. An engine overrides this if that is quicker."""
+        """As commit(), for one or more puts alone."""
         await self.commit(Commit(puts))
 
     async def grant(self, ttl_ms: int) -> int:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import starmap
 from typing import Final
 
 from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_value
@@ -22,6 +23,7 @@ from marram.api.client.foreign.engine import (
     Found,
     Page,
     Pairs,
+    Put,
     Range,
     Row,
 )
@@ -61,7 +63,7 @@ class Keys:
 
     async def position(self) -> Position:
         """Return the newest position."""
-        return (await self.read([b"\0"])).at
+        return await self.engine.position()
 
     async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
         """Engine.read() for this handle's keys. The empty key is always missing."""
@@ -70,6 +72,12 @@ class Keys:
         found = await self.engine.read([self.prefix + key for key in keys if key], at)
         rows = iter(found.rows)
         return Found(found.at, [next(rows) if key else None for key in keys])
+
+    async def row(self, key: bytes, at: int = 0) -> Row | None:
+        """Engine.row() for this handle's key."""
+        if not key:
+            return (await self.read([key], at)).rows[0]
+        return await self.engine.row(self.prefix + key, at)
 
     async def scan(
         self, slices: Slices, low: bytes, limit: int, at: int, changed: dict[bytes, int] | None
@@ -108,31 +116,28 @@ class Keys:
         since: int = 0,
     ) -> int:
         """Engine.commit(). A ttl counts from now. A key that keeps its ttl counts as read."""
-        kept: dict[bytes, int] = {}  # their leases
-        if keys := [key for key, (_, ttl_ms) in changes.puts.items() if ttl_ms == _KEEP]:
-            rows = dict(zip(keys, (await self.read(keys)).rows, strict=True))
-            kept = {key: row.lease if row else 0 for key, row in rows.items()}
-            seen = {key: row.changed if row else 0 for key, row in rows.items()}
-            unchanged = {**seen, **(unchanged or {})}
-        leases = {0: 0}
-        for ttl_ms in {ttl_ms for _, ttl_ms in changes.puts.values()} - {0, _KEEP}:
-            leases[ttl_ms] = await self.lease(ttl_ms)
-        return await self.engine.commit(
-            Commit(
-                puts=[
-                    (self.prefix + key, value, kept[key] if ttl_ms == _KEEP else leases[ttl_ms])
-                    for key, (value, ttl_ms) in changes.puts.items()
-                ],
-                deletes=self._ranges(changes.deletes()),
-                unchanged={self.prefix + key: at for key, at in (unchanged or {}).items() if key},
-                quiet=self._ranges(quiet),
-                since=since,
-            )
-        )
+        prefix, leases = self.prefix, {0: 0, _KEEP: 0}
+        checks = {prefix + key: at for key, at in unchanged.items() if key} if unchanged else {}
+        puts: list[Put] = []
+        kept: list[int] = []  # the indexes of the puts that keep their ttl
+        for key, (value, ttl_ms) in changes.puts.items():
+            if ttl_ms == _KEEP:
+                kept.append(len(puts))
+            elif ttl_ms not in leases:
+                leases[ttl_ms] = await self.lease(ttl_ms)
+            puts.append((prefix + key, value, leases[ttl_ms]))
+        if kept:
+            found = await self.engine.read([puts[at][0] for at in kept])
+            for at, row in zip(kept, found.rows, strict=True):
+                key, value, _ = puts[at]
+                puts[at] = key, value, row.lease if row else 0
+                checks.setdefault(key, row.changed if row else 0)
+        deletes, quiet = self._ranges(changes.deletes()), quiet and self._ranges(quiet)
+        return await self.engine.commit(Commit(puts, deletes, checks, quiet, since))
 
     def _ranges(self, ranges: Iterable[Range]) -> list[Range]:
         """Convert ranges for the engine, and leave out the empty ones."""
-        return [within for within in (self.within(*each) for each in ranges) if has_room(within)]
+        return [*filter(has_room, starmap(self.within, ranges))]
 
 
 def has_room(within: Range) -> bool:
@@ -229,6 +234,28 @@ class View:
         if self.is_closed:
             raise InvalidArgument("the snapshot is closed")
         return 0 if self.position is None else self.position.sequence
+
+
+class OnePage:
+    """A scan of the newest state whose limit fits into one chunk. It needs no position."""
+
+    __slots__ = ("_keys", "_slices")
+
+    def __init__(self, keys: Keys, slices: Slices) -> None:
+        self._keys = keys
+        self._slices = slices
+
+    async def fetch(self) -> list[Pair] | None:
+        """The only chunk; then None."""
+        keys, slices = self._keys, self._slices
+        if slices.done or not has_room(within := keys.within(slices.low, slices.high)):
+            return None
+        rows, bare = (
+            await keys.engine.first(within, slices.wanted, slices.reverse),
+            len(keys.prefix),
+        )
+        slices.done = True
+        return [(key[bare:], value) for key, value in rows] if bare else rows
 
 
 class Pages:

@@ -38,7 +38,7 @@ from marram.api.client.foreign.engine import (
 )
 from marram.api.client.foreign.postgres_connection import Statement, rows_of
 from marram.api.client.foreign.postgres_feed import Listener, PostgresFeed, check_kept
-from marram.api.client.foreign.postgres_group import LOCK, GroupCommit, putting
+from marram.api.client.foreign.postgres_group import LOCK, GroupCommit
 from marram.api.client.foreign.postgres_jobs import PostgresJobs
 from marram.api.client.foreign.postgres_pool import Pool
 from marram.api.client.foreign.postgres_sql import bigint, bigints, byteas
@@ -88,16 +88,12 @@ class PostgresEngine(Engine):
         self._now_ns = posix_env().monotonic_ns
         self._upkeep_at_ns = 0
 
+    async def position(self) -> Position:
+        return _position((await self._pool.run((sql.POSITION, ())))[0])
+
     async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
-        if len(keys) == 1:
-            (result,) = await self._pool.run((sql.GET, keys))
-            position, value = _position(result), result.get_value(0, 2)
-            rows: list[Row | None] = [None]
-            if value is not None:
-                rows[0] = _row((keys[0], value, _number(result, 3), _number(result, 4)))
-        else:
-            position, found = await self._rows(sql.GET_MANY, [byteas(keys)])
-            rows = _in_order(keys, found)
+        position, found = await self._rows(sql.GET_MANY, [byteas(keys)])
+        rows = _in_order(keys, found)
         if not at or at >= position.sequence:
             return Found(position, rows)
         known = [row for row in rows if row is not None and row.changed <= at]
@@ -107,9 +103,15 @@ class PostgresEngine(Engine):
             rows = _in_order(keys, known + replaced)
         return Found(position, rows)
 
-    async def value(self, key: bytes) -> bytes | None:
-        (result,) = await self._pool.run((sql.VALUE, (key,)))
-        return result.get_value(0, 0) if result.ntuples else None
+    async def row(self, key: bytes, at: int = 0) -> Row | None:
+        (result,) = await self._pool.run((sql.GET_SINCE if at else sql.GET, (key,)))
+        if not result.ntuples:
+            return None
+        value, since = result.get_value(0, 0), _number(result, 1)
+        if not at or since <= at:
+            return None if value is None else _row((key, value, since, _number(result, 2)))
+        _, replaced = await self._rows(sql.GET_PAST, [byteas([key]), bigint(at)], at)
+        return replaced[0] if replaced else None
 
     async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
         return Page(*await self._scan(within, limit, reverse, at, is_bare=False))
@@ -118,6 +120,10 @@ class PostgresEngine(Engine):
         self, within: Range, limit: int, *, reverse: bool = False, at: int = 0
     ) -> Pairs:
         return Pairs(*await self._scan(within, limit, reverse, at, is_bare=True))
+
+    async def first(self, within: Range, limit: int, reverse: bool) -> list[tuple[bytes, bytes]]:
+        query = sql.LAST if reverse else sql.FIRST, (*_bounds(within), bigint(limit))
+        return rows_of((await self._pool.run(query))[0])
 
     async def count(self, within: Range) -> Count:
         (result,) = await self._pool.run((sql.COUNT, _bounds(within)))
@@ -129,18 +135,22 @@ class PostgresEngine(Engine):
         return _position(result) if result.get_value(0, 3) is None else None
 
     async def commit(self, commit: Commit) -> int:
-        if commit.puts and not (commit.deletes or commit.unchanged or commit.quiet):
-            await self.put(commit.puts)
+        puts, deletes, unchanged, quiet, _ = commit
+        only_puts = puts and not deletes and not quiet
+        if only_puts and not unchanged:
+            await self.put(puts)
             return 0
-        _check_size(commit.puts)
-        result = await self._commit(_statement(commit))
-        if not result.ntuples:
-            raise Conflict("something that was read has changed or expired since")
-        return _number(result, 0)
+        _check_size(puts)
+        if only_puts and len(puts) <= sql.FEW_PUTS and len(unchanged) <= sql.FEW_CHECKS:
+            if (await self._commit(sql.putting(puts, unchanged.items()))).command_tuples:
+                return 0
+        elif (result := await self._commit(_statement(commit))).ntuples:
+            return _number(result, 0)
+        raise Conflict("something that was read has changed or expired since")
 
     async def put(self, puts: Sequence[Put]) -> None:
         _check_size(puts)
-        await self._commit(putting(puts), puts)
+        await self._commit(sql.putting(puts), puts)
 
     async def grant(self, ttl_ms: int) -> int:
         return -ttl_ms

@@ -69,7 +69,7 @@ _REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba
 
 _SYNC: Final = int(pq.ExecStatus.PIPELINE_SYNC)
 _FAILED: Final = int(pq.ExecStatus.FATAL_ERROR)
-_BINARY: Final = [[1] * count for count in range(3 * sql.FEW_PUTS + 1)]
+_BINARY: Final = [[1] * count for count in range(3 * sql.FEW_PUTS + 2 * sql.FEW_CHECKS + 1)]
 
 
 class KeyExists(ServerError):
@@ -182,15 +182,17 @@ class Connection:
 
     async def _results(self) -> list[PGresult]:
         """End the transaction, and wait for the results of what was sent."""
-        libpq, results = self._libpq, []
+        libpq, wait, results = self._libpq, self._socket.wait, []
         libpq.pipeline_sync()
         while libpq.flush():
-            await self._wait(writes=True)
+            if not await wait(self._wait_s, writes=True):
+                raise self._silent()
             libpq.consume_input()
         failure = None
         while True:
             while libpq.is_busy():
-                await self._wait(writes=False)
+                if not await wait(self._wait_s):
+                    raise self._silent()
                 libpq.consume_input()
             result = libpq.get_result()
             if result is None:  # between the results of two statements
@@ -206,9 +208,8 @@ class Connection:
             raise failure
         return results
 
-    async def _wait(self, *, writes: bool) -> None:
-        if not await self._socket.wait(self._wait_s, writes=writes):
-            raise ConnectionLost(f"PostgreSQL has not answered for {self._wait_s:g} s")
+    def _silent(self) -> ConnectionLost:
+        return ConnectionLost(f"PostgreSQL has not answered for {self._wait_s:g} s")
 
     async def _rows(self, text: str, *parameters: bytes) -> list[Any]:
         return rows_of((await self.run([(text, parameters)]))[0])

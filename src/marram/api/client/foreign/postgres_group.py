@@ -28,6 +28,7 @@ from marram.api.client.foreign import postgres_sql as sql
 from marram.api.client.foreign.engine import Put
 from marram.api.client.foreign.postgres_connection import Statement
 from marram.api.client.foreign.postgres_pool import Pool
+from marram.api.client.foreign.postgres_sql import putting
 from marram.api.client.waiting import block_on, until
 from marram.errors import Error, OutcomeUnknown
 from marram.foundation.env import posix_env
@@ -124,16 +125,6 @@ class GroupCommit:
             for run, result in zip(runs, results, strict=True):
                 for each in run:
                     each.result.set_result(result)
-
-
-def putting(puts: Sequence[Put]) -> Statement:
-    """Return the statement of a commit that only puts."""
-    if len(puts) > sql.FEW_PUTS:
-        return sql.put(0), sql.columns(puts)
-    parameters: list[bytes] = []
-    for key, value, lease in puts:
-        parameters += key, value, sql.bigint(lease)
-    return sql.put(len(puts)), parameters
 
 
 def _merged(group: list[_Queued]) -> list[list[_Queued]]:

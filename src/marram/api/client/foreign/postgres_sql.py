@@ -19,7 +19,7 @@ Threading: constants and pure functions.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cache
 from struct import Struct
 from typing import Final
@@ -114,9 +114,15 @@ def _next_change(key: str, after: str) -> str:
 # -- reads of the newest state ---------------------------------------------------------------------
 
 NOW: Final = f"SELECT {_NOW}"
-VALUE: Final = f"SELECT value FROM marram_keys WHERE key = $1::bytea AND {_ONE_ALIVE}"
-GET: Final = f"""SELECT epoch, {_NEWEST}, value, changed, deadline_ms
-    FROM marram_head LEFT JOIN marram_keys ON key = $1::bytea AND {_ONE_ALIVE} WHERE id = 1"""
+POSITION: Final = f"SELECT epoch, {_NEWEST} {_HEAD}"
+GET: Final = f"""SELECT value, changed, deadline_ms FROM marram_keys
+    WHERE key = $1::bytea AND {_ONE_ALIVE}"""
+GET_SINCE: Final = f"""SELECT value, coalesce(changed, {_NEWEST}), deadline_ms
+    FROM (SELECT 1) AS one LEFT JOIN marram_keys ON key = $1::bytea AND {_ONE_ALIVE}"""
+"""Like GET, but a missing key has a row too: NULL, and the sequence at which it is missing."""
+_PAIRS: Final = f"SELECT key, value FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE} ORDER BY key"
+FIRST: Final = f"{_PAIRS} LIMIT $3::bigint"
+LAST: Final = f"{_PAIRS} DESC LIMIT $3::bigint"
 GET_MANY: Final = _with_head(
     f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}"
 )
@@ -195,7 +201,8 @@ ROW_LOCK: Final = "UPDATE marram_head SET layout = layout WHERE id = 1"
 """LOCK where there are no advisory locks. It writes, so that a stale snapshot fails with 40001."""
 
 FEW_PUTS: Final = 8
-"""The most keys that put() takes one by one. Each count is a prepared statement of its own."""
+FEW_CHECKS: Final = 4
+"""The most keys that put() takes one by one. Each pair of counts is a statement of its own."""
 
 _NEXT: Final = f"{_NEWEST} + 1"
 _PUTS: Final = "unnest($1::bytea[], $2::bytea[], $3::bigint[])"
@@ -206,25 +213,37 @@ _NOTE_REMOVED: Final = f"""SELECT key, {_NEXT}, {_CLOCK}, true, value, changed, 
     FROM removed"""
 
 
-def _put(given: str, condition: str = "") -> str:
+def _put(given: str, condition: str) -> str:
     """The part `put` of a statement. A negative lease is a time to live, which starts now."""
     return f"""put AS (INSERT INTO marram_keys
         SELECT name, data, {_NEXT}, CASE WHEN lease < 0 THEN {_CLOCK} - lease ELSE lease END
-        FROM {given} AS given (name, data, lease) {condition} ON CONFLICT (key) DO UPDATE
+        FROM {given} AS given (name, data, lease) WHERE {condition} ON CONFLICT (key) DO UPDATE
         SET value = excluded.value, changed = excluded.changed, deadline_ms = excluded.deadline_ms
         RETURNING key AS name, changed AS sequence)"""
 
 
-@cache
-def put(count: int) -> str:
-    """Return the statement for puts without preconditions; each has a key, a value and a lease.
+def _changed(key: str) -> str:
+    """The sequence of a key's last change; 0 if it is missing."""
+    return f"coalesce((SELECT changed FROM marram_keys WHERE key = {key} AND {_ONE_ALIVE}), 0)"
 
-    count: 0 for three arrays, of any length.
+
+@cache
+def put(count: int, checks: int = 0) -> str:
+    """Return the statement of a commit that deletes nothing. It is much quicker than commit().
+
+    count: how many keys, values and leases the parameters begin with; 0 for three arrays.
+    checks: how many keys follow, each with the sequence of its last change. If one of these is
+    wrong, the statement changes no row.
     """
     rows = ", ".join(
         f"(${at + 1}::bytea, ${at + 2}::bytea, ${at + 3}::bigint)" for at in range(0, 3 * count, 3)
     )
-    return f"WITH {_put(f'(VALUES {rows})' if count else _PUTS)} {_NOTE} {_NOTE_PUT}"
+    unchanged = " AND ".join(
+        f"{_changed(f'${at + 1}::bytea')} = ${at + 2}::bigint"
+        for at in range(3 * count, 3 * count + 2 * checks, 2)
+    )
+    given = f"(VALUES {rows})" if count else _PUTS
+    return f"WITH {_put(given, unchanged or 'true')} {_NOTE} {_NOTE_PUT}"
 
 
 @cache
@@ -242,7 +261,7 @@ def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
 
     parts, history, checks, count = [], [], ["true"], "0::bigint"
     if puts:
-        parts.append(_put(_PUTS, "WHERE EXISTS (SELECT 1 FROM passed)"))
+        parts.append(_put(_PUTS, "EXISTS (SELECT 1 FROM passed)"))
         history.append(_NOTE_PUT)
     if deletes:
         parts.append(f"""removed AS (
@@ -254,8 +273,7 @@ def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
         parts.append(f"noted AS ({_NOTE} {' UNION ALL '.join(history)} RETURNING 1)")
     if unchanged:
         checks.append(f"""NOT EXISTS (SELECT 1 FROM {arrays("bytea", "bigint")} AS seen (name, was)
-            WHERE was <> coalesce(
-                (SELECT changed FROM marram_keys WHERE key = name AND {_ONE_ALIVE}), 0))""")
+            WHERE was <> {_changed("name")})""")
     if quiet:
         ranges, since = arrays("bytea", "bytea"), f"${next(numbers)}::bigint"
         checks.append(f"""(SELECT oldest {_HEAD}) <= {since}
@@ -355,3 +373,18 @@ def columns(puts: Sequence[tuple[bytes, bytes, int]]) -> tuple[bytes, bytes, byt
     """Encode the arrays of the keys, the values and the leases of puts."""
     keys, values, leases = zip(*puts, strict=True)
     return byteas(keys), byteas(values), bigints(leases)
+
+
+def putting(
+    puts: Sequence[tuple[bytes, bytes, int]], unchanged: Collection[tuple[bytes, int]] = ()
+) -> tuple[str, Sequence[bytes]]:
+    """Return put() and its parameters. unchanged: at most FEW_CHECKS, and only beside FEW_PUTS."""
+    if len(puts) > FEW_PUTS:
+        assert not unchanged
+        return put(0), columns(puts)
+    parameters: list[bytes] = []
+    for key, value, lease in puts:
+        parameters += key, value, bigint(lease)
+    for key, sequence in unchanged:
+        parameters += key, bigint(sequence)
+    return put(len(puts), len(unchanged)), parameters

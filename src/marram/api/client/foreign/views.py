@@ -72,8 +72,7 @@ class AsyncForeignSnapshot(AsyncSnapshot):
         self.view.is_closed = True
 
     async def _value(self, key: bytes) -> bytes | None:
-        (value,) = await self.get_many([key])
-        return value
+        return value_of(await self._keys.row(to_bytes(key, "key"), self.view.at))
 
     def _chunks(self, wanted: ScanArguments) -> Pages:
         return Pages(self._keys, Slices(*wanted), self.view)
@@ -147,10 +146,7 @@ class AsyncForeignTransaction(AsyncTransaction):
         if not self._log.read_key(key):
             return self._log.written.newest[key]
         at = self._snapshot.view.at  # raises once the transaction has ended
-        if key in self._fetched:
-            row = self._fetched[key]
-        else:
-            (row,) = (await self._keys.read([key], at)).rows
+        row = self._fetched[key] if key in self._fetched else await self._keys.row(key, at)
         self._shown[key] = 0 if row is None else row.changed
         return value_of(row)
 
