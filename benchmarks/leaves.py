@@ -247,7 +247,7 @@ def log_scan(group: int) -> Callable[[], Callable[[], object]]:
 
     def prepare() -> Callable[[], object]:
         env, header = posix_env(), LogHeader(b"s" * 16, 1, 0, 0, 1)
-        batches = [batch.put_of(None, 0, key, VALUE).data for key in keys()]
+        batches = [batch.encoded(batch.put_of(None, 0, key, VALUE)) for key in keys()]
         with tempfile.TemporaryDirectory(prefix="marram-bench-") as directory:
             log = LogWriter.create(env, directory, header, COUNT * 200)
             for at in range(0, COUNT, group):

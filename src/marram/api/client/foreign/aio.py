@@ -359,7 +359,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         """Set many keys in one atomic batch. The engine may refuse it as too large."""
         self._check_acks(acks)
         keys = self._keys
-        if pairs := dict(pairs_of(items, ttl)):
+        if pairs := dict(iter(pairs_of(items, ttl))):
             lease = 0 if ttl is None else await keys.lease(check_seconds(ttl, "ttl"))
             await keys.engine.put([(keys.prefix + key, pairs[key], lease) for key in pairs])
 
