@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+import time
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -18,7 +20,7 @@ from marram.server import commit
 from marram.server.app import Server
 from marram.server.listeners.resp import HAVE_EPOLL, EpollListener, RespConnection
 from tests.e2e.process import Replies, ServerProcess, command
-from tests.server.serving import Client, serving, wire
+from tests.server.serving import Client, Running, serving, wire
 
 
 class Faulty(RespConnection):
@@ -144,30 +146,44 @@ def test_clients_that_read_slowly_in_a_crowd_lose_no_byte(tmp_path: Path) -> Non
         assert all(client.replies(turns) == [value] * turns for client in clients)
 
 
-@pytest.mark.skipif(not HAVE_EPOLL, reason="there are no turns without epoll")
-@pytest.mark.parametrize(("sync_ns", "groups"), [(10**11, 1), (0, 2)])
-def test_a_write_that_arrives_during_a_turn_shares_its_sync_if_that_takes_long_enough(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sync_ns: int, groups: int
-) -> None:
-    class Relay(RespConnection):
-        def handle_input(self, data: bytes) -> None:
-            if b"early" in data:
-                late.command(b"SET", b"late", b"v")
-            super().handle_input(data)
-
-    def listen(server: Server) -> EpollListener:
-        sock.setblocking(False)
-        make = lambda: Relay(server.clients, RespLimits())  # noqa: E731
-        return EpollListener(sock, make, 10, server._committer, asyncio.get_running_loop())
-
+@pytest.fixture
+def writers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[tuple[Running, Client, Client]]:
+    """A server, and two clients that have been writing at the same time."""
+    if not HAVE_EPOLL:
+        pytest.skip("there are no turns without epoll")
     monkeypatch.setattr(commit, "SHORT_NS", 10**12)
-    with serving(tmp_path) as running, socket.create_server(("127.0.0.1", 0)) as sock:
-        listener, store = running.call(listen), running.server.store
-        with Client(sock.getsockname()) as early, Client(sock.getsockname()) as late:
-            for _ in range(10):  # from then on the loop syncs by itself
-                assert early.ask(b"SET", b"k", b"v") == late.ask(b"SET", b"k", b"v") == OK
-            store.group_commit.figures.recent_sync_ns = sync_ns
-            before = store.positions.group_count
-            assert early.ask(b"SET", b"early", b"v") == late.reply() == OK
-            assert store.positions.group_count - before == groups
-        running.call(lambda _: listener.close())
+    with serving(tmp_path) as running, running.connect() as early, running.connect() as late:
+        assert early.ask(b"PING") == late.ask(b"PING")
+        for _ in range(12):  # from then on the loop syncs by itself
+            running.in_one_turn([(client, wire(b"SET", b"k", b"v")) for client in (early, late)])
+            assert early.reply() == late.reply() == OK
+        running.call(lambda server: server._committer.note_client(None))  # neither is alone
+        yield running, early, late
+
+
+@pytest.mark.parametrize("second", [(b"SET", b"late", b"v"), (b"GET", b"other")])
+def test_a_slow_sync_waits_for_the_other_writer_until_that_writes_or_reads(
+    writers: tuple[Running, Client, Client], second: tuple[bytes, ...]
+) -> None:
+    running, early, late = writers
+    store = running.server.store
+    store.group_commit.figures.recent_sync_ns = 10**11
+    groups, last = store.positions.group_count, store.last
+    early.command(b"SET", b"early", b"v")
+    while store.last == last:
+        time.sleep(0.001)
+    assert store.positions.durable == last
+    assert late.ask(*second) in (OK, None) and early.reply() == OK
+    assert store.positions.group_count == groups + 1
+
+
+def test_a_sync_stops_waiting_for_writers_that_do_not_come(
+    writers: tuple[Running, Client, Client],
+) -> None:
+    running, first, second = writers
+    for _ in range(12):  # one program with two connections
+        assert first.ask(b"SET", b"k", b"v") == second.ask(b"SET", b"k", b"v") == OK
+    running.server.store.group_commit.figures.recent_sync_ns = 10**11
+    assert first.ask(b"SET", b"k", b"v") == second.ask(b"SET", b"k", b"v") == OK

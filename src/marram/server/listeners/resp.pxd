@@ -1,4 +1,5 @@
 cimport cython
+from libc.stdint cimport int64_t
 
 from marram.foundation.native.sockets cimport Polled, SocketBatch, pause, ready, receive, send
 from marram.foundation.protocol.resp cimport RequestParser, encode_into
@@ -17,6 +18,7 @@ cdef Py_ssize_t _FEW
 cdef Py_ssize_t _CROWD
 cdef long long _CLOSE_NS
 cdef int _GATHER_NS
+cdef int _BACKOFF_MAX
 cdef int _CLOSING
 cdef Py_ssize_t _GATHER_BYTES
 cdef Py_ssize_t _OUT_HIGH_BYTES
@@ -110,6 +112,9 @@ cdef class EpollListener:
     cdef long long _round
     cdef long long _round_ns
     cdef Py_ssize_t _round_clients
+    cdef Py_ssize_t _active
+    cdef int _skips
+    cdef int _backoff
     cdef bint _is_crowd
     cdef bint _is_open
     cdef object _epoll
@@ -120,19 +125,26 @@ cdef class EpollListener:
     @cython.locals(transport=EpollTransport)
     cdef bint _serve_only_client(self) except -1
 
-    @cython.locals(committer=Committer, began_ns="long long", now_ns="long long")
+    @cython.locals(transports=list, missing=Py_ssize_t)
     cdef _serve_all(self)
 
-    @cython.locals(transports=list, transport=EpollTransport)
-    cdef list _gather(self, long long now_ns)
+    @cython.locals(
+        committer=Committer, may_wait=bint, left_ns="long long", limit_ns="long long",
+        step_ns="long long", began_ns="long long", transports=list,
+    )
+    cdef _delay_commit(self, Py_ssize_t missing)
 
     @cython.locals(transport=EpollTransport)
-    cdef bint _serve(self, list transports) except -1
+    cdef _count(self, list transports)
+
+    @cython.locals(transport=EpollTransport)
+    cdef _serve(self, list transports)
 
     @cython.locals(connection=RespConnection)
     cdef _answer(self, list connections)
 
-    cdef bint _is_quick(self, long long now_ns) except -1
+    cdef bint _is_quick(self) except -1
+    cdef int64_t _now_ns(self) except? -1
 
     cdef watch(self, int fd, int before, int wanted)
     cdef forget(self, int fd)

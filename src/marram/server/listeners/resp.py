@@ -20,8 +20,9 @@ turns then, and replies are sent as soon as they may be.
 * If many clients send in quick succession, a turn that finds only a few of them ready waits briefly
   for more. Larger turns cost less per request, here and in a client program that has many
   connections. With few clients, or with pauses between their requests, a turn never waits.
-* If several clients write and none reads, a turn also serves those that become ready while it runs,
-  so that they share its sync. It does that for at most as long as a sync takes.
+* Commit delay: if several clients write and none reads, a turn goes on until it has served nearly
+  as many as were active before. So they share one sync, instead of forming two groups that take
+  turns. It waits for them at most as long as a sync takes, and ever more rarely if that is in vain.
 
 Not here: RESP's grammar (protocol/resp.py), commands (the node), and held replies, limits and
 timeouts (connection.py).
@@ -87,6 +88,7 @@ _FEW: Final = 8
 _CROWD: Final = 12
 _CLOSE_NS: Final = 30_000
 _GATHER_NS: Final = 40_000
+_BACKOFF_MAX: Final = 255  # so many commit delays are skipped after many that were in vain
 _OWN_READS: Final = 8  # after a read that fills a batch's slot, so many bypass the batch
 _PIECES: Final = 64  # sent in one system call
 _HIGH_BYTES: Final = 64 << 10
@@ -528,8 +530,9 @@ class EpollListener:
     """Accepts the clients of one listening socket, and serves them in turns."""
 
     __slots__ = (
-        "_backlog", "_by_fd", "_committer", "_epoll", "_factory", "_is_crowd", "_is_open", "_round",
-        "_round_clients", "_round_ns", "batch", "loop", "sockets", "to_answer",
+        "_active", "_backlog", "_backoff", "_by_fd", "_committer", "_epoll", "_factory",
+        "_is_crowd", "_is_open", "_round", "_round_clients", "_round_ns", "_skips", "batch", "loop",
+        "sockets", "to_answer",
     )  # fmt: skip
 
     def __init__(
@@ -554,7 +557,10 @@ class EpollListener:
         self._round = 0
         self._round_ns = 0  # when it began
         self._round_clients = 0
-        self._is_crowd = False  # the last round was quick, and had many clients
+        self._active = 0  # how many clients the last round had
+        self._is_crowd = False  # they were many, and the round was quick
+        self._skips = 0  # commit delays that are still to be skipped
+        self._backoff = 0  # what that is set to after a delay that was in vain
         self._epoll = select.epoll()
         loop.add_reader(self._epoll.fileno(), self.turn)
         loop.add_reader(sock.fileno(), self._accept)
@@ -588,43 +594,68 @@ class EpollListener:
         """Return False unless there is one client. The loop has then just seen that it is ready."""
         if len(self._by_fd) == 1:
             for transport in self._by_fd.values():
-                return transport.expect_input() and self._serve([transport])
+                if transport.expect_input():
+                    self._serve([transport])
+                    return True
         return False
 
     def _serve_all(self) -> None:
-        """Serve the ready sockets. Before a sync, go on with those that became ready meanwhile."""
-        committer = self._committer
-        began_ns = now_ns = ask(committer.group_commit.monotonic_ns)
-        while self._serve(self._gather(now_ns)) and committer.may_delay():
-            now_ns = ask(committer.group_commit.monotonic_ns)
-            if now_ns - began_ns >= committer.delay_limit_ns():
-                break
-
-    def _gather(self, now_ns: int) -> list[EpollTransport]:
-        """Return the ready sockets, with their events. Under load, wait briefly if they are few."""
+        """Serve the ready sockets. Under load, first wait briefly if they are few."""
         transports = ready(self._epoll, self._by_fd)
-        if self._is_crowd and len(transports) < _FEW and self._is_quick(now_ns):
+        if self._is_crowd and len(transports) < _FEW and self._is_quick():
             pause(_GATHER_NS)
             transports = ready(self._epoll, self._by_fd)
+        self._count(transports)
+        self._serve(transports)
+        missing = self._active - self._active // 8 - len(transports)  # the last few may be slow
+        if missing > 0 and self._committer.may_delay():
+            self._delay_commit(missing)
+
+    def _delay_commit(self, missing: int) -> None:
+        """Serve so many more clients before the sync, as far as they come in time."""
+        committer = self._committer
+        # Clients that wait for replicas cannot come, and the replicas' acks must not wait.
+        may_wait = not self._skips and committer.positions.committed == committer.positions.durable
+        left_ns = limit_ns = committer.delay_limit_ns() if may_wait else 0
+        while missing > 0 and committer.may_delay():
+            transports = ready(self._epoll, self._by_fd)
+            if left_ns > 0 and len(transports) < min(missing, _FEW):
+                step_ns = min(left_ns, _GATHER_NS * (1 + min(missing, _CROWD) // 4))
+                began_ns = self._now_ns()
+                pause(step_ns)
+                left_ns -= max(step_ns, self._now_ns() - began_ns)
+                transports = ready(self._epoll, self._by_fd)
+            if not transports and left_ns <= 0:
+                break
+            self._count(transports)
+            self._serve(transports)
+            missing -= len(transports)
+        if not limit_ns:
+            self._skips = max(0, self._skips - 1)
+        elif missing > 0:
+            self._skips, self._backoff = self._backoff, min(2 * self._backoff + 1, _BACKOFF_MAX)
+        else:
+            self._backoff //= 2
+
+    def _count(self, transports: list[EpollTransport]) -> None:
+        """Count these clients in the round; begin a new one if it has had one of them."""
         for transport in transports:
             if transport.last_round == self._round:
-                self._is_crowd = self._round_clients >= _CROWD and self._is_quick(now_ns)
+                self._is_crowd = self._round_clients >= _CROWD and self._is_quick()
+                self._active, self._round_clients = self._round_clients, 0
                 self._round += 1
-                self._round_ns = now_ns
-                self._round_clients = 0
+                self._round_ns = self._now_ns()
             transport.last_round = self._round
             self._round_clients += 1
-        return transports
 
-    def _serve(self, transports: list[EpollTransport]) -> bool:
-        """Read these sockets, and run their requests; return whether there were any."""
+    def _serve(self, transports: list[EpollTransport]) -> None:
+        """Read these sockets, and run their requests."""
         self.batch.read_ahead(transports)
         for transport in transports:
             try:
                 transport.handle_events()
             except Exception as error:
                 self._report(transport, error)
-        return len(transports) > 0
 
     def _answer(self, connections: list[RespConnection]) -> None:
         """Send or hold the replies of the turn."""
@@ -638,9 +669,12 @@ class EpollListener:
         finally:
             self.batch.end_sends()
 
-    def _is_quick(self, now_ns: int) -> bool:
+    def _is_quick(self) -> bool:
         """Whether this round has just begun, or its clients average less than _CLOSE_NS apart."""
-        return now_ns - self._round_ns < max(self._round_clients, _CROWD) * _CLOSE_NS
+        return self._now_ns() - self._round_ns < max(self._round_clients, _CROWD) * _CLOSE_NS
+
+    def _now_ns(self) -> int:
+        return ask(self._committer.group_commit.monotonic_ns)
 
     def watch(self, fd: int, before: int, wanted: int) -> None:
         """Change a socket's epoll events from `before` to `wanted`; 0 means not in the set."""
