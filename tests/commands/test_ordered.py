@@ -223,3 +223,32 @@ def test_the_keys_of_a_batch_are_found() -> None:
     assert row is not None
     args = b"COMMITIF 2 a IFEQ a b IFNX 2 PUT c PUT 0 DEL d".split()
     assert [args[at] for at in row.key_indexes(args)] == [b"a", b"b", b"c", b"d"]
+
+
+# -- INCRAT ----------------------------------------------------------------------------------------
+
+
+def record(head: bytes, number: int) -> bytes:
+    return head + number.to_bytes(8, "little", signed=True)
+
+
+def test_incrat_adds_and_sets_inside_a_string_that_keeps_its_deadline(server: InProcess) -> None:
+    server.ask(b"SET", b"k", record(b"abc", 5), b"PX", b"900")
+    assert server.ask(*b"INCRAT k 3 -300 1 bc 0 X timeout 5".split()) == -295
+    assert (server.ask(b"GET", b"k"), server.ask(b"PTTL", b"k")) == (record(b"Xbc", -295), 900)
+
+
+def test_incrat_returns_the_value_if_it_changes_nothing(server: InProcess) -> None:
+    value = record(b"abc", 2**63 - 2)
+    server.ask(b"SET", b"k", value)
+    for words in (
+        b"3 1 0 b 0 X",
+        b"3 2 0 a 0 X",
+        b"4 1 0 a 0 X",
+        b"3 1 0 a 10 XY",
+        b"3 1 99 a 0 X",
+    ):
+        assert server.ask(b"INCRAT", b"k", *words.split()) == value == server.ask(b"GET", b"k")
+    assert server.ask(*b"INCRAT missing 0 1 0 a 0 X".split()) is None
+    for words in (b"-1 1 0 a 0 X", b"3 x 0 a 0 X", b"3 1 -1 a 0 X", b"3 1 0 a 0 X TIMEOUT"):
+        assert refused(server.ask(b"INCRAT", b"k", *words.split())).startswith("ERR ")

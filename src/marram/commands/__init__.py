@@ -35,7 +35,7 @@ Keys of any type:
     expiry.py          EXPIRE, TTL, PERSIST
     scan.py            SCAN and its cursors
     ordered.py         marram's own SCANRANGE and CAS
-    conditional.py     marram's own COMMITIF
+    conditional.py     marram's own COMMITIF and INCRAT
     dumping.py         DUMP and RESTORE
 
 Collections:

@@ -1,7 +1,8 @@
 cimport cython
 
 from marram.commands.spec cimport integer
-from marram.foundation.coding.batch cimport Put, delete
+from marram.foundation.coding.batch cimport Put, delete, put_of
+from marram.foundation.coding.entry cimport deadline_of, string_of
 from marram.storage.store.view cimport View
 
 @cython.final
@@ -12,6 +13,15 @@ cdef class _Parsed:
 
 @cython.locals(parsed=_Parsed, name=bytes, at=Py_ssize_t, changes=list, reply=list, total=Put)
 cpdef commitif(View view, args)
+
+@cython.locals(
+    at=Py_ssize_t, check_at=Py_ssize_t, set_at=Py_ssize_t, check=bytes, new=bytes, value=bytes
+)
+cpdef incrat(View view, args)
+
+cpdef lock_timeout(words)
+
+cdef Py_ssize_t _offset(text) except -1
 
 cdef bint _holds(View view, args, bytes name, Py_ssize_t at) except -1
 

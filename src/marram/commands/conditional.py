@@ -1,4 +1,4 @@
-"""COMMITIF, marram's conditional batch: it makes all its changes or none.
+"""marram's conditional writes: the batch COMMITIF, and INCRAT. Each makes all its changes or none.
 
 HOT: benchmarks/shared_calls.py.
 Threading: pure handlers (spec.py).
@@ -6,6 +6,7 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
+from struct import Struct
 from typing import Any, Final
 
 from marram.commands.counters import incrby
@@ -23,15 +24,19 @@ from marram.commands.spec import (
     integer,
     wall_deadline,
 )
-from marram.commands.values import write
+from marram.commands.values import MAX_STRING_BYTES, write
 from marram.foundation.arguments import LOCK_WAIT_MAX_MS
-from marram.foundation.coding.batch import Batch, Change, delete, put
+from marram.foundation.coding.batch import Batch, Change, delete, put, put_of
+from marram.foundation.coding.entry import deadline_of, string_of
 from marram.storage.store.clock import store_time
 from marram.storage.store.view import View
 
 _CHECKS: Final = {b"IFEQ": 2, b"IFNE": 2, b"IFXX": 1, b"IFNX": 1}
 """Each kind of check, and its number of arguments besides the keyword."""
 _WRITES: Final = {b"PUT": 3, b"DEL": 1, b"ADD": 2}
+_INT64: Final = Struct("<q")
+_INT64_MIN: Final = -(2**63)
+_INT64_MAX: Final = 2**63 - 1
 
 
 class _Parsed:
@@ -79,6 +84,33 @@ def commitif(view: View, args: Args) -> Reply:
     return Batch(reply if parsed.with_values else 1, changes)
 
 
+def incrat(view: View, args: Args) -> Reply:
+    """INCRAT key offset increment check-offset check set-offset set [TIMEOUT ms]: the sum; or no
+    change, and the key's value or null.
+
+    If the string has the bytes `check` at check-offset, add to the signed little-endian 64-bit
+    integer at `offset`, and then write `set` at set-offset. So clients can count in a record of
+    theirs without reading it first. Nothing changes if the sum overflows, or the string is too
+    short. The key keeps its deadline. TIMEOUT: as for COMMITIF.
+    """
+    at, increment = _offset(args[2]), integer(args[3])
+    check_at, check, set_at, new = _offset(args[4]), args[5], _offset(args[6]), args[7]
+    if len(args) > 8:
+        lock_timeout(args[8:])
+    entry = view.stored(args[1])
+    if entry is None:
+        return None
+    value = string_of(entry)
+    if not value.startswith(check, check_at) or max(at + 8, set_at + len(new)) > len(value):
+        return value
+    total = _INT64.unpack_from(value, at)[0] + increment
+    if not _INT64_MIN <= total <= _INT64_MAX:
+        return value
+    value = value[:at] + _INT64.pack(total) + value[at + 8 :]
+    value = value[:set_at] + new + value[set_at + len(new) :]
+    return put_of(total, view.keyspace, args[1], value, deadline_of(entry))
+
+
 def lock_timeout(words: Args) -> int:
     """Parse TIMEOUT ms, which must be all of `words`. Raises CommandError."""
     if len(words) != 2 or words[0].upper() != b"TIMEOUT":
@@ -92,6 +124,22 @@ def lock_timeout(words: Args) -> int:
 def timeout_of(args: Args) -> int | None:
     """Return the TIMEOUT of a COMMITIF, or None if it has none. Raises CommandError."""
     return _parse(args).timeout_ms
+
+
+def lock_options(args: Args) -> tuple[int | None, int]:
+    """Parse SNAPSHOT LOCK [TIMEOUT ms] [GET key ...]: the timeout, and the first key's index."""
+    at = 4 if len(args) > 2 and args[2].upper() != b"GET" else 2
+    timeout_ms = lock_timeout(args[2:4]) if at == 4 else None
+    if at < len(args) and (args[at].upper() != b"GET" or at + 1 == len(args)):
+        raise CommandError(SYNTAX)
+    return timeout_ms, at + 1
+
+
+def _offset(text: bytes) -> int:
+    offset = integer(text)
+    if not 0 <= offset <= MAX_STRING_BYTES:
+        raise CommandError("ERR offset is out of range")
+    return offset
 
 
 def _holds(view: View, args: Args, name: bytes, at: int) -> bool:
@@ -199,5 +247,28 @@ ROWS: Final = (
         find_keys=_keys,
         access="RW access update",
         find_access=_access,
+    ),
+    Command(
+        "incrat",
+        incrat,
+        -8,
+        flags("write denyoom"),
+        "marram",
+        "Adds to a binary integer inside a string, if other bytes of it are as expected.",
+        keys=(1, 1, 1),
+        since="0.3.0",
+        complexity="O(N) for a string of N bytes",
+        args=(
+            KEY,
+            Arg("offset", "integer"),
+            Arg("increment", "integer"),
+            Arg("check-offset", "integer"),
+            Arg("check"),
+            Arg("set-offset", "integer"),
+            Arg("set"),
+            optional(Arg("milliseconds", "integer", "TIMEOUT")),
+        ),
+        support=Support.OWN,
+        access="RW access update",
     ),
 )

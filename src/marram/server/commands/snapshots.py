@@ -20,9 +20,9 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from marram.commands.conditional import lock_timeout
+from marram.commands.conditional import lock_options
 from marram.commands.containers import container, subcommand
 from marram.commands.grammar import KEY, KEYS, VALUE, block, one_of, optional, repeated, word
 from marram.commands.ordered import DEFAULT_LIMIT, MAX_ANSWER_BYTES, SLICE, limit_of
@@ -70,13 +70,36 @@ Range = tuple[bytes, bytes | None]
 # -- SNAPSHOT --------------------------------------------------------------------------------------
 
 
-def _open(context: Context, args: Args, *, locks: bool = False) -> Reply:
-    """SNAPSHOT OPEN, or SNAPSHOT LOCK [TIMEOUT ms]: [id, [epoch, sequence number]]."""
-    if len(args) > 2:
-        lock_timeout(args[2:])  # the wait is over by now
-    snapshot_id = context.node.snapshots.open(context.session, context.now_ms, locks=locks)
-    opened = _find(context, b"%d" % snapshot_id)
-    return [snapshot_id, context.position(opened.pin.position)]
+def _open(context: Context, args: Args) -> Reply:
+    """SNAPSHOT OPEN: [id, [epoch, sequence number]]."""
+    return _opened(context, locks=False)
+
+
+def _lock(context: Context, args: Args) -> Reply:
+    """SNAPSHOT LOCK [TIMEOUT ms] [GET key ...]: as SNAPSHOT OPEN, and then the list of values.
+
+    GET saves the lock's holder a round trip, for which all other writers would wait, too.
+    """
+    keys = args[lock_options(args)[1] :]  # the wait is over by now
+    values = list(map(context.view.string, keys))  # first, because it may raise
+    reply = _opened(context, locks=True)
+    return [*reply, values] if keys else reply
+
+
+def _opened(context: Context, *, locks: bool) -> list[Any]:
+    node = context.node
+    snapshot_id = node.snapshots.open(node.session, node.now_ms, locks=locks)
+    position = node.session.snapshots[snapshot_id].pin.position
+    node.depend_on(position)
+    return [snapshot_id, context.position(position)]
+
+
+def _lock_keys(args: Args) -> list[int]:
+    """Return the indexes of SNAPSHOT LOCK's keys; none if it is malformed."""
+    try:
+        return list(range(lock_options(args)[1], len(args)))
+    except CommandError:
+        return []
 
 
 def _close(context: Context, args: Args) -> Reply:
@@ -388,11 +411,13 @@ ROWS: Final[tuple[Command, ...]] = (
             _row("snapshot|open", _open, 2,
                  summary="Opens a snapshot of the selected database; gives its id and position.",
                  categories="read"),
-            _row("snapshot|lock", partial(_open, locks=True), -2,
-                 words="write noscript no_multi", since="0.3.0",
+            _row("snapshot|lock", _lock, -2, find_keys=_lock_keys, access="RW access update",
+                 words="write noscript no_multi movablekeys", since="0.3.0",
                  summary="Opens a snapshot, and keeps other clients' writes waiting until it ends.",
                  note="They fail with LOCKED after 5 seconds, or their own TIMEOUT.",
-                 args=(Arg("milliseconds", "integer", "TIMEOUT", True),), categories="dangerous"),
+                 args=(Arg("milliseconds", "integer", "TIMEOUT", True),
+                       optional(Arg("get", "block", "GET", parts=(KEYS,)))),
+                 categories="dangerous"),
             # It reads what this shard had when the snapshot was opened, so it is not redirected
             # if a key's slot has moved since.
             _row("snapshot|get", _get, -4, keys=(3, -1, 1),

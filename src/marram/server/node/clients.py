@@ -21,12 +21,11 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from itertools import starmap
 from typing import Final
 
-from marram.commands.conditional import lock_timeout, timeout_of
+from marram.commands.conditional import lock_options, lock_timeout, timeout_of
 from marram.commands.spec import CommandError
 from marram.foundation.arguments import LOCK_WAIT_S, WRITE_LOCKED
 from marram.foundation.env.api import Env
@@ -37,6 +36,8 @@ from marram.server.node.rows import Row
 from marram.server.node.session import Session
 
 _UNPAUSE: Final = "client|unpause"  # is never paused, or CLIENT PAUSE ALL could not be ended
+
+_LOCK: Final = "snapshot|lock"
 
 _NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
 
@@ -70,6 +71,7 @@ class Clients:
         self._sessions: dict[int, Session] = {}
         self._next_id = 1
         self.opened: int = 0
+        self._is_passing_lock = False  # it is free, but only for the commands that are held
         self._stalled = False
         self._is_leaderless = False
         self.is_moving: Callable[[Session, Row, list[bytes]], bool] | None = None
@@ -80,6 +82,10 @@ class Clients:
         self._timer: Timer | None = None
         self._held: dict[Deferred, tuple[Session, Row, list[bytes]]] = {}
         self._releasing = False
+        # When held commands stop waiting for the write lock. One timer serves all of them.
+        self._lock_deadlines: dict[Deferred, int] = {}
+        self._lock_timer: Timer | None = None
+        self._lock_timer_ns = 0
 
     def __iter__(self) -> Iterator[Session]:
         return iter(list(self._sessions.values()))
@@ -132,7 +138,7 @@ class Clients:
     @property
     def paused(self) -> bool:
         """Whether there is a pause, a write stall or a write lock, or the shard has no leader."""
-        is_locked = self.lock_holder is not None
+        is_locked = self.lock_holder is not None or self._is_passing_lock
         return self._is_paused or self._stalled or self._is_leaderless or is_locked
 
     @property
@@ -187,15 +193,19 @@ class Clients:
     def lock_writes(self, holder: Session | None) -> None:
         """Hold back the writes of all sessions but this one; None ends that."""
         self.lock_holder = holder
-        self._on_change()
         if holder is None and self._held:
-            self.release()
+            self._is_passing_lock = True
+            if not self._releasing:  # as release(), without the system calls that wake a loop
+                self._releasing = True
+                self._loop.call_later(0, self._release)
+        else:
+            self._on_change()
 
     def holds(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether a command has to wait."""
         if self.is_moving is not None and self.is_moving(session, row, args):
             return True
-        if self.lock_holder is not None and self._is_locked_out(session, row, args):
+        if self._is_locked_out(session, row, args):
             return True
         if self._is_paused and row.name != _UNPAUSE:
             if not self._pause_writes_only or self._may_write(row, args):
@@ -216,19 +226,17 @@ class Clients:
         """Keep a command until no condition holds it back; return its deferred reply."""
         deferred = session.blocked = Deferred()
 
-        timer = None
-        if self.lock_holder is not None and self._is_locked_out(session, row, args):
-            timer = self._loop.call_later(
-                _lock_wait_s(row, args), partial(self._refuse_held, deferred)
-            )
-
         def over(reply: object) -> None:
             session.blocked = None
-            if timer is not None:
-                timer.cancel()
+            self._lock_deadlines.pop(deferred, None)
 
         deferred.on_done(over)
         self._held[deferred] = session, row, args
+        if self._is_locked_out(session, row, args):
+            until_ns = self._env.monotonic_ns() + int(_lock_wait_s(row, args) * 1e9)
+            self._lock_deadlines[deferred] = until_ns
+            if self._lock_timer is None or until_ns < self._lock_timer_ns:
+                self._arm_lock_timer(until_ns)
         return deferred
 
     def release(self) -> None:
@@ -238,22 +246,26 @@ class Clients:
             self._loop.call_soon_threadsafe(self._release)
 
     def _release(self) -> None:
-        self._releasing = False
+        was_passing, self._is_passing_lock, self._releasing = self._is_passing_lock, False, False
         for deferred, (session, row, args) in list(self._held.items()):
             if session.id not in self._sessions:
                 self._held.pop(deferred, None)
+            elif self.lock_holder is not None and deferred in self._lock_deadlines:
+                continue  # HOT: an earlier one has taken the lock
             # Check each command afresh: one that ran may have closed a session or begun a pause.
             # is_connected() catches a disconnect that the loop has not reported yet.
             elif (
                 deferred in self._held
                 and not self.holds(session, row, args)
-                and session.is_connected()
+                and (row.name == _LOCK or session.is_connected())  # a lock changes nothing
             ):
                 del self._held[deferred]
                 self._resume(session, args, deferred)
+        if was_passing and self.lock_holder is None:
+            self._on_change()
 
     def _is_locked_out(self, session: Session, row: Row, args: list[bytes]) -> bool:
-        if session is self.lock_holder:
+        if session is self.lock_holder or (self.lock_holder is None and not self._is_passing_lock):
             return False
         if row.name == "exec":
             return any(starmap(self._writes, session.queue or ()))
@@ -262,12 +274,24 @@ class Clients:
     def _writes(self, row: Row, args: list[bytes]) -> bool:
         return self._may_write(row, args) if row.is_script else row.writes
 
-    def _refuse_held(self, deferred: Deferred) -> None:
-        """A write has waited for the write lock for as long as it may."""
-        if deferred in self._held:
-            session, row, _ = self._held.pop(deferred)
-            session.set_acks(None)  # an ack level was meant for this write
-            self._settle(deferred, self._refuse(session, row, f"LOCKED {WRITE_LOCKED}"))
+    def _arm_lock_timer(self, until_ns: int) -> None:
+        if self._lock_timer is not None:
+            self._lock_timer.cancel()
+        left_ns, self._lock_timer_ns = until_ns - self._env.monotonic_ns(), until_ns
+        self._lock_timer = self._loop.call_later(max(0, left_ns) / 1e9, self._refuse_overdue)
+
+    def _refuse_overdue(self) -> None:
+        """Refuse the writes that have waited for the write lock for as long as they may."""
+        self._lock_timer, now_ns = None, self._env.monotonic_ns()
+        for deferred, until_ns in list(self._lock_deadlines.items()):
+            if until_ns <= now_ns:
+                self._lock_deadlines.pop(deferred, None)
+                if deferred in self._held:
+                    session, row, _ = self._held.pop(deferred)
+                    session.set_acks(None)  # an ack level was meant for this write
+                    self._settle(deferred, self._refuse(session, row, f"LOCKED {WRITE_LOCKED}"))
+        if self._lock_deadlines:
+            self._arm_lock_timer(min(self._lock_deadlines.values()))
 
     def _arm(self) -> None:
         if self._timer is not None:
@@ -286,11 +310,15 @@ class Clients:
 def _lock_wait_s(row: Row, args: list[bytes]) -> float:
     """Return how long a write waits for the write lock."""
     timeout_ms = None
-    with suppress(CommandError):  # the handler reports it
+    try:
         if row.name == "commitif":
             timeout_ms = timeout_of(args)
-        elif row.name == "snapshot|lock":
-            timeout_ms = lock_timeout(args[2:])
+        elif row.name == "incrat":
+            timeout_ms = lock_timeout(args[8:])
+        elif row.name == _LOCK:
+            timeout_ms = lock_options(args)[0]
+    except CommandError:  # it has none, or the handler reports it
+        pass
     return LOCK_WAIT_S if timeout_ms is None else timeout_ms / 1000
 
 
