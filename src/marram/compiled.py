@@ -33,7 +33,10 @@ if TYPE_CHECKING:
 
 MODULES: Final = (
     "marram.api.client.conditional",
+    "marram.api.client.connection",
+    "marram.api.client.direct",
     "marram.api.client.near_cache",
+    "marram.api.client.pooling",
     "marram.api.embedded.conditional",
     "marram.api.embedded.db",
     "marram.api.embedded.key_methods",

@@ -7,7 +7,7 @@ store moves back to it. The handles stay the same throughout.
 
     opening.py      marram.open() and open_async(): embedded, shared, or a server
     handle.py       SharedDB: runs each call where the store is
-    key_methods.py  its get() and put(), compiled
+    key_methods.py  its get(), put() and commit_if(), compiled
     aio.py          AsyncSharedDB
     parts.py        what batches and watches keep across a move
     sharing.py      where the store is, and when this process opens it

@@ -8,7 +8,7 @@ The methods that need nothing else are made from those of DB, at the end of this
 collections, locks, queues and memoize() are built on these methods, so they follow by themselves.
 A snapshot, a scan or a transaction stays on the side where it began.
 
-Not here: get() and put() (key_methods.py), and where the store is (sharing.py).
+Not here: get(), put() and commit_if() (key_methods.py), and where the store is (sharing.py).
 Threading: any thread. A handle may be pickled, and used after fork().
 """
 
@@ -65,8 +65,9 @@ from marram.storage.store.store import Store
 from marram.storage.tools.verify import Report
 
 if TYPE_CHECKING:
+    from marram.api.client.direct import DirectCalls
     from marram.api.client.sync import RemoteDB
-    from marram.api.handles.conditional import Outcome
+    from marram.api.handles.conditional import Outcome, Values
 
 T = TypeVar("T")
 
@@ -89,36 +90,20 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
         self, sharing: Sharing, keyspace: int = 0, remotes: dict[int, RemoteDB] | None = None
     ) -> None:
         """Use marram.open(). remotes: by keyspace, shared by the handles of one open()."""
-        self._local = None
+        self._local = self._direct = None
         self._handlers: tuple[DB, Run] | None = None
         self._sharing = sharing
         self._remotes = {} if remotes is None else remotes
         self.number: int = keyspace
         sharing.handles.add(self)
 
-    def cached(self, key: bytes) -> bytes | None:
-        """As RemoteDB.cached(). While this process has the store, it is the same as get()."""
-        if self._sharing.store() is not None:
-            value: bytes | None = self.get(key)
-            return value
-        return self._remote().cached(key)
-
     # -- many keys ---------------------------------------------------------------------------------
 
-    def commit_if(
-        self, expected: Mapping[bytes, bytes | None], writes: Mapping[bytes, bytes | None],
-        add: Mapping[bytes, int] | None = None, *, timeout: Duration | None = LOCK_WAIT_S,
-        acks: Any = 0,
-    ) -> Outcome:  # fmt: skip
-        """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
-        local: Any = self._local
-        if local is not None and not acks:
-            try:  # HOT: _call() would add a third
-                return local.commit_if(expected, writes, add, timeout=timeout)  # type: ignore[no-any-return]
-            except Closed:
-                pass
-        outcome: Outcome = self._call(
-            "commit_if", expected, writes, add, timeout=timeout, acks=acks
+    def _commit_with_ttl(self, expected: Values, writes: Values, ttl: Duration | None) -> Outcome:
+        """As DB._commit_with_ttl()."""
+        outcome: Outcome = self._on_either(
+            methodcaller("_commit_with_ttl", expected, writes, ttl),
+            lambda db: self._direct_to(db).commit_with_ttl(expected, writes, ttl),
         )
         return outcome
 
@@ -179,14 +164,21 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
             chunks = db.scan_chunks(prefix, start, stop, reverse, limit, chunk, at_least=at_least)
             return next(chunks, []), chunks  # the first chunk takes the snapshot
 
+        def begin_there(db: RemoteDB) -> tuple[list[Pair], Iterator[list[Pair]]]:
+            if at_least is None and most is not None and most <= per_chunk:
+                page = self._direct_to(db).page(low, high, reverse, most)
+                if page is not None:
+                    return page, iter(())
+            return begin(db)
+
         def generate() -> Iterator[list[Pair]]:
-            first, rest = self._on_either(begin)
+            first, rest = self._on_either(begin, begin_there)
             if first:
                 yield first
                 yield from rest
 
-        scan_bounds(prefix, start, stop)  # bad arguments raise now, and not at the first row
-        checked_count(limit, "limit")
+        low, high = scan_bounds(prefix, start, stop)  # bad arguments raise before the first row
+        most, per_chunk = checked_count(limit, "limit"), checked_count(chunk, "chunk") or 1
         return generate()
 
     def watch(
@@ -378,6 +370,7 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
     def _embedded(self, store: Store) -> DB:
         local = self._local
         if type(local) is not DB or local._store is not store:  # isinstance() of an ABC is slow
+            self._direct = None
             local = self._local = DB(store, self.number, partial(_wait, store))
             if self._sharing.is_closed:  # another thread closed it, and found nothing to forget
                 self._forget_store()
@@ -395,10 +388,22 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
             if first is None:
                 first = remotes.setdefault(0, handle(target, None, MAX_CONNECTIONS))
             remotes.setdefault(self.number, first.keyspace(self.number))
+        self._direct_to(remotes[self.number])
         return remotes[self.number]
 
+    def _direct_to(self, remote: RemoteDB) -> DirectCalls:
+        direct = self._direct
+        if direct is None:
+            from marram.api.client.direct import DirectCalls  # a process that is alone needs none
+
+            direct = self._direct = DirectCalls(remote)
+        return direct
+
     def _forget_store(self) -> None:
-        self._local = self._handlers = None
+        self._local = self._handlers = self._direct = None
+
+    def _check_moved(self, error: Closed, used: DB | None) -> None:
+        self._sharing.check_moved(error, None if used is None else used.store)
 
 
 class SharedBatch(Changes):
@@ -524,5 +529,9 @@ def _forwarded(name: str) -> Callable[..., Any]:
 
 
 for _name in ("delete", *vars(DB)):
-    if not _name.startswith("_") and _name not in {*vars(SharedDB), "number"}:
+    if not _name.startswith("_") and _name not in {
+        *vars(SharedDB),
+        *vars(SharedKeyMethods),
+        "number",
+    }:
         setattr(SharedDB, _name, _forwarded(_name))

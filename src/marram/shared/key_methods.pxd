@@ -7,5 +7,4 @@ from marram.storage.engines.memory.space cimport Space
 
 cdef class SharedKeyMethods:
     cdef public KeyMethods _local
-
-    cdef _near(self, bytes key)
+    cdef public object _direct

@@ -1,6 +1,8 @@
-"""get() and put() of a shared handle: as fast as an exclusive store's while the store is here.
+"""The frequent calls of a shared handle: get(), put() and commit_if().
 
-Compiled, they call the embedded methods in C. Every other case takes the handle's general path.
+While the store is here, they call the embedded methods in C, and are as fast as an exclusive
+store's. While an owner has it, they take the short way there (client/direct.py). Every other case,
+such as the first call after a move, takes the handle's general path.
 
 Not here: all other methods, and finding the store (handle.py).
 Threading: any thread.
@@ -8,14 +10,20 @@ Threading: any thread.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable, Collection, Mapping
+from operator import methodcaller
+from typing import TYPE_CHECKING, Any, Protocol
 
 from marram.api.embedded.key_methods import KeyMethods
+from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
-from marram.foundation.arguments import Duration
+from marram.foundation.arguments import LOCK_WAIT_S, Duration
 from marram.foundation.coding.position import Position
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
+
+if TYPE_CHECKING:
+    from marram.api.client.direct import DirectCalls
 
 if False:  # seen by the compiler only; see foundation/interpreted.py
     import cython
@@ -23,15 +31,34 @@ else:
     from marram.foundation import interpreted as cython
 
 
+class WriteLock(Protocol):
+    """Keeps all other writers out, until a method is called or it is garbage-collected."""
+
+    def commit_with(
+        self, writes: dict[bytes, bytes | None], add: dict[bytes, int], cached: Collection[bytes], /
+    ) -> None:
+        """Write one batch, as commit_if() does. Raises Conflict if the lock was lost.
+
+        cached: the keys whose new values the client-side cache is to keep.
+        """
+        ...
+
+    def rollback(self) -> None:
+        """Write nothing; idempotent."""
+        ...
+
+
 class SharedKeyMethods:
     """The hot path of SharedDB.
 
     _local: the embedded handle that it last used; None if the store was in another process then.
+    _direct: the DirectCalls that it last used; None if the store was in this process then.
     """
 
-    __slots__ = ("_local",)
+    __slots__ = ("_direct", "_local")
 
     _local: KeyMethods | None
+    _direct: DirectCalls | None
 
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
         """Return the value of `key`, or `default` if the key is missing.
@@ -61,10 +88,12 @@ class SharedKeyMethods:
                 return local._get(key, default) if cython.compiled else local.get(key, default)
             except Closed:
                 pass
-        elif at_least is None and type(key) is bytes:
-            found = self._near(key)
-            if type(found) is bytes:
-                return found
+        elif (direct := self._direct) is not None and at_least is None and type(key) is bytes:
+            try:
+                found = direct.get(key)
+                return default if found is None else found
+            except Closed:
+                pass
         return self._call("get", key, default, at_least=at_least)
 
     def put(
@@ -95,17 +124,74 @@ class SharedKeyMethods:
                 return
             except Closed:
                 pass
+        elif (direct := self._direct) is not None and ttl is None and not keep_ttl and acks == 0:
+            try:
+                direct.put(key, value)
+                return
+            except Closed:
+                pass
         self._call("put", key, value, ttl, keep_ttl=keep_ttl, acks=acks)
 
-    def _near(self, key: bytes) -> Any:
-        """Return what the client-side cache has for a key. HOT: _call() takes three times as long.
+    def cached(self, key: bytes) -> bytes | None:
+        """As RemoteDB.cached(). While this process has the store, it is the same as get()."""
+        local, direct = self._local, self._direct
+        found: bytes | None
+        if direct is not None and type(key) is bytes:
+            return direct.cached(key)
+        if local is not None:
+            try:
+                found = local._get(key, None) if cython.compiled else local.get(key)
+            except Closed:
+                pass
+            else:
+                return found
+        return self._on_either(methodcaller("get", key), methodcaller("cached", key))  # type: ignore[no-any-return]
 
-        A handle that is closed, or was forked, has no cache.
+    def commit_if(
+        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None = None, *,
+        timeout: Duration | None = LOCK_WAIT_S, acks: Any = 0,
+    ) -> Outcome:  # fmt: skip
+        """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
+        local: Any = self._local
+        direct = self._direct
+        try:
+            if local is not None and not acks:
+                return local.commit_if(expected, writes, add, timeout=timeout)  # type: ignore[no-any-return]
+            if direct is not None and not acks:
+                return direct.commit_if(expected, writes, add, timeout)
+        except Closed:
+            pass
+        outcome: Outcome = self._call(
+            "commit_if", expected, writes, add, timeout=timeout, acks=acks
+        )
+        return outcome
+
+    def _lock_writes(
+        self, timeout: Duration | None, keys: list[bytes]
+    ) -> tuple[WriteLock, dict[bytes, bytes | None]]:
+        """Wait for the write lock: an exclusive transaction whose writes the caller collects.
+
+        Also return the values of `keys`, unless get() needs no message for them. Raises Locked.
         """
-        handle: Any = self
-        remote = handle._remotes.get(handle.number)
-        near = None if remote is None else remote._home.near
-        return None if near is None else near.get(key)
+        while True:
+            local: Any = self._local
+            direct = self._direct
+            try:
+                if local is not None:
+                    return local.transaction(exclusive=True, timeout=timeout), {}
+                if direct is not None:
+                    return direct.lock(timeout, keys)
+            except Closed as error:
+                self._check_moved(error, local)
+            self._on_either(type)  # finds the side
+
+    def _check_moved(self, error: Closed, used: Any) -> None:
+        """Return if the store has moved away from `used`, a DB or None for an owner; else raise."""
+        raise AssertionError("SharedDB implements this")
+
+    def _on_either(self, here: Callable[[Any], Any], there: Any = None) -> Any:
+        """Run `here` if this process has the store, or else `there`, which defaults to the same."""
+        raise AssertionError("SharedDB implements this")
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call a method of that name, wherever the store is."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pickle
+import select
 import socket
 import subprocess
 import sys
@@ -17,7 +18,6 @@ import pytest
 
 import marram
 from marram.api.client.calls import Call, Opened
-from marram.api.client.connection import Connection
 from marram.api.client.pool import Pool
 from marram.api.client.route import Redirected
 from marram.api.client.shards import Shards
@@ -319,11 +319,11 @@ def test_a_snapshot_whose_server_leads_no_longer_is_lost_as_well() -> None:
             finished(read)
 
 
-def test_a_snapshot_is_asked_for_again_if_the_server_goes_just_then(running, monkeypatch):
+def test_a_snapshot_is_asked_for_again_if_the_server_goes_just_then(running):
     with marram.connect(url_of(running)) as db:
         db.put(b"k", b"v")
         running.call(lambda server: [c.abort("test") for c in list(server.clients.connections)])
-        monkeypatch.setattr(Connection, "quiet", True)  # as it was a moment ago
+        db._home._idle[0]._poll = select.poll()  # it seems as quiet as it was a moment ago
         with db.snapshot() as snapshot:
             assert snapshot.get(b"k") == b"v"
 

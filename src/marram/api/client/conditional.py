@@ -6,7 +6,7 @@ Threading: pure functions.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from marram.api.client.calls import MAX_ARGUMENTS, MAX_KEY_BYTES, MAX_VALUE_BYTES, Call, LockWait
@@ -14,6 +14,7 @@ from marram.api.client.near_cache import BATCH_KEYS, NearCache
 from marram.api.client.refusals import refusal
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
 from marram.errors import InvalidArgument, ProtocolError
+from marram.foundation.native.digits import decimal
 from marram.foundation.protocol.replies import ErrorReply
 
 _BAD_SUMS: Final = ("ERR value is not an integer", "ERR increment or decrement")
@@ -21,43 +22,62 @@ _BAD_SUMS: Final = ("ERR value is not an integer", "ERR increment or decrement")
 
 def commit_if_call(
     expected: Values, writes: Values, add: Mapping[bytes, int] | None, wait: LockWait,
-    near: NearCache | None,
+    near: NearCache | None, until_ms: int = 0,
 ) -> Call[Outcome]:  # fmt: skip
-    """Return the call. near: caches what it writes, or what it finds. Raises InvalidArgument."""
-    batch = _Batch(expected, writes, add, near)
-    command = batch.command()
+    """Return the call. near: caches what it writes, or what it finds. Raises InvalidArgument.
+
+    until_ms: the deadline of the keys in `writes`, in ms since 1970; 0 for none.
+    """
+    wanted = checked_values(expected, "expected", MAX_KEY_BYTES, MAX_VALUE_BYTES)
+    new = checked_values(writes, "writes", MAX_KEY_BYTES, MAX_VALUE_BYTES)
+    steps = checked_steps(add, new, MAX_KEY_BYTES)
+    cached = () if until_ms else {*wanted, *new, *steps}
+    return batch_call(wanted, new, steps, wait, near, cached, until_ms)
+
+
+def batch_call(
+    expected: dict[bytes, bytes | None], writes: dict[bytes, bytes | None], steps: dict[bytes, int],
+    wait: LockWait, near: NearCache | None, cached: Collection[bytes], until_ms: int,
+) -> Call[Outcome]:  # fmt: skip
+    """commit_if_call() for arguments that need no checks. cached: the keys for `near`."""
+    batch = _Batch(expected, writes, steps, near, cached)
+    command = batch.command(decimal(b"", until_ms, b""))
     command += wait.words
     if len(command) > MAX_ARGUMENTS:
         raise InvalidArgument(f"one batch has at most {MAX_ARGUMENTS} arguments; split it")
-    key = next(iter(batch.expected or batch.writes or batch.steps), None)
-    return Call([command], batch.read, True, wait.is_long, key)
+    key = next(iter(expected or writes or steps), None)
+    return call_of([command], batch.read, True, wait.is_long, key)
+
+
+def call_of(commands: Any, read: Any, writes: bool, patient: bool, key: bytes | None) -> Call[Any]:
+    """Return a Call. HOT: a named tuple's own constructor is interpreted."""
+    return tuple.__new__(Call, (commands, read, writes, patient, key))
 
 
 class _Batch:
-    """The checked arguments. counts: the keys' versions from before the batch is sent."""
+    """The checked arguments. counts: the cached keys' versions from before the batch is sent."""
 
     __slots__ = ("counts", "expected", "near", "steps", "writes")
 
     def __init__(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None,
-        near: NearCache | None,
+        self, expected: dict[bytes, bytes | None], writes: dict[bytes, bytes | None],
+        steps: dict[bytes, int], near: NearCache | None, cached: Collection[bytes],
     ) -> None:  # fmt: skip
-        self.expected = checked_values(expected, "expected", MAX_KEY_BYTES, MAX_VALUE_BYTES)
-        self.writes = checked_values(writes, "writes", MAX_KEY_BYTES, MAX_VALUE_BYTES)
-        self.steps = checked_steps(add, self.writes, MAX_KEY_BYTES)
-        keys = {*self.expected, *self.writes, *self.steps}
-        self.near = near if len(keys) <= BATCH_KEYS else None
-        self.counts = {} if self.near is None else self.near.counts_of(keys)
+        self.expected = expected
+        self.writes = writes
+        self.steps = steps
+        self.near = near if 0 < len(cached) <= BATCH_KEYS else None
+        self.counts = {} if self.near is None else self.near.counts_of(cached)
 
-    def command(self) -> list[bytes]:
-        words = [b"COMMITIF", b"%d" % len(self.expected)]
+    def command(self, deadline: bytes) -> list[bytes]:
+        words = [b"COMMITIF", decimal(b"", len(self.expected), b"")]
         for key, value in self.expected.items():
-            words += (key, b"IFNX") if value is None else (key, b"IFEQ", value)
-        words.append(b"%d" % (len(self.writes) + len(self.steps)))
+            words += [key, b"IFNX"] if value is None else [key, b"IFEQ", value]
+        words.append(decimal(b"", len(self.writes) + len(self.steps), b""))
         for key, value in self.writes.items():
-            words += (b"DEL", key) if value is None else (b"PUT", key, value, b"0")
+            words += [b"DEL", key] if value is None else [b"PUT", key, value, deadline]
         for key, by in self.steps.items():
-            words += (b"ADD", key, b"%d" % by)
+            words += [b"ADD", key, decimal(b"", by, b"")]
         words.append(b"WITHVALUES")
         return words
 
@@ -67,7 +87,7 @@ class _Batch:
             if reply.text.startswith(_BAD_SUMS):
                 raise InvalidArgument(f"a key of add: {reply.text.partition(' ')[2]}")
             raise refusal(reply)
-        committed = type(reply) is list and reply[:1] == [1]
+        committed = type(reply) is list and len(reply) > 0 and reply[0] == 1
         keys: Any = self.steps if committed else self.expected
         if type(reply) is not list or len(reply) != 1 + len(keys):
             raise ProtocolError(f"COMMITIF was answered with {reply!r:.60}")
@@ -81,9 +101,9 @@ class _Batch:
         return Outcome(committed, values)
 
     def _learn(self, near: NearCache, committed: bool, values: dict[bytes, Any]) -> None:
-        if committed:
-            for key, value in self.writes.items():
-                near.learn(key, value, self.counts[key] + 1)
-        if values and not near.versions.has_deadlines():  # else any of these may have one
-            for key, value in values.items():
-                near.learn(key, b"%d" % value if committed else value, self.counts[key] + committed)
+        for key, count in self.counts.items():
+            if committed and key in self.writes:
+                near.learn(key, self.writes[key], count + 1)
+            elif key in values and not near.versions.has_deadlines():  # else it may have one
+                value = values[key]
+                near.learn(key, b"%d" % value if committed else value, count + committed)

@@ -5,6 +5,7 @@ large request is being sent, replies are read at the same time: otherwise both s
 full socket buffers.
 
 Not here: which commands are sent (calls.py), and whether a failed call is retried (router.py).
+HOT: benchmarks/shared_calls.py.
 Threading: use a connection from one thread at a time.
 """
 
@@ -17,6 +18,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from marram.api.client.calls import Call
 from marram.api.client.refusals import refusal
 from marram.api.client.route import (
     LOST,
@@ -28,8 +30,10 @@ from marram.api.client.route import (
 )
 from marram.api.client.tls import connected, reason
 from marram.api.client.url import DEFAULT_PORT, Target
-from marram.errors import ConnectionLost, ProtocolError
+from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError
 from marram.foundation.env import posix_env
+from marram.foundation.native.sockets import receive
+from marram.foundation.native.sockets import send as send_pieces
 from marram.foundation.protocol.replies import CLOSING_PUSH, ErrorReply, Push, Reply
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 from marram.version import __version__
@@ -89,6 +93,32 @@ def explain_handshake(error: BaseException, target: Target) -> None:
         error.args = (f"{error}; {'; or '.join(hints)}",)
 
 
+def request_of(call: Call[T]) -> bytes:
+    """Encode the commands of a call."""
+    if len(call.commands) == 1:
+        return encode_command(call.commands[0])
+    return b"".join(map(encode_command, call.commands))
+
+
+def answer_of(call: Call[T], replies: list[Reply]) -> T:
+    """Return the value that a call reads from its replies.
+
+    If the server answers a read with OutcomeUnknown, raise ConnectionLost instead: the read can
+    then be retried, as after a broken connection.
+    """
+    try:
+        return call.read(replies)
+    except OutcomeUnknown as error:
+        if call.writes:
+            raise
+        raise ConnectionLost(str(error)) from error
+
+
+def in_doubt(error: ConnectionLost) -> OutcomeUnknown:
+    """Return the error for a write whose connection broke (rule write-sent-once)."""
+    return OutcomeUnknown(f"{error}; the write may or may not have happened")
+
+
 class Unsent(ConnectionLost):
     """The connection closed before the server took the request, so a retry is safe."""
 
@@ -98,14 +128,16 @@ class Connection:
 
     __slots__ = (
         "__weakref__",
+        "_fd",
         "_is_closing",
         "_parser",
         "_poll",
         "_socket",
-        "_target",
+        "_timeout_s",
         "address",
         "forks",
         "permit",
+        "target",
         "timeout_s",
         "versions",
         "view",
@@ -120,13 +152,16 @@ class Connection:
         leads: raise Redirected if the server is a cluster node, but not its shard's leader.
         Raises ConnectionLost if the server does not answer, ServerError if the password is wrong.
         """
-        self._target = target
+        self.target: Target = target
         self.address: str = target.address
         self.timeout_s: float | None = timeout_s
         self.forks: int = forks  # the pool's count of forks when this was opened
         self.permit: Any = None  # the pool's permit, while a call uses the connection
         self.versions: tuple[int, int] | None = None  # Pool._versions() when this was opened
         self._socket = _connected(target, timeout_s)
+        self._timeout_s = self._socket.gettimeout()  # the socket's
+        # HOT: an owner's socket has no TLS, so its descriptor can be used directly; else -1.
+        self._fd = -1 if target.connector is None else self._socket.fileno()
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
         self._parser = ReplyParser()
@@ -146,7 +181,7 @@ class Connection:
         """Whether the socket is open, and nothing has arrived since the last reply."""
         return not self._poll.poll(0)
 
-    def exchange(self, request: bytes, count: int, *, patient: bool = False) -> list[Reply]:
+    def exchange(self, request: bytes, count: int, patient: bool = False) -> list[Reply]:
         """Send a request of `count` commands, and return their replies.
 
         patient: wait without a timeout.
@@ -154,12 +189,10 @@ class Connection:
         a Unix socket fails at once if the server has exited; that raises Unsent.
         """
         replies: list[Reply] = []
-        timeout_s = None if patient else self.timeout_s
         try:
-            if self._socket.gettimeout() != timeout_s:  # setting it is a system call
-                self._socket.settimeout(timeout_s)
+            self._set_timeout(None if patient else self.timeout_s)
             if len(request) <= _SMALL_BYTES:
-                self._socket.sendall(request)
+                self._send_small(request)
             else:
                 self._send_and_read(request, replies)
             while len(replies) < count:
@@ -167,25 +200,25 @@ class Connection:
         except OSError as error:
             self.close()
             has_not_run = isinstance(error, BrokenPipeError) or (self._is_closing and not replies)
-            lost = Unsent if has_not_run and self._target.connector is not None else ConnectionLost
+            lost = Unsent if has_not_run and self.target.connector is not None else ConnectionLost
             raise lost(f"the connection to {self.address} broke: {reason(error)}") from error
         except BaseException:
             self.close()
             raise
         if len(replies) > count:
             self.close()
-            raise ProtocolError(f"{self._target.address} sent more replies than it got commands")
+            raise ProtocolError(f"{self.address} sent more replies than it got commands")
         return replies
 
     def send(self, request: bytes) -> None:
         """Send a small request; exchange(b"", count) reads its replies. Raises ConnectionLost."""
         try:
-            self._socket.settimeout(self.timeout_s)
+            self._set_timeout(self.timeout_s)
             self._socket.sendall(request)
         except OSError as error:
             self.close()
             raise ConnectionLost(
-                f"the connection to {self._target.address} broke: {reason(error)}"
+                f"the connection to {self.address} broke: {reason(error)}"
             ) from error
 
     def fileno(self) -> int:
@@ -198,15 +231,15 @@ class Connection:
         Raises ConnectionLost. The connection can't be used for exchange() afterwards.
         """
         try:
-            self._socket.settimeout(None)
+            self._set_timeout(None)
             self._socket.sendall(request)
             while data := self._socket.recv(_RECEIVE_BYTES):
                 yield from self._parser.feed(data)
         except OSError as error:
             raise ConnectionLost(
-                f"the connection to {self._target.address} broke: {reason(error)}"
+                f"the connection to {self.address} broke: {reason(error)}"
             ) from error
-        raise ConnectionLost(f"{self._target.address} closed the connection")
+        raise ConnectionLost(f"{self.address} closed the connection")
 
     def hang_up(self) -> None:
         """Shut the socket down, which also wakes a thread that waits for a reply on it."""
@@ -215,12 +248,23 @@ class Connection:
 
     def close(self) -> None:
         """Close the socket; idempotent."""
+        self._fd = -1
         self._socket.close()
+
+    def _set_timeout(self, timeout_s: float | None) -> None:
+        if timeout_s != self._timeout_s:  # setting it is a system call
+            self._socket.settimeout(timeout_s)
+            self._timeout_s = timeout_s
+
+    def _send_small(self, request: bytes) -> None:
+        sent = send_pieces(self._fd, [request]) if self._fd >= 0 and request else 0
+        if sent < len(request):
+            self._socket.sendall(request[sent:])
 
     def _send_and_read(self, request: bytes, replies: list[Reply]) -> None:
         """Send a large request, reading replies meanwhile so that the server can keep writing."""
         left = memoryview(request)
-        timeout_s = self._socket.gettimeout()
+        timeout_s = self._timeout_s
         poll = select.poll()
         poll.register(self._socket, select.POLLIN | select.POLLOUT)
         while left:
@@ -235,14 +279,19 @@ class Connection:
                 left = left[self._socket.send(left[:_RECEIVE_BYTES]) :]
 
     def _read(self, replies: list[Reply]) -> None:
-        data = self._socket.recv(_RECEIVE_BYTES)
+        if self._fd >= 0 and self._timeout_s is None:
+            # In recv(), Linux would also wake the thread when the peer reads the request.
+            self._poll.poll()
+            data = receive(self._fd, _RECEIVE_BYTES)
+        else:
+            data = self._socket.recv(_RECEIVE_BYTES)
         if not data:
             raise ConnectionResetError("the server closed it")
         found = self._parser.feed(data)
         if self._parser.error is not None:
             raise self._parser.error
         for reply in found:
-            if not isinstance(reply, Push):
+            if type(reply) is not Push:
                 replies.append(reply)
             elif reply == CLOSING_PUSH:
                 self._is_closing = True

@@ -100,6 +100,11 @@ class NearCache:
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
         self._lock = threading.Lock()  # for changes of _entries and size_bytes
 
+    @property
+    def tells_uses(self) -> bool:
+        """Whether the owner tracks the use of keys."""
+        return bool(self._again_ns)
+
     def get(self, key: bytes) -> bytes | Unknown | None:
         """Return the cached value, or None for a missing key. After UNKNOWN, run asked()."""
         # HOT: the whole of a cache hit. It inlines KeyVersions.count_of(), without the checksum.

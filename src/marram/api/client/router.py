@@ -35,10 +35,9 @@ from marram.api.client.shards import (
 )
 from marram.api.client.url import Target
 from marram.api.client.waiting import PAUSE_S, Timeouts, outcomes, pause
-from marram.errors import ConnectionLost, CrossSlot, Error, OutcomeUnknown
+from marram.errors import ConnectionLost, CrossSlot, Error
 from marram.foundation.coding.slots import Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
-from marram.foundation.protocol.resp_client import encode_command
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Answer)
@@ -345,29 +344,3 @@ class Router:
         if target is not None:
             with suppress(*LOST):
                 await home.discover(target)
-
-
-def request_of(call: Call[T]) -> bytes:
-    """Encode the commands of a call."""
-    if len(call.commands) == 1:
-        return encode_command(call.commands[0])
-    return b"".join(map(encode_command, call.commands))
-
-
-def answer_of(call: Call[T], replies: list[Reply]) -> T:
-    """Return the value that a call reads from its replies.
-
-    If the server answers a read with OutcomeUnknown, raise ConnectionLost instead: the read can
-    then be retried, as after a broken connection.
-    """
-    try:
-        return call.read(replies)
-    except OutcomeUnknown as error:
-        if call.writes:
-            raise
-        raise ConnectionLost(str(error)) from error
-
-
-def in_doubt(error: ConnectionLost) -> OutcomeUnknown:
-    """Return the error for a write whose connection broke (rule write-sent-once)."""
-    return OutcomeUnknown(f"{error}; the write may or may not have happened")

@@ -22,10 +22,9 @@ from weakref import WeakSet
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
-from marram.api.client.connection import Unsent
+from marram.api.client.connection import Unsent, answer_of, in_doubt, request_of
 from marram.api.client.near_cache import NearCache
 from marram.api.client.route import LOST, Route
-from marram.api.client.router import answer_of, in_doubt, request_of
 from marram.api.client.shards import Part, Shards, with_slots
 from marram.api.client.stream import Stream
 from marram.api.client.url import Target

@@ -12,8 +12,12 @@ from marram.storage.store.writer cimport Writer
 )
 cpdef commit_if(KeyMethods db, expected, writes, add, timeout_s, until_ms)
 
+cpdef list changes_for(KeyMethods db, writes, add)
+
 @cython.locals(values=dict)
 cdef dict _present(KeyMethods db, dict keys)
 
-@cython.locals(changes=list)
 cdef Batch _batch(KeyMethods db, dict writes, until_ms, dict steps, dict sums)
+
+@cython.locals(changes=list)
+cdef list _changes(KeyMethods db, dict writes, until_ms, dict steps, dict sums)

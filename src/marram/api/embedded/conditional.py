@@ -45,6 +45,12 @@ def commit_if(
             db._wait(sequence)
 
 
+def changes_for(db: KeyMethods, writes: Values, add: Mapping[bytes, int]) -> list[Change]:
+    """Return the changes that commit_if() would write now. Call it under the store's lock."""
+    new = checked_values(writes, "writes", db._max_key, db._max_value)
+    return _changes(db, new, 0, checked_steps(add, new, db._max_key), {})
+
+
 def _present(db: KeyMethods, keys: dict[bytes, bytes | None]) -> dict[bytes, bytes | None]:
     values = {}
     for key in keys:
@@ -58,11 +64,20 @@ def _batch(
     sums: dict[bytes, int],
 ) -> Batch:  # fmt: skip
     """Return the batch to write, and fill in `sums`."""
+    if len(writes) == 1 and not steps:
+        for key, value in writes.items():
+            if value is not None:
+                return put_of(None, db._keyspace, key, value, until_ms)  # it takes half the time
+    return Batch(None, _changes(db, writes, until_ms, steps, sums))
+
+
+def _changes(
+    db: KeyMethods, writes: dict[bytes, bytes | None], until_ms: int, steps: dict[bytes, int],
+    sums: dict[bytes, int],
+) -> list[Change]:  # fmt: skip
     keyspace = db._keyspace
     changes: list[Change] = []
     for key, value in writes.items():
-        if value is not None and len(writes) == 1 and not steps:
-            return put_of(None, keyspace, key, value, until_ms)  # it takes half the time
         change = delete(keyspace, key) if value is None else put(keyspace, key, value, until_ms)
         changes.append(change)
     for key, by in steps.items():
@@ -70,4 +85,4 @@ def _batch(
         sums[key] = added(None if entry is None else string_of(entry), by)
         deadline_ms = 0 if entry is None else deadline_of(entry)
         changes.append(put(keyspace, key, b"%d" % sums[key], deadline_ms))
-    return Batch(None, changes)
+    return changes

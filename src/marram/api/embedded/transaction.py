@@ -20,11 +20,13 @@ Threading: each object by one thread at a time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
+from marram.api.embedded.conditional import changes_for
 from marram.api.embedded.key_methods import Wait, signal_safe
 from marram.api.embedded.snapshot import Snapshot
+from marram.api.handles.conditional import Values
 from marram.api.handles.mapping import Writable
 from marram.api.handles.pending import PendingWrites
 from marram.errors import Conflict
@@ -326,10 +328,11 @@ class _LazySnapshot:
 class ExclusiveTransaction(Transaction):
     """A transaction that keeps all other writers out until it ends, or is garbage collected."""
 
-    __slots__ = ("lock", "ticket")
+    __slots__ = ("_db", "lock", "ticket")
 
     def __init__(self, db: DB) -> None:
         """Use DB.transaction(). Nothing is locked yet."""
+        self._db = db
         self.ticket = Ticket(True)
         self.lock = write_lock_of(db._store.env, db._store.writer)
         snapshot: Any = _LazySnapshot(db)
@@ -370,6 +373,16 @@ class ExclusiveTransaction(Transaction):
                 sequence = store.writer.write(Batch(None, changes))
         if store.positions.committed < sequence:
             self._wait(sequence)
+
+    @shielded_if_plain
+    def commit_with(self, writes: Values, add: Mapping[bytes, int], _cached: object) -> None:
+        """Commit these arguments of commit_if(), for a caller that collects the writes itself."""
+        self._store.group_commit.check_outermost()
+        with self._store.lock:
+            if writes or add:
+                self._check_here()
+            self._changes = changes_for(self._db, writes, add)
+        self.commit()
 
     def rollback(self) -> None:
         """Discard the writes. A `with` block does this when it ends with an exception."""

@@ -1,0 +1,235 @@
+"""The frequent calls of a blocking handle on a shared directory, sent straight to its owner.
+
+RemoteDB's methods serve every kind of server, through several interpreted layers. An owner is one
+server, without shards or replicas, so the calls here go from the arguments to the pool in compiled
+code. They mean what RemoteDB's methods of the same names do, and share its connections and its
+client-side cache. If a connection is lost, RemoteDB repeats the call.
+
+Not here: whether the store is at an owner (shared/key_methods.py).
+HOT: benchmarks/caches.py and benchmarks/shared_calls.py.
+Threading: DirectCalls from any thread; an OwnerLock by one thread at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.api.client import calls
+from marram.api.client.calls import MAX_KEY_BYTES, MAX_VALUE_BYTES, Call, LockWait, Pair
+from marram.api.client.conditional import batch_call, call_of, commit_if_call
+from marram.api.client.connection import Connection, Unsent, in_doubt, request_of
+from marram.api.client.near_cache import UNKNOWN
+from marram.api.client.pooling import Connections
+from marram.api.client.refusals import refusal
+from marram.api.client.route import LOST, Redirected
+from marram.api.handles.conditional import Outcome, Values
+from marram.commands.ordered import MAX_ANSWER_BYTES
+from marram.errors import Closed, Conflict, ConnectionLost
+from marram.foundation.arguments import (
+    LOCK_WAIT_S,
+    Duration,
+    check_key,
+    check_seconds,
+    check_value,
+    ended,
+)
+from marram.foundation.env import posix_env
+from marram.foundation.native.digits import decimal
+from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.foundation.protocol.resp_client import encode_command
+
+if TYPE_CHECKING:
+    from marram.api.client.sync import RemoteDB
+
+Rows = dict[bytes, bytes | None]
+
+_USUAL_WAIT: Final = calls.lock_wait(LOCK_WAIT_S, None)
+_PAGE_ROWS: Final = 128  # for more, a snapshot's scan is faster in spite of its three messages
+
+
+class DirectCalls:
+    """The calls of one RemoteDB whose server is an owner."""
+
+    __slots__ = ("_last_wait", "_pool", "_remote")
+
+    def __init__(self, remote: RemoteDB) -> None:
+        assert remote._home is not None
+        self._remote = remote
+        self._pool: Connections = remote._home
+        self._last_wait: tuple[Duration | None, LockWait] = LOCK_WAIT_S, _USUAL_WAIT
+
+    def cached(self, key: bytes) -> bytes | None:
+        """Return the value of `key` if that needs no message, or else None."""
+        near = self._pool.near
+        found = None if near is None else near.get(key)
+        return found if type(found) is bytes else None
+
+    def get(self, key: bytes) -> Any:
+        """Return the value of `key`, or None."""
+        near = self._pool.near
+        if near is None:
+            return self._run(calls.get(key, None))
+        found = near.get(key)
+        return self._run(near.asked(key)) if found is UNKNOWN else found
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Set `key` to `value`, without a time to live."""
+        key, value = check_key(key, MAX_KEY_BYTES), check_value(value, MAX_VALUE_BYTES)
+        near = self._pool.near
+        count = 0 if near is None else near.counts_of((key,))[key]
+        self._run(call_of([[b"SET", key, value]], _only_reply, True, False, key))
+        if near is not None:
+            near.learn(key, value, count + 1)
+
+    def commit_if(
+        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None,
+        timeout: Duration | None,
+    ) -> Outcome:  # fmt: skip
+        """Write one atomic batch if keys have the expected values."""
+        call = commit_if_call(expected, writes, add, self._wait_of(timeout), self._pool.near)
+        outcome: Outcome = self._run(call)
+        return outcome
+
+    def commit_rows(
+        self, expected: Rows, writes: Rows, add: dict[bytes, int], timeout: Duration | None
+    ) -> Outcome:
+        """commit_if() for arguments that need no checks. It caches only the keys of `expected`."""
+        wait, near = self._wait_of(timeout), self._pool.near
+        outcome: Outcome = self._run(batch_call(expected, writes, add, wait, near, expected, 0))
+        return outcome
+
+    def commit_with_ttl(self, expected: Values, writes: Values, ttl: Duration | None) -> Outcome:
+        """commit_if() with a time to live for `writes`. The owner has this machine's clock."""
+        until_ms = 0 if ttl is None else posix_env().wall_ms() + check_seconds(ttl, "ttl")
+        call = commit_if_call(expected, writes, None, _USUAL_WAIT, self._pool.near, until_ms)
+        outcome: Outcome = self._run(call)
+        return outcome
+
+    def increment_at(
+        self, key: bytes, at: int, by: int, expected_at: int, expected: bytes, new_at: int,
+        new: bytes, timeout: Duration | None,
+    ) -> Any:  # fmt: skip
+        """INCRAT (commands/conditional.py): return the sum, or else the key's value."""
+        wait = self._wait_of(timeout)
+        command = [b"INCRAT", key, decimal(b"", at, b""), decimal(b"", by, b"")]
+        command += [decimal(b"", expected_at, b""), expected, decimal(b"", new_at, b""), new]
+        command += wait.words
+        return self._run(call_of([command], _only_reply, True, wait.is_long, key))
+
+    def page(
+        self, start: bytes, stop: bytes | None, reverse: bool, limit: int
+    ) -> list[Pair] | None:
+        """Return the rows of a short scan, with one message; None if it takes a snapshot."""
+        near = self._pool.near
+        if not 0 < limit <= _PAGE_ROWS or stop == b"" or near is None or near.tells_uses:
+            return None  # SCANRANGE would count as a use of each key
+        command = [b"SCANRANGE", start, stop or b"", b"LIMIT", b"%d" % limit]
+        if reverse:
+            command.append(b"REV")
+        flat = self._run(call_of([command], _only_reply, False, False, None))
+        if len(flat) < 2 * limit and sum(map(len, flat)) >= MAX_ANSWER_BYTES:
+            return None
+        return list(zip(flat[::2], flat[1::2], strict=True))
+
+    def lock(
+        self, timeout: Duration | None, keys: list[bytes]
+    ) -> tuple[OwnerLock, dict[bytes, Any]]:
+        """Wait for the write lock; return it, and the values of `keys`. Raises Locked."""
+        command = [b"SNAPSHOT", b"LOCK", *self._wait_of(timeout).words]
+        if keys:
+            command.append(b"GET")
+            command += keys
+        while True:
+            connection, was_used = self._pool.lend()
+            lock = OwnerLock(self._pool, connection)
+            try:
+                reply = _only_reply(connection.exchange(encode_command(command), 1, True))
+            except LOST as error:
+                connection.close()
+                if not was_used and not isinstance(
+                    error, Redirected
+                ):  # which a stopping owner sends
+                    raise
+            except BaseException:
+                connection.close()
+                raise
+            else:
+                lock.snapshot_id = decimal(b"", reply[0], b"")
+                return lock, dict(zip(keys, reply[2], strict=True)) if keys else {}
+
+    def _wait_of(self, timeout: Duration | None) -> LockWait:
+        last = self._last_wait
+        if last[0] is not timeout:
+            last = self._last_wait = timeout, calls.lock_wait(timeout, self._pool.timeout_s)
+        return last[1]
+
+    def _run(self, call: Call[Any]) -> Any:
+        try:
+            return self._pool.run_blocking(call)
+        except LOST:  # no write has reached the owner (rule write-sent-once)
+            pass
+        return self._remote._send(call)
+
+
+class OwnerLock:
+    """The owner's write lock. It ends with its connection, so also if it is garbage-collected."""
+
+    __slots__ = ("_connection", "_pool", "snapshot_id")
+
+    def __init__(self, pool: Connections, connection: Connection) -> None:
+        """Use DirectCalls.lock()."""
+        self._pool = pool
+        self._connection: Connection | None = connection
+        self.snapshot_id = b""
+
+    def commit_with(self, writes: Rows, add: dict[bytes, int], cached: Collection[bytes]) -> None:
+        """Write a batch and release the lock, with one message. See WriteLock in shared/."""
+        call = None
+        if writes or add:
+            call = batch_call({}, writes, add, _USUAL_WAIT, self._pool.near, cached, 0)
+        try:
+            replies = self._release(b"" if call is None else request_of(call))
+            if call is not None:
+                call.read(replies)
+        except LOST as error:
+            if call is not None and not isinstance(error, Unsent | Redirected):
+                assert isinstance(error, ConnectionLost)
+                raise in_doubt(error) from error
+            raise Conflict(f"the transaction's lock was lost: {error}") from error
+
+    def rollback(self) -> None:
+        """Release the lock; idempotent."""
+        if self._connection is not None:
+            with suppress(ConnectionLost, Closed):
+                self._release(b"")
+
+    def _release(self, before: bytes) -> list[Any]:
+        """Send a command, if there is one, and release the lock; return the replies."""
+        connection, self._connection = self._connection, None
+        if connection is None:
+            raise ended("transaction")
+        try:
+            self._pool.check_owner(connection)
+            request = before + encode_command([b"SNAPSHOT", b"CLOSE", self.snapshot_id])
+            replies = connection.exchange(request, 2 if before else 1)
+        except BaseException:
+            connection.close()
+            raise
+        if replies[-1] is OK:
+            self._pool.adopt(connection)
+        else:
+            connection.close()
+        return replies
+
+    def __del__(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+
+
+def _only_reply(replies: list[Any]) -> Any:
+    reply = replies[0]
+    if type(reply) is ErrorReply:
+        raise refusal(reply)
+    return reply

@@ -1,0 +1,27 @@
+cimport cython
+
+from marram.api.client.connection cimport Connection, answer_of, request_of
+from marram.api.client.near_cache cimport NearCache
+
+cdef class Connections:
+    cdef readonly object shards, route, keyspace, forks, permits, waiting
+    cdef public object timeout_s
+    cdef readonly Py_ssize_t size
+    cdef readonly bint closed
+    cdef readonly NearCache near
+    cdef readonly list _idle
+    cdef bint _is_local
+
+    @cython.locals(idle=Connection, made=Connection)
+    cpdef tuple take(self, bint writes, bint fresh)
+    cpdef give(self, Connection connection)
+    cpdef free(self, permit)
+    cpdef tuple lend(self)
+    cpdef adopt(self, Connection connection)
+    cpdef check_owner(self, Connection connection)
+    cpdef check(self)
+    @cython.locals(connection=Connection)
+    cpdef run_blocking(self, call, bint fresh=*)
+    cdef _versions(self)
+    @cython.locals(connection=Connection, is_there=bint)
+    cdef Connection _pop(self, bint quiet)

@@ -1,0 +1,272 @@
+"""A pool of blocking connections, and running a call on one of them.
+
+A call takes a permit and a connection, uses the connection alone, and gives both back. Snapshots
+and watches keep a connection for longer, and need no permit.
+
+A forked child shares no connection with its parent: it closes its copies, and opens its own.
+
+Not here: the coroutines that make a Transport of it (pool.py).
+HOT: benchmarks/shared_calls.py. A thread sleeps during each call, and wakes with cold CPU caches.
+So a call's time depends on how much code it passes through, and this part is compiled.
+Threading: a pool from any thread; a connection that it hands out by one thread at a time.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections import deque
+from contextlib import suppress
+from dataclasses import replace
+from queue import Empty, SimpleQueue
+from typing import Any, TypeVar
+
+from marram.api.client.calls import Call
+from marram.api.client.connection import (
+    Connection,
+    Unsent,
+    answer_of,
+    connect_to_leader,
+    in_doubt,
+    request_of,
+)
+from marram.api.client.near_cache import NearCache
+from marram.api.client.route import Route
+from marram.api.client.shards import Shards
+from marram.api.client.url import Target
+from marram.errors import Closed, ConnectionLost, Forked
+
+T = TypeVar("T")
+
+
+class _Permit:
+    """The right to use a connection.
+
+    A permit that is dropped, as by an exception, returns itself.
+    """
+
+    __slots__ = ("_forks", "_pool")
+
+    def __init__(self, pool: weakref.ref[Connections], forks: int) -> None:
+        self._pool = pool
+        self._forks = forks
+
+    def __del__(self) -> None:
+        pool = self._pool()
+        if pool is not None and pool.forks == self._forks:  # else it is from before a fork
+            pool.free(_Permit(self._pool, self._forks))
+
+
+class Connections:
+    """The connections to one shard and keyspace, of which at most `size` run calls at once.
+
+    Waiting threads get permits in FIFO order. Otherwise a thread that returns a permit would take
+    it again before any other thread has woken up, and would keep it for ever.
+
+    A signal handler may raise in the middle of any method here. So each step is a single call into
+    C, and a permit that was taken but not returned comes back when it is garbage-collected.
+    """
+
+    def __init__(
+        self, shards: Shards, route: Route, keyspace: int, timeout_s: float | None, size: int
+    ) -> None:
+        """Connections are opened on demand. shards: updated from each new handshake."""
+        self.shards = shards
+        self.route = route
+        self.keyspace = keyspace
+        self.timeout_s = timeout_s
+        self.size = size
+        self._is_local = route.target.connector is not None
+        self.forks: int = 0
+        self._idle: list[Connection] = []  # a stack: the last one returned is used next
+        self.closed: bool = False
+        self.near: NearCache | None = None
+        self._set_up()
+
+    @property
+    def target(self) -> Target:
+        """The server that a new connection goes to."""
+        return replace(self.route.target, keyspace=self.keyspace)
+
+    def _set_up(self) -> None:
+        """Start with `size` free permits."""
+        self.permits: SimpleQueue[_Permit] = SimpleQueue()
+        # The threads that wait for a permit, oldest first. Each waits on a queue of its own.
+        self.waiting: deque[SimpleQueue[_Permit]] = deque()
+        pool = weakref.ref(self)
+        for _ in range(self.size):
+            self.permits.put(_Permit(pool, self.forks))
+
+    def take(self, writes: bool, fresh: bool) -> tuple[Connection, bool]:
+        """Return a connection for one call, and whether it was used before.
+
+        Then give() or drop() it.
+        writes: the call can't be retried, so check first that an idle connection is still alive.
+        fresh: open a new connection.
+        Raises Closed, or ConnectionLost if no server answers or no permit is free within the
+        timeout.
+        """
+        try:
+            permit = self.permits.get_nowait()
+        except Empty:
+            permit = self._wait()
+        try:
+            if self.closed:  # shut() wakes waiting threads with an extra permit
+                self.check()
+            # A dead Unix socket fails on the write itself (Unsent), so it needs no check before.
+            idle = None if fresh else self._pop(writes and not self._is_local)
+            if idle is not None:
+                idle.permit = permit
+                return idle, True
+            target = self.target
+            made = self._met(Connection(target, self.timeout_s, self.forks))
+            made.permit = permit
+        except BaseException:
+            del permit  # else the traceback would keep it alive
+            raise
+        return made, False
+
+    def give(self, connection: Connection) -> None:
+        """Take back a healthy connection, and its permit."""
+        permit, connection.permit = connection.permit, None
+        self.adopt(connection)
+        self.free(permit)
+
+    def free(self, permit: Any) -> None:
+        """Release a permit. Threads that already wait get it before any newcomer."""
+        self.permits.put(permit)
+        if self.waiting:
+            self._hand_out()
+
+    def drop(self, connection: Connection) -> None:
+        """Close a broken connection, and release its permit."""
+        connection.close()
+        connection.permit = None
+
+    def lend(self) -> tuple[Connection, bool]:
+        """Return a connection for long use, and whether it was used before.
+
+        It needs no permit. The caller closes it, or passes it to adopt(). Raises ConnectionLost,
+        Closed.
+        """
+        self.check()
+        idle = self._pop(not self._is_local)
+        if idle is not None:
+            return idle, True
+        made = connect_to_leader(self.route, self.keyspace, self.timeout_s, self.forks)
+        return self._met(made), False
+
+    def adopt(self, connection: Connection) -> None:
+        """Keep a healthy connection for the next call, or close it if enough are idle."""
+        if not self.closed and len(self._idle) < self.size:
+            self._idle.append(connection)
+        else:
+            connection.close()
+        if self.closed:  # another thread may have closed the pool meanwhile
+            self._close_idle()
+
+    def check_owner(self, connection: Connection) -> None:
+        """Raise Forked if the connection belongs to the parent process, or Closed."""
+        if connection.forks != self.forks:
+            raise Forked("this belongs to the parent process; open it again in this one")
+        self.check()
+
+    def start_again(self) -> None:
+        """In a forked child: forget all connections and permits, and the cache."""
+        self.forks += 1
+        self.near = None
+        self._set_up()
+        self._close_idle()
+
+    def shut(self) -> None:
+        """Refuse calls from now on. Waiting threads wake one by one, as each passes a permit on."""
+        self.closed = True
+        self.near = None
+        self._close_idle()
+        self.free(_Permit(weakref.ref(self), self.forks))
+
+    def check(self) -> None:
+        """Raise Closed after shut()."""
+        if self.closed:
+            raise Closed("the connection was closed")
+
+    def run_blocking(self, call: Call[T], fresh: bool = False) -> T:
+        """Run a call, as Transport.run() does. fresh: use a new connection."""
+        connection, was_used = self.take(call.writes, fresh)
+        try:
+            replies = connection.exchange(request_of(call), len(call.commands), call.patient)
+        except ConnectionLost as error:
+            self.drop(connection)
+            if call.writes and not isinstance(error, Unsent):
+                self.route.leave(connection.address, error)
+                raise in_doubt(error) from error
+            if not was_used or isinstance(error.__cause__, TimeoutError):
+                raise
+        except BaseException:
+            self.drop(connection)
+            raise
+        else:
+            self.give(connection)
+            return answer_of(call, replies)
+        return self.run_blocking(call, True)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _met(self, made: Connection) -> Connection:
+        """Update the slot map and the client-side cache for a new connection, and return it."""
+        self.shards.learn(made.view, self.route)
+        connector = self.route.target.connector
+        if connector is not None:
+            self.near = connector.near(self.near, self.keyspace)
+            made.versions = self._versions()
+        return made
+
+    def _versions(self) -> tuple[int, int] | None:
+        """Return the identity of the counter file that validates the cache (key_versions.py)."""
+        near = self.near
+        return None if near is None else near.versions.identity
+
+    def _wait(self) -> _Permit:
+        """Wait in line for a permit. Raises ConnectionLost after the timeout."""
+        own: SimpleQueue[_Permit] = SimpleQueue()
+        self.waiting.append(own)
+        try:
+            self._hand_out()
+            return own.get(timeout=self.timeout_s)
+        except BaseException as error:
+            with suppress(ValueError):
+                self.waiting.remove(own)
+            del own  # this frees a permit that was put into it meanwhile
+            if isinstance(error, Empty):
+                raise ConnectionLost(f"all {self.size} connections are in use") from None
+            raise
+
+    def _hand_out(self) -> None:
+        """Give free permits to waiting threads. Called after a permit or a waiter has arrived."""
+        while self.waiting:
+            try:
+                permit = self.permits.get_nowait()
+            except Empty:
+                return
+            try:
+                self.waiting.popleft().put(permit)
+            except IndexError:  # another thread was quicker
+                self.permits.put(permit)
+
+    def _close_idle(self) -> None:
+        while (connection := self._pop(False)) is not None:
+            connection.close()
+
+    def _pop(self, quiet: bool) -> Connection | None:
+        """Take an idle connection that is still usable. quiet: check that its socket is alive."""
+        while True:
+            try:
+                connection = self._idle.pop()
+            except IndexError:
+                return None
+            is_there = self._is_local or connection.address == self.route.target.address
+            # If the versions differ, it leads to the former owner of a replaced directory, whose
+            # replies must not be cached as the new owner's.
+            is_there = is_there and connection.versions == self._versions()
+            if is_there and (not quiet or connection.quiet):
+                return connection
+            connection.close()
