@@ -108,6 +108,25 @@ def test_a_value_is_loaded_only_by_a_cache_that_allows_it(tmp_path: Path) -> Non
             cache.close()
 
 
+@pytest.mark.parametrize("value", [list(range(50)), "é" * 50])
+def test_a_damaged_value_is_a_miss_and_is_computed_again(tmp_path: Path, value: Any) -> None:
+    with Cache(tmp_path, disk_min_file_size=10) as cache:
+        compute = cache.memoize("compute")(lambda: value)
+        compute()
+        key = compute.__cache_key__()
+        (file,) = tmp_path.glob("??/??/*.val")
+        file.write_bytes(file.read_bytes()[:-1])
+        with pytest.raises(ValueError, match="set or delete its key"):
+            cache.pop(key)
+        with pytest.warns(SkippedItemWarning, match="damaged"):
+            assert (cache.get(key, "miss"), cache.get_many([key]), compute()) == (
+                "miss",
+                [None],
+                value,
+            )
+        assert (cache[key], cache.check()) == (value, [])
+
+
 def test_a_pickle_in_a_key_or_a_queue_is_not_loaded_either(tmp_path: Path) -> None:
     with Cache(tmp_path, allow_pickle=True) as trusting, Cache(tmp_path) as cache:
         trusting[1, Marker()] = trusting["plain"] = 0

@@ -4,8 +4,8 @@
 raises Timeout after the cache's timeout. Operators such as cache[key] = value always wait. A read
 never waits, unless it has to record the use: with statistics, or with eviction by use.
 
-An item that the cache does not allow (policy.py) is a miss for get(), with a warning, so that the
-program computes it again. The methods that would remove it raise instead, and keep it.
+An item that is damaged, or that the cache does not allow (policy.py), is a miss for get(), with a
+warning, so that the program computes it again. pop() and pull() raise instead, and keep it.
 
 Not here: get(), set(), add() and incr() (key_methods.py); the settings (settings.py).
 Threading: any thread, and any process. A cache may be pickled, and used after fork().

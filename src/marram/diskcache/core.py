@@ -23,7 +23,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 from marram.diskcache import names
 from marram.diskcache.names import MODE_BINARY, MODE_RAW, MODE_TEXT, UNKNOWN
-from marram.diskcache.policy import Policy
+from marram.diskcache.policy import Damaged, Policy
 from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
 
@@ -96,7 +96,7 @@ class Disk:
         """Return the value for what store() has returned.
 
         read: return an open file, if the value is bytes in a file.
-        Raises OSError if the file is missing, and ValueError if the cache does not allow the value.
+        Raises OSError if the file is missing, and ValueError if the value is damaged or refused.
         """
         if mode == MODE_RAW:
             return bytes(value) if type(value) is memoryview else value
@@ -109,7 +109,10 @@ class Disk:
         if mode == MODE_BINARY:
             return value
         if mode == MODE_TEXT:
-            return value.decode(errors="surrogatepass")
+            try:
+                return value.decode(errors="surrogatepass")
+            except UnicodeDecodeError as error:
+                raise Damaged(str(error)) from error
         return self._policy.decode(mode, value)
 
     def filename(self, key: Any = UNKNOWN, value: Any = UNKNOWN) -> tuple[str, str]:

@@ -2,9 +2,9 @@ cimport cython
 
 from marram.api.recipes.plain_bytes cimport pack, unpack
 
-cdef bytes _NUMBER, _TEXT, _BYTES, _ENCODED, _OTHER
+cdef bytes _NUMBER, _TEXT, _BYTES, _ENCODED, _OTHER, _INT64
 cdef dict _SHORT_MODES
-cdef object _BIAS
+cdef object _BIAS, _LOWEST
 cdef Py_ssize_t _OVERHEAD_BYTES, _MAX_ROW_BYTES
 
 @cython.final
@@ -27,6 +27,11 @@ cdef class Change:
 
 @cython.locals(item=Item, form=int, fields=tuple)
 cpdef Item item_of(bytes row)
+cpdef bint is_counted(value) except -1
+@cython.locals(item=Item)
+cpdef bint is_live_counter(bytes row) except -1
+cpdef bytes counter_row(bytes row, bytes stamp, total)
+cdef bytes _int64(number)
 cpdef size_of(bytes key, bytes row, Item item)
 cpdef bytes to_row(value)
 cpdef from_row(bytes row)

@@ -24,7 +24,7 @@ import struct
 from typing import Any, Final, NoReturn
 
 from marram.api.recipes.plain_bytes import pack, unpack
-from marram.diskcache.names import MODE_RAW, MODE_SIGNED
+from marram.diskcache.names import MODE_RAW, MODE_SIGNED, now
 from marram.errors import InvalidType
 
 ITEMS: Final = b"i"
@@ -39,12 +39,19 @@ NOT_PUSHED: Final = b"#not-pushed"  # new keys that look like those of a queue (
 KEY_AT: Final = 9
 """Where the item's key begins in the key of an ORDER or EXPIRY row."""
 
+STAMP_AT: Final = 8
+FORM_AT: Final = 16
+"""Where the stamp and the form begin in an item's row."""
+
 MAX_KEY_BYTES: Final = 512
 """An item's key of this length ends with a hash of the rest."""
 
 _NUMBER, _TEXT, _BYTES, _ENCODED, _OTHER = b"i\x10", b"i\x20", b"i\x30", b"i\x40", b"i\x50"
 _SHORT_MODES: Final = {mode: bytes([mode]) for mode in range(MODE_RAW, MODE_SIGNED + 1)}
+_INT64: Final = b"\x84\x08"  # how the plain codec begins an integer of eight bytes
+_BARE_COUNTER_BYTES: Final = FORM_AT + 1 + len(_INT64) + 8
 _BIAS: Final = 1 << 63
+_LOWEST: Final = -_BIAS
 _OVERHEAD_BYTES: Final = 32  # about what the store adds to an item's rows
 _MAX_ROW_BYTES: Final = 1 << 32
 
@@ -77,7 +84,10 @@ class Item:
         self.value = value
 
     def row(self) -> bytes:
-        """Return the value of the item's row. Raises InvalidType."""
+        """Return the value of the item's row. Raises InvalidType.
+
+        An integer takes the last eight bytes, so that the store's owner can add to it in place.
+        """
         value = bytes(self.value) if type(self.value) is memoryview else self.value
         mode = self.mode
         is_bare = self.expires_s is None and self.tag is None and self.spelling is None
@@ -86,9 +96,14 @@ class Item:
             if type(value) is bytes:
                 return b"".join((self.number, self.stamp, _SHORT_MODES[mode], value))
             if mode == MODE_RAW:
-                return b"".join((self.number, self.stamp, b"\0", to_row(value)))
-        fields = self.expires_s, self.tag, self.spelling, self.size, mode, self.filename, value
-        return b"".join((self.number, self.stamp, b"\xff", to_row(fields)))
+                data = _int64(value) if is_counted(value) else to_row(value)
+                return b"".join((self.number, self.stamp, b"\0", data))
+        fields = self.expires_s, self.tag, self.spelling, self.size, mode, self.filename
+        if mode == MODE_RAW and is_counted(value):
+            data = to_row((*fields, None))[:-1] + _int64(value)
+        else:
+            data = to_row((*fields, value))
+        return b"".join((self.number, self.stamp, b"\xff", data))
 
 
 class Change:
@@ -165,6 +180,27 @@ def item_of(row: bytes) -> Item:
         item.size, item.mode = 0, form or MODE_RAW
         item.value = row[17:] if form else from_row(row[17:])
     return item
+
+
+def is_counted(value: Any) -> bool:
+    """Whether a value is an integer of 64 bits."""
+    return type(value) is int and _LOWEST <= value < _BIAS
+
+
+def is_live_counter(row: bytes | None) -> bool:
+    """Whether a row has an item that has not expired, and whose last eight bytes are its value."""
+    if row is None or not row.endswith(_INT64, 0, -8):
+        return False
+    if len(row) == _BARE_COUNTER_BYTES and row[FORM_AT] == 0:  # HOT
+        return True
+    item = item_of(row)
+    is_live = item.expires_s is None or item.expires_s > now()
+    return is_live and item.mode == MODE_RAW and is_counted(item.value) and item.row() == row
+
+
+def counter_row(row: bytes, stamp: bytes, total: int) -> bytes:
+    """Return a live counter's row with another stamp and value."""
+    return b"".join((row[:STAMP_AT], stamp, row[FORM_AT:-10], _int64(total)))
 
 
 def size_of(key: bytes, row: bytes, item: Item) -> int:
@@ -253,6 +289,11 @@ def after(prefix: bytes) -> bytes:
     """Return the first key that is above all keys with a prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1])
+
+
+def _int64(number: Any) -> bytes:
+    data: bytes = number.to_bytes(8, "little", signed=True)
+    return _INT64 + data
 
 
 def _float_key(number: float) -> bytes:

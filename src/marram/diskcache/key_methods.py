@@ -2,6 +2,7 @@
 
 A method that writes reads the item's row, decides, and commits a Change that expects that row. If
 another writer was first, Rows.repeat() has it try again. Then it culls a little (culling.py).
+incr() on an integer takes a shorter way, Rows.increment().
 
 Not here: all other methods (cache.py).
 Threading: any thread.
@@ -14,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from marram.api.recipes.plain import NotAllowed
-from marram.diskcache.core import is_inside
+from marram.diskcache.core import Disk, is_inside
 from marram.diskcache.items import (
     USES,
     Change,
@@ -85,8 +86,7 @@ class KeyMethods(Settings):
 
         default: the value of a missing key; None raises KeyError for one.
         """
-        rows: Rows = self._rows
-        return rows.repeat(lambda _: _try_incr(self, key, delta, default, retry), retry)
+        return _incr(self, key, delta, default, retry)
 
     def _warn(self, error: NotAllowed) -> None:
         message = f"an item in {self._directory} was skipped: {error}"
@@ -257,11 +257,24 @@ def _try_put(
     return True if rows.commit(change, retry) else CONFLICT
 
 
-def _try_incr(cache: Settings, key: Any, delta: Any, default: Any, retry: bool) -> Any:
+def _incr(cache: Settings, key: Any, delta: Any, default: Any, retry: bool) -> Any:
     rows: Rows = cache._rows
-    disk, change = cache._disk, Change()
+    disk = cache._disk
     stored, raw = disk.put(key)
     at = item_key(stored, raw)
+    if type(disk) is Disk and cache.eviction_policy != BY_FREQUENCY:
+        total = rows.increment(at, delta, retry)
+        if total is not None:
+            return total
+    spelling = spelling_of(at, stored, raw)
+    return rows.repeat(lambda _: _try_incr(cache, key, at, spelling, delta, default, retry), retry)
+
+
+def _try_incr(
+    cache: Settings, key: Any, at: bytes, spelling: Any, delta: Any, default: Any, retry: bool
+) -> Any:
+    rows: Rows = cache._rows
+    disk, change = cache._disk, Change()
     row, old, value = load(rows, disk, at, rows.get(at), False, bool)
     if old is None and default is None:
         raise KeyError(key)
@@ -269,7 +282,7 @@ def _try_incr(cache: Settings, key: Any, delta: Any, default: Any, retry: bool) 
     size, mode, filename, held = disk.store(total, False, key=key)
     rows.keep(filename)
     stamp = rows.stamp()
-    new = Item(stamp, stamp, None, None, spelling_of(at, stored, raw), size, mode, filename, held)
+    new = Item(stamp, stamp, None, None, spelling, size, mode, filename, held)
     if old is None:
         replace(cache, change, at, row, new)
     else:

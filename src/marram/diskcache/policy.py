@@ -46,6 +46,13 @@ _HARMLESS: Final = {
 }
 
 
+class Damaged(NotAllowed):
+    """Stored bytes cannot be decoded. A cache treats that like an item that it does not allow."""
+
+    def __str__(self) -> str:
+        return f"it is damaged, or no longer fits its class ({self.args[0]}): set or delete its key"
+
+
 class Name(str):
     """The name of a class or function that is part of a key. It is the same key as the original."""
 
@@ -91,8 +98,8 @@ class Policy:
         return self._signed(pickle.dumps(value, protocol))
 
     def decode(self, mode: int, data: bytes) -> Any:
-        """Return the value. Raises NotAllowed; or ValueError if the bytes are damaged."""
-        return self._values.decode(data) if mode == MODE_PLAIN else self._unpickle(mode, data)
+        """Return the value. Raises NotAllowed, Damaged, and what pickle raises."""
+        return _decoded(self._values, data) if mode == MODE_PLAIN else self._unpickle(mode, data)
 
     def encode_key(self, key: Any) -> bytes:
         """Return a key's bytes. Equal plain keys have equal bytes. Raises NotPlain."""
@@ -100,7 +107,7 @@ class Policy:
 
     def decode_key(self, data: bytes) -> Any:
         """Return the key, with a Name for each class or function. Raises as decode() does."""
-        return self._keys.decode(data)
+        return _decoded(self._keys, data)
 
     def _encode_part(self, part: Any) -> bytes:
         name = part if type(part) is Name else _importable_name(part)
@@ -188,6 +195,15 @@ class _WithoutCode(pickle.Unpickler):
         if name not in _HARMLESS.get(module, ()):
             raise pickle.UnpicklingError(f"it needs {module}.{name}")
         return getattr(__import__(module), name)
+
+
+def _decoded(codec: PlainCodec, data: bytes) -> Any:
+    try:
+        return codec.decode(data)
+    except NotAllowed:
+        raise
+    except ValueError as error:
+        raise Damaged(str(error)) from error
 
 
 def _importable_name(part: Any) -> str | None:

@@ -2,7 +2,11 @@
 
 The store is a shared directory (shared/), marram.store/ in the cache's directory. Outside a
 transaction a Change is one conditional batch, so no writer holds a lock. Inside one, the thread has
-the store to itself, and reads its own writes.
+the store's write lock, reads its own writes, and commits them as one batch at the end.
+
+While several processes use the cache, a change is one message to the store's owner, and a
+transaction two. The reply to the first has the rows that both of the last two transactions read:
+another process is likely to have changed those.
 
 close() only drops the handle, which closes the store once no call is using it. The next call opens
 it again. So, as in diskcache, one thread may close a cache that another one is using.
@@ -22,19 +26,32 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import wraps
+from itertools import islice
 from operator import methodcaller
 from time import time_ns  # noqa: TID251 - milliseconds would not order the writes of processes
 from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
+from marram.api.handles.pending import Overlay, PendingWrites
 from marram.diskcache.core import is_inside
-from marram.diskcache.items import ORDER, SIZE, Change, after
+from marram.diskcache.items import (
+    FORM_AT,
+    ORDER,
+    SIZE,
+    STAMP_AT,
+    Change,
+    after,
+    counter_row,
+    is_counted,
+    is_live_counter,
+)
 from marram.diskcache.names import Timeout
-from marram.errors import Corruption, Error, InvalidArgument, Locked
+from marram.errors import Corruption, Error, InvalidArgument, Locked, Moved
 from marram.foundation.env import posix_env
 from marram.shared.opening import open_db
 
 T = TypeVar("T")
+Row = tuple[bytes, bytes]
 
 STORE: Final = "marram.store"
 
@@ -45,8 +62,10 @@ _CLAIM_TTL_S: Final = 10.0  # for how long a claim outlives its process
 _CLAIMS: Final = b"c"
 _MEMORY_BYTES: Final = 64 << 20  # it also bounds the log that an open has to replay
 _PAGE_ROWS: Final = 100
-_BACKOFF_S: Final = 0.002
-_MAX_CONFLICTS: Final = 7  # a quarter of a second at most
+_SPARE_ROWS: Final = 15  # that a transaction's scan reads, because its deletions hide some
+_MAX_CONFLICTS: Final = 2  # the first one is usually a wrong guess()
+_HOT_ROWS: Final = 16  # that come with the write lock
+_COUNTERS: Final = 1024  # whose last row is kept for increment()
 
 
 class _Handle:
@@ -89,8 +108,8 @@ class Rows:
     """
 
     __slots__ = (
-        "_durability", "_handle", "_local", "_stamp", "directory", "expired_until_s",
-        "next_expiry_s", "remove_file", "size", "timeout",
+        "_counters", "_durability", "_handle", "_hot_keys", "_last_read", "_local", "_stamp",
+        "directory", "expired_until_s", "next_expiry_s", "remove_file", "size", "timeout",
     )  # fmt: skip
 
     def __init__(self, directory: str, timeout: float, durability: str | None) -> None:
@@ -101,6 +120,9 @@ class Rows:
         self.next_expiry_s = self.expired_until_s = -math.inf
         self._durability = durability
         self._handle: _Handle | None = None
+        self._counters: dict[bytes, bytes] = {}
+        self._last_read: dict[bytes, None] = {}  # the first keys that the last transaction read
+        self._hot_keys: list[bytes] = []  # those that the one before it read, too
         self._local = _Local()
         _locals.add(self._local)
         newest = self.scan(ORDER, after(ORDER), 1, reverse=True)
@@ -125,8 +147,10 @@ class Rows:
     def get(self, key: bytes) -> bytes | None:
         """Return a row's value, or None."""
         transaction = self._local.transaction
-        if transaction is not None and key in transaction.writes:
-            return transaction.writes[key]
+        if transaction is not None:
+            transaction.note_read(key)
+            if key in transaction.known:
+                return transaction.known[key]
         handle = self.handle()
         try:  # HOT: without _on_store()
             row: bytes | None = handle.db.get(key)
@@ -148,30 +172,29 @@ class Rows:
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Like get() for each key, with one message at most."""
         transaction = self._local.transaction
+        if transaction is not None and len(keys) <= _HOT_ROWS:
+            for key in keys:
+                transaction.note_read(key)
+            if transaction.known.keys() >= {*keys}:
+                return list(map(transaction.known.get, keys))
         rows: list[bytes | None] = self._on_store(methodcaller("get_many", keys)) if keys else []
-        return rows if transaction is None else list(map(transaction.writes.get, keys, rows))
+        return rows if transaction is None else list(map(transaction.known.get, keys, rows))
 
-    def scan(
-        self, start: bytes, stop: bytes, limit: int, reverse: bool = False
-    ) -> list[tuple[bytes, bytes]]:
+    def scan(self, start: bytes, stop: bytes, limit: int, reverse: bool = False) -> list[Row]:
         """Return the first `limit` rows with start <= key < stop, or the last ones."""
         if start >= stop:
             return []
         transaction = self._local.transaction
-        if transaction is not None:
-            return list(transaction.flushed().scan(b"", start, stop, reverse, limit))
-        return self._on_store(lambda db: list(db.scan(b"", start, stop, reverse, limit)))
+        if transaction is None or not transaction.writes:
+            return self._stored(start, stop, limit, reverse)
+        stored = _paged(self._stored, start, stop, limit + _SPARE_ROWS, reverse)
+        return list(islice(transaction.overlay().over(stored, start, stop, reverse), limit))
 
     def walk(
         self, start: bytes, stop: bytes, page: int = _PAGE_ROWS, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
+    ) -> Iterator[Row]:
         """Yield all rows of a range, a page at a time. No snapshot is held between the pages."""
-        while True:
-            rows = self.scan(start, stop, page, reverse)
-            yield from rows
-            if len(rows) < page:
-                return
-            start, stop = (start, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", stop)
+        return _paged(self.scan, start, stop, page, reverse)
 
     def number(self, counter: bytes) -> int:
         """Return a counter."""
@@ -201,6 +224,51 @@ class Rows:
         except Locked:
             raise self._timed_out() from None
 
+    def increment(self, key: bytes, by: Any, retry: bool) -> int | None:
+        """Add to an item in place, and return the sum. An owner does that whatever rivals add.
+
+        Returns None, and changes nothing, in a transaction, after a conflict, and unless the item
+        is a live integer whose sum has 64 bits. Raises Timeout.
+        """
+        if self._local.transaction is not None or not is_counted(by):
+            return None
+        handle, timeout = self.handle(), None if retry else self.timeout
+        direct = handle.db._direct
+        try:
+            if direct is not None:
+                return self._increment_there(direct, key, by, timeout)
+            row: Any = handle.db.get(key)
+            if is_live_counter(row):
+                total = int.from_bytes(row[-8:], "little", signed=True) + by
+                if is_counted(total):
+                    new = counter_row(row, self.stamp(), total)
+                    if handle.db.commit_if({key: row}, {key: new}, timeout=timeout):
+                        return total  # type: ignore[no-any-return]
+        except Locked:
+            raise self._timed_out() from None
+        except (Moved, FileNotFoundError):
+            pass
+        return None
+
+    def _increment_there(
+        self, direct: Any, key: bytes, by: int, timeout: float | None
+    ) -> int | None:
+        row: Any = self._counters.get(key) or self.get(key)
+        for _ in range(2):  # the item may have got another expiry or tag since `row`
+            if not is_live_counter(row):
+                break
+            found = direct.increment_at(
+                key, len(row) - 8, by, FORM_AT, row[FORM_AT:-8], STAMP_AT, self.stamp(), timeout
+            )
+            if type(found) is int:
+                if len(self._counters) >= _COUNTERS:
+                    self._counters.clear()
+                self._counters[key] = row
+                return found
+            row = found
+        self._counters.pop(key, None)
+        return None
+
     def offer(self, change: Change) -> bool:
         """Like commit(), but return False at once if another thread has a transaction."""
         try:
@@ -219,9 +287,13 @@ class Rows:
             return True
         handle = self.handle()
         expected, writes, add = change.expected, change.writes, change.add
+        direct = handle.db._direct
         try:  # HOT: without _on_store()
-            result = handle.db.commit_if(expected, writes, add, timeout=timeout)
-        except FileNotFoundError:
+            if direct is None:
+                result = handle.db.commit_if(expected, writes, add, timeout=timeout)
+            else:
+                result = direct.commit_rows(expected, writes, add, timeout)
+        except (Moved, FileNotFoundError):
             result = self._on_store(
                 methodcaller("commit_if", expected, writes, add, timeout=timeout)
             )
@@ -236,8 +308,7 @@ class Rows:
     def repeat(self, attempt: Callable[[bool], Any], retry: bool) -> Any:
         """Return the first result of attempt(is_first) that is not CONFLICT.
 
-        The waits between attempts are random, and grow. The last attempt is a transaction, so a
-        writer that is slower than its rivals does not starve.
+        The last attempt is a transaction: it waits its turn, and no rival can make it fail.
         """
         result, conflicts = attempt(True), 0
         while result is CONFLICT:
@@ -247,9 +318,6 @@ class Rows:
                 if result is CONFLICT:
                     raise Corruption(f"{self.directory} lists an item that it does not have")
                 break
-            if conflicts:  # the first one is usually a wrong guess()
-                env = posix_env()
-                env.wait(_BACKOFF_S * 2**conflicts * env.random_bytes(1)[0] / 255)
             result, conflicts = attempt(False), conflicts + 1
         return result
 
@@ -280,6 +348,9 @@ class Rows:
         """Remove a file that no item has. A name from the store may lead anywhere."""
         if filename is not None and is_inside(self.directory, filename):
             self.remove_file(filename)
+
+    def _stored(self, start: bytes, stop: bytes, limit: int, reverse: bool) -> list[Row]:
+        return self._on_store(lambda db: list(db.scan(b"", start, stop, reverse, limit)))
 
     def _on_store(self, call: Callable[[Any], T]) -> T:
         """Return call(db). If the directory was removed, which empties a cache, make a new one."""
@@ -313,35 +384,50 @@ class Rows:
         return open_db(path, durability=self._durability, **options)
 
 
+def _paged(
+    scan: Callable[[bytes, bytes, int, bool], list[Row]], start: bytes, stop: bytes, page: int,
+    reverse: bool,
+) -> Iterator[Row]:  # fmt: skip
+    while True:
+        rows = scan(start, stop, page, reverse)
+        yield from rows
+        if len(rows) < page:
+            return
+        start, stop = (start, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", stop)
+
+
 class Transaction:
     """Keeps other writers out during a `with` block, and commits the thread's changes at its end.
 
-    writes: the rows that it has changed. add: what is still to be added to counters.
+    writes: the rows that it has changed. add: what is to be added to other rows, the counters.
+    known: `writes`, on top of the rows that came with the lock.
     """
 
     __slots__ = (
-        "_handle", "_open", "_retry", "_rows", "_unflushed", "_unused_files", "add", "new_files",
-        "writes",
+        "_handle", "_lock", "_pending", "_read", "_retry", "_rows", "_unused_files",
+        "add", "known", "new_files", "writes",
     )  # fmt: skip
 
     def __init__(self, rows: Rows, retry: bool) -> None:
         self._rows = rows
         self._retry = retry
         self._handle: _Handle | None = None  # None unless this is the outermost block
-        self._open: Any = None  # the store's transaction
+        self._lock: Any = None
 
     def __enter__(self) -> None:
         rows = self._rows
         if rows._local.transaction is not None:
             return
         self.writes: dict[bytes, bytes | None] = {}
+        self.known: dict[bytes, bytes | None]
         self.add: dict[bytes, int] = {}
         self.new_files: list[str] = []
-        self._unflushed: dict[bytes, bytes | None] = {}
+        self._read: dict[bytes, None] = {}
+        self._pending: PendingWrites | None = None  # for scans
         self._unused_files: list[str] = []
         handle, timeout = rows.handle(), None if self._retry else rows.timeout
         try:
-            self._open = handle.db.transaction(exclusive=True, timeout=timeout)
+            self._lock, self.known = handle.db._lock_writes(timeout, rows._hot_keys)
         except FileNotFoundError:
             rows.close()
             self.__enter__()
@@ -356,16 +442,16 @@ class Transaction:
             return
         try:
             if kind is None:
-                for counter, amount in self.add.items():
-                    self._unflushed[counter] = b"%d" % (int(rows.get(counter) or 0) + amount)
-                self.flushed().commit()
+                self._lock.commit_with(self.writes, self.add, self._read)
             else:
-                self._open.rollback()
+                self._lock.rollback()
         except BaseException:
-            self._open.rollback()
+            self._lock.rollback()
             raise
         finally:
-            self._handle = self._open = rows._local.transaction = None
+            self._handle = self._lock = rows._local.transaction = None
+        rows._hot_keys = [key for key in self._read if key in rows._last_read]
+        rows._last_read = self._read
         if kind is not None:
             for filename in self.new_files:
                 rows.discard(filename)
@@ -384,23 +470,33 @@ class Transaction:
 
     def apply(self, change: Change) -> None:
         """Add a change to the transaction."""
-        self.writes.update(change.writes)
-        self._unflushed.update(change.writes)
-        for key in change.writes:
+        for key, value in change.writes.items():
+            self._write(key, value)
             self.add.pop(key, None)
         for counter, amount in change.add.items():
-            self.add[counter] = self.add.get(counter, 0) + amount
+            if counter in self.writes:
+                self._write(counter, b"%d" % (int(self.writes[counter] or 0) + amount))
+            else:
+                self.add[counter] = self.add.get(counter, 0) + amount
         self._unused_files += change.unused_files
 
-    def flushed(self) -> Any:
-        """Return the store's transaction, with all writes so far."""
-        for key, value in self._unflushed.items():
-            if value is None:
-                self._open.delete(key)
-            else:
-                self._open.put(key, value)
-        self._unflushed.clear()
-        return self._open
+    def note_read(self, key: bytes) -> None:
+        """Record that a row is read, so that it may come with a later transaction's lock."""
+        if len(self._read) < _HOT_ROWS and key not in self.writes:
+            self._read[key] = None
+
+    def overlay(self) -> Overlay:
+        """Return the writes so far, for a scan."""
+        if self._pending is None:
+            self._pending = PendingWrites()
+            for key, value in self.writes.items():
+                self._pending.set(key, value)
+        return self._pending.overlay()
+
+    def _write(self, key: bytes, value: bytes | None) -> None:
+        self.writes[key] = self.known[key] = value
+        if self._pending is not None:
+            self._pending.set(key, value)
 
 
 class Claim:
