@@ -851,3 +851,14 @@ def test_the_views_of_blocking_handles_are_mappings(face, tmp_path):
         with pytest.raises(marram.NotFound):
             names.popitem()
         assert db.keys() == [b"other"]
+
+
+def test_results_of_earlier_releases_keep_their_keys(tmp_path):
+    scale = 3
+
+    def function(a: int, b: str = 'é"\n\ud800', c: Any = (1.5, True)) -> int:
+        return scale
+
+    with marram.open(tmp_path) as db:
+        key = db.memoize(name="f")(function).key(-12)
+    assert key == b"marram-memo/f/0/{a8e27d125a46486bed824766017a3a2a}"

@@ -30,6 +30,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial, update_wrapper
 from hashlib import blake2b
+from json.encoder import encode_basestring
 from typing import (
     Any,
     Concatenate,
@@ -44,11 +45,11 @@ from typing import (
 )
 from urllib.parse import quote
 
-from marram.api.recipes.codecs import decoded, encoded, to_json, value_codec
+from marram.api.recipes.codecs import REFUSALS, decoded, decoded_many, encoded, to_json, value_codec
 from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.running import run
 from marram.api.recipes.steps import changed, done, finished, is_async
-from marram.errors import Error, InvalidArgument, InvalidType, StoreFull
+from marram.errors import Error, InvalidArgument, InvalidType, ServerError, StoreFull
 from marram.foundation.arguments import Duration
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.env import posix_env
@@ -62,6 +63,7 @@ MEMO: Final = "marram-memo/"
 """The prefix of the keys of all results."""
 
 _CLAIM: Final = b"/claim"
+_SHORT_BYTES: Final = 256
 _FOR_EVER: Final = 2**62
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 _POLL_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
@@ -152,7 +154,7 @@ def _wrap(results: _Results, function: Callable[..., Any]) -> Any:
     """Wrap a function. The wrapper is a real function, so it works as a method or in frameworks."""
 
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return finished(results.answer(args, kwargs))
+        return results.call(args, kwargs)
 
     def forget(*args: Any, **kwargs: Any) -> bool:
         return finished(results.forget(args, kwargs))
@@ -213,7 +215,9 @@ class _Results:
             raise InvalidArgument(f"{name} is a method: its results need ignore=({first!r},)")
         kind = _return_type(function) if given.value is None else given.value
         self._values = value_codec(kind)
-        self._closure_form = _closure_form(function)
+        self._closure_parts = list(map(_json, _closure_form(function)))
+        self._heads = {name: b"[%b," % _json(name) for name in self._signature.parameters}
+        self._has_commit = hasattr(given.db, "_commit_with_ttl")
         version = quote(str(given.version), safe="")
         self._prefix = f"{MEMO}{quote(name, safe='.<>')}/{version}/".encode()
 
@@ -226,32 +230,81 @@ class _Results:
             bound = self._signature.bind(*args, **kwargs)
             bound.apply_defaults()
             arguments = bound.arguments.items()
-        form = self._closure_form + [
-            [name, _canonical(value, name)]
-            for name, value in arguments
-            if name not in self._ignored
-        ]
+        parts = self._closure_parts.copy()  # of a JSON array, which has [name, value] for each
+        for name, value in arguments:
+            if name not in self._ignored:
+                parts.append(self._heads[name] + _argument_json(value, name) + b"]")
+        digest = blake2b(b"[%b]" % b",".join(parts), digest_size=16).hexdigest()
         # The braces are a hash tag, which keeps a result and its claim on one shard.
-        digest = blake2b(_json(form), digest_size=16).hexdigest()
-        return self._prefix + f"{{{digest}}}".encode()
+        return b"%b{%b}" % (self._prefix, digest.encode())
+
+    def call(self, args: Any, kwargs: Any) -> Any:
+        """answer() for a plain function. HOT: it needs no coroutine unless callers meet."""
+        key = self.key(*args, **kwargs)
+        stored = self._db.get(key)
+        if stored is not None:
+            try:
+                return self._decoded(stored, key)
+            except WrongType:
+                pass
+        elif self._has_commit and (made := self._compute_at_once(key, args, kwargs)) is not None:
+            return self._decoded(made, key)
+        return finished(self._answer(key, stored, args, kwargs))
 
     async def answer(self, args: Any, kwargs: Any) -> Any:
         """Return the result of a call: the stored one, another caller's, or one computed here."""
         key = self.key(*args, **kwargs)
+        return await self._answer(key, await self._do(_get, key), args, kwargs)
+
+    async def _answer(self, key: bytes, stored: bytes | None, args: Any, kwargs: Any) -> Any:
         while True:
-            result, is_ours = await self._result(key, args, kwargs)
+            result, is_ours = await self._result(key, stored, args, kwargs)
             try:
-                return decoded(self._values, result, key)
+                return self._decoded(result, key)
             except WrongType:
                 if is_ours:
                     raise
                 await self._do(_forget, key)  # other code wrote it: compute it again
+                stored = None
 
-    async def _result(self, key: bytes, args: Any, kwargs: Any) -> tuple[bytes, bool]:
-        """Return the encoded result, and whether this call computed it."""
-        result = await self._do(_get, key)
+    def _decoded(self, result: bytes, key: bytes) -> Any:
+        if len(result) < _SHORT_BYTES:
+            try:
+                return decoded_many(self._values, [result])[0]  # HOT: json.loads() starts slowly
+            except REFUSALS:
+                pass
+        return decoded(self._values, result, key)
+
+    def _compute_at_once(self, key: bytes, args: Any, kwargs: Any) -> bytes | None:
+        """Claim, compute and store a result, with two commits; None if the claim is refused."""
+        db, claim, owner = self._db, key + _CLAIM, _new_owner()
+        try:
+            try:
+                if not db._commit_with_ttl({key: None, claim: None}, {claim: owner}, self._hold):
+                    return None
+            except (StoreFull, ServerError):  # an owner of release 0.2 lacks the command
+                return None
+            with _Computing(self, key, owner):
+                made = self._function(*args, **kwargs)
+                if hasattr(made, "__await__"):
+                    made = finished(done(made))
+                result = encoded(self._values, made, "result")
+                try:
+                    db._commit_with_ttl({claim: owner}, {key: result, claim: None}, self._ttl)
+                except (StoreFull, InvalidArgument):  # there is no room for it, or it is too long
+                    db.compare_and_set(claim, owner, None)
+        except BaseException:  # also if the claim was interrupted: it may have committed
+            with suppress(Error):
+                db.compare_and_set(claim, owner, None)
+            raise
+        return result
+
+    async def _result(
+        self, key: bytes, result: bytes | None, args: Any, kwargs: Any
+    ) -> tuple[bytes, bool]:
+        """Return the encoded result, and whether this call computed it. result: the stored one."""
         while result is None:
-            owner = posix_env().random_bytes(8).hex().encode()
+            owner = _new_owner()
             try:
                 try:
                     found = await self._do(_claim, key, owner, self._hold)
@@ -278,19 +331,13 @@ class _Results:
         return await self._do(_forget, self.key(*args, **kwargs))
 
     async def _compute(self, key: bytes, owner: bytes, args: Any, kwargs: Any) -> bytes:
-        lease = Lease(self._db, self._hold)
-        lease.keep(key + _CLAIM)
-        before = _computing.set(_computing.get() | {owner, (id(self), key)})
-        try:
+        with _Computing(self, key, owner):
             made = await done(self._function(*args, **kwargs))
             result = encoded(self._values, made, "result")
             try:
                 await self._do(_store_result, key, owner, result, self._ttl)
             except (StoreFull, InvalidArgument):  # there is no room for it, or it is too long
                 await self._do(_release_claim, key, owner)
-        finally:
-            _computing.reset(before)
-            lease.end()
         return result
 
     async def _wait(self, key: bytes, at: Any) -> None:
@@ -317,6 +364,29 @@ class _Results:
             raise
 
 
+class _Computing:
+    """A `with` block in which a claim is renewed, and waiting for its result is refused."""
+
+    __slots__ = ("_before", "_claim", "_lease", "_marks")
+
+    def __init__(self, results: _Results, key: bytes, owner: bytes) -> None:
+        self._lease = Lease(results._db, results._hold)
+        self._claim = key + _CLAIM
+        self._marks = {owner, (id(results), key)}
+
+    def __enter__(self) -> None:
+        self._lease.keep(self._claim)
+        self._before = _computing.set(_computing.get() | self._marks)
+
+    def __exit__(self, *_: object) -> None:
+        _computing.reset(self._before)
+        self._lease.end()
+
+
+def _new_owner() -> bytes:
+    return posix_env().random_bytes(8).hex().encode()
+
+
 # -- steps (steps.py) ------------------------------------------------------------------------------
 
 
@@ -326,10 +396,7 @@ def _get(db: Any, key: bytes) -> Awaitable[bytes | None]:
 
 async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
     """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
-    if hasattr(db, "_commit_with_ttl"):  # HOT: an embedded store checks both keys in one step
-        if db._commit_with_ttl({key: None, key + _CLAIM: None}, {key + _CLAIM: owner}, hold_s):
-            return _ClaimOutcome(None, owner, None)
-    elif await done(db.compare_and_set(key + _CLAIM, None, owner, ttl=hold_s)):
+    if await done(db.compare_and_set(key + _CLAIM, None, owner, ttl=hold_s)):
         result = await _get(db, key)  # another caller may have finished just now
         if result is not None:
             await _release_claim(db, key, owner)
@@ -352,9 +419,6 @@ async def _store_result(
     db: Any, key: bytes, owner: bytes, result: bytes, ttl: float | None
 ) -> None:
     """Store a result and delete the claim, unless `owner` has lost the claim."""
-    if hasattr(db, "_commit_with_ttl"):  # HOT: an embedded store needs no transaction for it
-        db._commit_with_ttl({key + _CLAIM: owner}, {key: result, key + _CLAIM: None}, ttl)
-        return
 
     async def work(transaction: Any) -> None:
         if await done(transaction.get(key + _CLAIM)) == owner:
@@ -412,6 +476,16 @@ def _return_type(function: Callable[..., Any]) -> Any:
 
 _BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uuid"))
 """Modules whose objects are fully described by their repr()."""
+
+
+def _argument_json(value: Any, name: str) -> bytes:
+    """Return the JSON of an argument's canonical form."""
+    kind = type(value)
+    if kind is int:  # HOT: the encoder takes microseconds to start
+        return b"%d" % value
+    if kind is str:
+        return encode_basestring(value).encode(errors="surrogatepass")
+    return _json(_canonical(value, name))
 
 
 def _canonical(value: Any, name: str) -> Any:
