@@ -62,7 +62,7 @@ cdef enum:
     _TURN = 64  # rows whose table slots are prefetched together
     _FEW = 4096  # this many keys fit in the processor's cache, and need no prefetch
     _BULK = 4096  # a batch of this many keys is taken for a part of a bulk load
-    _WAITING = 1 << 16  # keys of such batches that enter the tree together, in about 10 ms
+    _WAITING = 1 << 16  # keys of such batches that enter the tree together, in up to 30 ms
     _DRAWS = 64  # random slots that are tried before falling back to near()
     _COPY_ROOM = 1 << 17  # the initial size of the buffer of copies(), in bytes
     _COPY_MOST = 1 << 22
