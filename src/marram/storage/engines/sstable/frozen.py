@@ -105,11 +105,11 @@ class FrozenRows:
         self.plain_count: int = 0
         self._plain = bytearray(count)
         self.has_deadlines: bool = False
-        self.places: memoryview = memoryview(array("I", bytes(4 * count)))
-        self.deadlines: memoryview = memoryview(array("Q", bytes(8 * count)))
+        self.places: memoryview = _zeros("I", count)
+        self.deadlines: memoryview = _zeros("Q", count)
         if cython.compiled:
-            self.keys: Any = memoryview(array("Q", bytes(8 * count)))
-            self.values: Any = memoryview(array("Q", bytes(8 * count)))
+            self.keys: Any = _zeros("Q", count)
+            self.values: Any = _zeros("Q", count)
         else:
             self.keys, self.values = [b""] * count, [b""] * count
 
@@ -250,10 +250,10 @@ class FrozenRows:
 
     def _sort(self) -> None:
         keys, places, count = self.keys, self.places, self.count
-        words = memoryview(array("Q", bytes(8 * count)))
-        other_words = memoryview(array("Q", bytes(8 * count)))
-        other_places = memoryview(array("I", bytes(4 * count)))
-        starts = memoryview(array("Q", bytes(8 * STARTS)))
+        words = _zeros("Q", count)
+        other_words = _zeros("Q", count)
+        other_places = _zeros("I", count)
+        starts = _zeros("Q", STARTS)
         with cython.nogil:
             _sort(keys, places, words, other_places, other_words, starts, 0, count, 0)
 
@@ -317,12 +317,17 @@ def frozen_copies(strings: Any, count: int, others: dict[int, Stored | None]) ->
     return made
 
 
+def _zeros(code: str, count: int) -> memoryview:
+    """Return an array of zeros. Making it from bytes() would touch twice the memory."""
+    return memoryview(array(code, (0,)) * count)
+
+
 def _blank_rows(count: int, has_sequences: bool) -> FrozenRows:
     """Return FrozenRows that belong to no map, with room for `count` copied rows."""
     rows = FrozenRows.__new__(FrozenRows)
     rows._map = {}
     rows.has_sequences = has_sequences
-    rows.sequences = memoryview(array("Q", bytes(8 * (count if has_sequences else 1))))
+    rows.sequences = _zeros("Q", count if has_sequences else 1)
     rows._make_room(count)
     return rows
 
