@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from marram.api.handles.loading import survey
 from marram.api.recipes.columns import column_of
 from marram.foundation.coding.batch import PUT, Batch, Change, puts_of
 from marram.foundation.coding.collections import by_clock
@@ -94,7 +95,7 @@ class Batches:
             room = BATCH_ROWS - len(self._rows)
             taken, rows = rows[:room], rows[room:]
             self._rows += taken
-            self._size_bytes += sum(map(len, column_of(taken, 1) + column_of(taken, 2)))
+            self._size_bytes += survey(taken)[2]
         return self.written > before
 
     def write(self) -> None:
@@ -121,10 +122,8 @@ class StoreSink:
 
     def apply(self, rows: list[Row]) -> None:
         """Write the rows as one batch. Here they may belong to several keyspaces."""
-        keyspaces, keys, values, deadlines, types = (column_of(rows, place) for place in range(5))
-        are_plain = deadlines.count(0) == types.count(TYPE_STRING) == len(rows)
-        if are_plain and keyspaces.count(keyspaces[0]) == len(rows):
-            plain = puts_of(None, keyspaces[0], keys, values)  # HOT: marram load
+        if survey(rows)[0]:  # HOT: marram load
+            plain = puts_of(None, rows[0][0], column_of(rows, 1), column_of(rows, 2))
             self._store.wait(self._store.write(plain))
             return
         ahead_ms = self._store.clock.ahead_ms

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
-from marram.api.recipes.columns import column_of
+from marram.api.handles.loading import survey
 from marram.cli import progress
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
@@ -50,7 +50,7 @@ Rows = Generator[list[Row], None, None]
 
 _PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
 _GC_THRESHOLD = 50_000
-_JOINED_BYTES = 4 << 20  # rows with larger values in all are converted to lines one by one
+_JOINED_BYTES = 4 << 20  # rows that are larger in all are converted to lines one by one
 
 
 @click.command()
@@ -186,7 +186,7 @@ def _sum(figures: list[dict[str, int]]) -> dict[str, int]:
 
 def _write(target: BinaryIO, slices: Iterable[list[Row]]) -> None:
     for rows in slices:
-        if sum(map(len, column_of(rows, 2))) <= _JOINED_BYTES:
+        if survey(rows)[2] <= _JOINED_BYTES:
             target.write(dump_lines(rows))
         else:
             target.writelines(dump_lines([row]) for row in rows)
@@ -259,10 +259,9 @@ def _load(source: BinaryIO, sink: Sink, size: int, on_progress: Callback | None)
 
 def _are_all_fine(rows: list[Row], sink: Sink, now_ms: int) -> bool:
     """Whether the rows are of one keyspace, and none has expired or may be too long."""
-    keyspaces, keys, values, deadlines = (column_of(rows, place) for place in range(4))
-    return (
-        keyspaces.count(keyspaces[0]) == len(rows)
-        and min(filter(None, deadlines), default=now_ms + 1) > now_ms
-        and max(map(len, keys)) <= sink.max_key_bytes
-        and max(map(len, values)) <= min(sink.max_value_bytes, sink.max_collection_bytes)
-    )
+    are_plain, longest_key, size_bytes = survey(rows)
+    if longest_key > sink.max_key_bytes:
+        return False
+    if size_bytes > min(sink.max_value_bytes, sink.max_collection_bytes):
+        return False
+    return are_plain or all(row[0] == rows[0][0] and not 0 < row[3] <= now_ms for row in rows)

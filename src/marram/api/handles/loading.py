@@ -1,5 +1,7 @@
 """load(): stores any number of pairs, as a series of put_many() calls of a bounded size.
 
+survey() is the inner loop of `marram load`, whose rows also have keyspaces, deadlines and types.
+
 Not here: the methods themselves, which are in mapping.py and aio_views.py.
 Threading: each call by one thread or task.
 """
@@ -60,6 +62,21 @@ def _append(item: Pair, keys: list[bytes], values: list[bytes], done: int) -> in
     keys.append(key)
     values.append(value)
     return len(key) + len(value)
+
+
+def survey(rows: list[tuple[int, bytes, bytes, int, int]]) -> tuple[bool, int, int]:
+    """Examine one or more rows (keyspace, key, value, deadline_ms, type) in a single pass.
+
+    Returns whether they are plain, which is of one keyspace and with no deadline or type; the size
+    of the longest key; and that of all keys and values.
+    """
+    are_plain, longest, size_bytes, first = True, 0, 0, rows[0][0]
+    for keyspace, key, value, deadline_ms, type_ in rows:
+        if keyspace != first or deadline_ms or type_:
+            are_plain = False
+        longest = max(longest, len(key))
+        size_bytes += len(key) + len(value)
+    return are_plain, longest, size_bytes
 
 
 async def async_batches(
