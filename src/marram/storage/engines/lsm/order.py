@@ -237,12 +237,13 @@ class KeyOrder:
             if at:
                 block.extend(ascending[:at])
                 lasts.replace(len(blocks) - 1, ascending[at - 1])
+                self._size += at
         while at < len(ascending):
             block = KeyBlock(ascending[at : at + part])
             blocks.append(block)
             at += len(block.keys)
             lasts.insert(len(blocks) - 1, ascending[at - 1])
-        self._size += len(ascending)
+            self._size += len(block.keys)
 
     def add_late(self, keys: list[bytes]) -> None:
         """Add distinct keys that are not there yet, in any order. sort_in() is put off."""
@@ -256,18 +257,23 @@ class KeyOrder:
         if not late:
             return
         sort_keys(late)
-        if len(late) < self._size // _ONE_BY_ONE:
-            late.reverse()
-            while late:
-                self.add(late[len(late) - 1])
-                late.pop()
+        size = self._size
+        follow = not size or self._lasts.keys[-1] < late[0]
+        if not follow and len(late) >= size // _ONE_BY_ONE:
+            merged = self.forward(b"", None, size) + late
+            merged.sort()  # of two sorted runs, so this is a merge
+            made = KeyOrder(merged, self._block_keys)
+            self._blocks, self._lasts, self._size = made._blocks, made._lasts, made._size
+            self._late = []
             return
-        if self._size:
-            late = self.forward(b"", None, self._size) + late
-            late.sort()  # of two sorted runs, so this is a merge
-        made = KeyOrder(late, self._block_keys)
-        self._blocks, self._lasts, self._size = made._blocks, made._lasts, made._size
-        self._late = []
+        try:
+            if follow:
+                self.append_many(late)
+            else:
+                for key in late:
+                    self.add(key)
+        finally:
+            del late[: self._size - size]
 
     def add(self, key: bytes) -> None:
         """Add a key that is not there yet; O(log n)."""
