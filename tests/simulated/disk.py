@@ -592,6 +592,11 @@ class _MemoryFile:
         with self._env._lock:
             self._inode.grow(offset + size)
 
+    def prewrite(self, offset: int, size: int) -> None:
+        self._check(offset >= 0 and size > 0, self._writable)
+        with self._env._lock:
+            assert self._inode.content[offset : offset + size] == bytes(size), "no allocated zeros"
+
     def window(self, offset: int, size: int) -> MappedRange | None:
         self._check(offset >= 0 and size > 0, self._writable)
         with self._env._lock:

@@ -235,6 +235,9 @@ class _FaultyFile:
         self._env._call("allocate", self.path)
         self._inner.allocate(offset, size)
 
+    def prewrite(self, offset: int, size: int) -> None:
+        self._inner.prewrite(offset, size)
+
     def window(self, offset: int, size: int) -> MappedRange | None:
         self._env._call("window", self.path)
         window = self._inner.window(offset, size)

@@ -77,6 +77,9 @@ class _MemoryFile:
         self._contents.size = size
         del self._contents.data[size:]
 
+    def prewrite(self, offset: int, size: int) -> None:
+        pass
+
     def window(self, offset: int, size: int) -> None:
         return None
 

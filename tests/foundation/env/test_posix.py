@@ -219,6 +219,18 @@ def test_a_window_is_refused_where_writing_in_place_is_not_certain(
     assert file.window(0, 8192) is None
 
 
+@pytest.mark.parametrize("in_place", [True, False])
+def test_a_range_is_prewritten_only_where_blocks_are_overwritten_in_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_place: bool
+) -> None:
+    monkeypatch.setattr(file_module, "writes_in_place", lambda device: in_place)
+    file = ENV.open(f"{tmp_path}/f", write=True, create=True)
+    file.write(b"x" * 20_000, 0)  # in place of allocated zeros, so that the writes show
+    file.prewrite(100, 10_000)
+    middle = bytes(10_000) if in_place else b"x" * 10_000
+    assert (tmp_path / "f").read_bytes() == b"x" * 100 + middle + b"x" * 9_900
+
+
 def test_a_window_that_cannot_be_written_is_an_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -825,3 +825,23 @@ def test_a_frame_that_is_written_in_pieces_has_the_same_bytes() -> None:
             log.write_pieces(pieces, 3, 11, 5, 1000, -1)
         found.append((log.file.read(log.file.size(), 0), log.end, log.chain, log.batch_epoch))
     assert found[0] == found[1]
+
+
+@pytest.mark.parametrize("is_synced", [True, False])
+def test_space_is_prewritten_once_and_only_for_frames_that_are_synced_one_by_one(
+    monkeypatch: pytest.MonkeyPatch, is_synced: bool
+) -> None:
+    env = MemoryEnv()
+    env.make_dir("/db")
+    log = LogWriter.create(env, "/db", HEADER, 300_000, 0)
+    ranges: list[tuple[int, int]] = []
+    monkeypatch.setattr(
+        type(log.file), "prewrite", lambda _, at, size: ranges.append((at - log.end, at + size))
+    )
+    payload = batch_of(1, 10_000)
+    for sequence in range(11, 40):
+        log.write(payload, 1, sequence, 4, 1000)
+        if is_synced:
+            log.sync()
+    frame_bytes = FRAME_HEADER_SIZE + len(payload)
+    assert ranges == [(frame_bytes, 256 << 10), (frame_bytes, log.file.size())] * is_synced

@@ -98,6 +98,14 @@ class File(Protocol):
         """
         ...
 
+    def prewrite(self, offset: int, size: int) -> None:
+        """Write the zeros of an allocated range, if that makes syncs of later writes to it quicker.
+
+        It does on a file system that overwrites blocks in place: only the first write to an
+        allocated block changes metadata. The range must read as zeros. Raises OSError.
+        """
+        ...
+
     def window(self, offset: int, size: int) -> MappedRange | None:
         """Map [offset, offset + size) into memory for writing; return None if that is not safe.
 

@@ -121,6 +121,14 @@ class PosixFile:
                 os.ftruncate(self.fd, before)
             raise
 
+    def prewrite(self, offset: int, size: int) -> None:
+        # Page by page: one large write makes one large page, and each sync would walk all of it.
+        stop = offset + size
+        while self._has_windows and offset < stop:
+            size = min(mmap.PAGESIZE - offset % mmap.PAGESIZE, stop - offset)
+            self._fill(offset, offset + size)
+            offset += size
+
     def window(self, offset: int, size: int) -> MappedRange | None:
         if not self._has_windows:
             return None

@@ -88,6 +88,10 @@ _RESERVE, _GROW_MAX = RESERVE, GROW_MAX
 _WINDOW = 1024 * 1024
 _WINDOW_MIN = 8 * 1024
 _STORED_MAX = 64 * 1024  # larger frames are written by a call: storing one holds the GIL
+# The first write to reserved space changes the file's metadata, which makes its sync on ext4 take
+# half as long again. So small frames that are synced one by one go to prewritten space.
+_PREWRITTEN_BYTES = 128 * 1024
+_PREWRITTEN_FRAME_MAX = 16 * 1024
 _LAST_BUCKET = len(Figures.BOUNDS_US)
 
 
@@ -436,6 +440,14 @@ class LogWriter(FrameWriter):
             self._window[at : at + size] = frame
         else:
             self.file.write(frame, self.end)
+            if self.synced == self.end and size <= _PREWRITTEN_FRAME_MAX:
+                self._prewrite(self.end + size)
+
+    def _prewrite(self, stop: int) -> None:
+        """If the frame up to `stop` enters a new stretch of the file, prewrite the rest of that."""
+        start = stop - stop % _PREWRITTEN_BYTES
+        if self.end < start and stop < self._allocated:
+            self.file.prewrite(stop, min(start + _PREWRITTEN_BYTES, self._allocated) - stop)
 
     def _move_window(self) -> None:
         """Map a new window that starts at `end`, if there is room for one. Raises OSError."""

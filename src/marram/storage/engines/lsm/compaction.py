@@ -346,6 +346,9 @@ class _MeteredFile:
     def allocate(self, offset: int, size: int) -> None:
         self._file.allocate(offset, size)
 
+    def prewrite(self, offset: int, size: int) -> None:
+        self._file.prewrite(offset, size)
+
     def window(self, offset: int, size: int) -> None:
         """Return None: bytes that go through a memory map could not be counted."""
 
