@@ -66,6 +66,13 @@ def test_batches_may_arrive_after_their_leader_has_crashed() -> None:
     ).findings
 
 
+def test_a_leader_may_lose_a_batch_that_it_sent_ahead_and_did_not_commit() -> None:
+    ahead = RIGHT[: RIGHT.index("a heartbeat")] + "b ack 1 1,71 - 1 71\n"
+    assert not replayed(f"{ahead}a start 1 1,70 a 1").findings
+    (finding,) = replayed(f"{ahead}a commit 1 1,71 - 71\na start 1 1,70 a 1").findings
+    assert finding.evidence.startswith("a: no steps lead to its log")
+
+
 @pytest.mark.parametrize(
     ("right", "wrong", "said"),
     [

@@ -233,7 +233,9 @@ def test_with_a_bound_groups_are_written_and_waiters_wait_for_it(tmp_path: Path)
             if store.positions.durable == 2:
                 durable.set()
 
-        committer.audience = SimpleNamespace(is_there=True, advanced=on_advance)
+        committer.audience = SimpleNamespace(
+            is_there=True, begin_group=lambda: True, advanced=on_advance
+        )
         store.group_commit.set_bound(0)
         for _ in range(2):
             committer.hold(Listener(write(store), events))
@@ -273,25 +275,43 @@ def test_replies_that_are_given_up_fail_and_the_others_wait_on(tmp_path: Path) -
     on_a_store(tmp_path, scenario)
 
 
-def test_a_stream_is_never_synced_on_the_loop(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_a_group_that_the_audience_delays_is_written_after_the_next_advance(tmp_path: Path) -> None:
+    async def scenario(store: Store, committer: Committer) -> None:
+        answers = [True, False]
+        committer.audience = SimpleNamespace(
+            is_there=True, begin_group=answers.pop, advanced=lambda: None
+        )
+        for _ in range(2):
+            position = write(store)
+            committer.write()
+        assert (answers, store.positions.durable) == ([True], 0)
+        committer.advance()
+        await committer.wait(position)
+        assert store.positions.group_count == 1
+
+    on_a_store(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(("value_bytes", "is_on_loop"), [(100, True), (100_000, False)])
+def test_a_stream_is_synced_on_the_loop_only_in_small_groups(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, value_bytes: int, is_on_loop: bool
 ) -> None:
-    threads: set[str] = set()
+    threads: list[str] = []
 
     async def scenario(store: Store, committer: Committer) -> None:
         sync_data = PosixFile.sync_data
 
         def noted(file: PosixFile) -> None:
-            threads.add(threading.current_thread().name)
+            threads.append(threading.current_thread().name)
             sync_data(file)
 
         monkeypatch.setattr(PosixFile, "sync_data", noted)
-        for _ in range(20):
+        for _ in range(12):
+            store.group_commit.figures.recent_sync_ns = 0
+            position = store.write(Batch(None, [put(0, b"k", bytes(value_bytes))]))
             committer.note_stream()
-            position = write(store)
             committer.wake()
             await committer.wait(position)
-        assert threads
-        assert all("marram-commit" in name for name in threads)
+        assert ("marram-commit" not in threads[-1]) == is_on_loop
 
     on_a_store(tmp_path, scenario)

@@ -30,6 +30,7 @@ cdef class Committer:
     cdef public bint in_turn
     cdef public bint is_armed
     cdef bint _writing
+    cdef bint _is_delayed
     cdef Waiter _log_waiter
     cdef public object client
     cdef public bint is_alone
@@ -52,6 +53,7 @@ cdef class Committer:
     @cython.locals(committed="long long")
     cpdef hold(self, PendingReplies pending)
 
+    cdef bint _may_sync(self) except -1
     cdef _arm(self)
     cdef _advanced(self)
 

@@ -14,7 +14,8 @@ reply to a read that saw the batch. This chain of calls commits a write and rele
 
 If replicas must have the write first, a durable group is not committed yet, and step 4 waits for:
 
-    a  Audience.advanced()       sends the group to the replicas (cluster/role.py)
+    a  Audience.advanced()       sends the group to the replicas (cluster/push.py); a shard's leader
+                                 has done that before its sync, in Audience.begin_group()
     b  acked()                   passes a replica's ack from cluster/replica_connection.py through
                                  cluster/role.py and cluster/ack_levels.py to replication/acks.py,
                                  which computes how far enough replicas have got
@@ -30,6 +31,7 @@ But it blocks all clients. So the loop syncs only if all active clients wait for
 That is so if only one client is active. It is also so if all clients only write, provided that
 recent syncs took less than SHORT_NS and no write waits for replicas. Otherwise the sync thread
 does it. That thread also writes every group over _LARGE_GROUP_BYTES, whether or not it is synced.
+At a replica, the primary counts as one of several clients that only write.
 
 ReadIndex: a shard's leader may have been deposed without knowing it. So a reply that reveals data
 is also held until a majority has answered a heartbeat that was sent after the read. Heartbeats are
@@ -68,6 +70,8 @@ _STREAK_GROUPS: Final = 8
 """After so many groups in a row, one client counts as alone, or all clients as only writing."""
 _LARGE_GROUP_BYTES: Final = 4 << 20
 """Writing a larger group would block the loop for milliseconds, even without a sync."""
+_STREAM_BYTES: Final = 64 << 10
+"""A replica with a larger group is catching up, or its primary is very busy."""
 SHORT_NS: Final = 2_000_000
 """The longest sync for which the loop may block if several clients are active."""
 
@@ -101,6 +105,10 @@ class Audience(Protocol):
 
     is_there: bool
 
+    def begin_group(self) -> bool:
+        """The open group is due. Return False to delay it until Committer.advance() is called."""
+        ...
+
     def advanced(self) -> None:
         """More may be durable, or committed."""
         ...
@@ -108,6 +116,10 @@ class Audience(Protocol):
 
 class _NoAudience:
     is_there = False
+
+    def begin_group(self) -> bool:
+        """Delay nothing."""
+        return True
 
     def advanced(self) -> None:
         """Do nothing."""
@@ -117,10 +129,10 @@ class Committer:
     """Decides when a server's commit groups are written, and releases the pending replies."""
 
     __slots__ = (
-        "_alone_streak", "_jobs", "_log_waiter", "_loop", "_store", "_task", "_waiting",
-        "_writers_streak", "_writing", "audience", "client", "confirmed", "group_commit",
-        "has_answered", "in_turn", "is_alone", "is_armed", "leased_until_ns", "next_heartbeat",
-        "positions", "request_heartbeat", "socket_batch",
+        "_alone_streak", "_is_delayed", "_jobs", "_log_waiter", "_loop", "_store", "_task",
+        "_waiting", "_writers_streak", "_writing", "audience", "client", "confirmed",
+        "group_commit", "has_answered", "in_turn", "is_alone", "is_armed", "leased_until_ns",
+        "next_heartbeat", "positions", "request_heartbeat", "socket_batch",
     )  # fmt: skip
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
@@ -141,6 +153,7 @@ class Committer:
         self.in_turn: bool = False  # a listener is running commands, and calls write() afterwards
         self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
         self._writing = False  # the sync thread has a job
+        self._is_delayed = False  # the audience has delayed the open group
         self._log_waiter = Waiter(0, True)
         # What write() needs to choose the thread that syncs. Connections set the public ones.
         self.client: object = None  # the client that ran commands last
@@ -158,8 +171,10 @@ class Committer:
             self.is_alone = False
 
     def note_stream(self) -> None:
-        """Record that a primary's batches are arriving, so that the sync thread does the syncs."""
-        self.is_alone, self.has_answered = False, True
+        """Record that a primary's batches have arrived. If they are many, more are on their way."""
+        self.is_alone = False
+        if self.positions.open.size_bytes > _STREAM_BYTES:
+            self.has_answered = True  # so the loop receives those while the sync thread syncs
 
     def may_delay(self) -> bool:
         """Whether write() should wait for more requests: several clients write, and none reads."""
@@ -177,19 +192,15 @@ class Committer:
     def write(self) -> None:
         """Write the batches so far as one group, on this thread or on the sync thread."""
         self.is_armed = False
-        if self._writing:
-            return  # _written() starts the next group
+        if self._writing or self._is_delayed:
+            return  # _written() or advance() starts the next group
         positions, group_commit = self.positions, self.group_commit
-        self._alone_streak = self._alone_streak + 1 if self.is_alone else 0
-        self._writers_streak = 0 if self.has_answered else self._writers_streak + 1
-        self.is_alone, self.has_answered = True, False
-        may_sync = self._alone_streak >= _STREAK_GROUPS or (
-            self._writers_streak >= _STREAK_GROUPS
-            and group_commit.figures.recent_sync_ns < SHORT_NS
-            and positions.committed == positions.durable  # else a sync would delay replicas' acks
-        )
         # Another thread may have written it: a checkpoint waits for positions, too.
         is_written = positions.last == positions.durable or group_commit.failure is not None
+        if not is_written and self.audience.is_there and not self.audience.begin_group():
+            self._is_delayed = True
+            return
+        may_sync = self._may_sync()
         if not is_written and (
             positions.open.size_bytes > _LARGE_GROUP_BYTES
             or not group_commit.flush(self._log_waiter, may_sync)
@@ -214,8 +225,14 @@ class Committer:
         return self.next_heartbeat
 
     def advance(self) -> None:
-        """Release replies after other nodes' answers have moved `committed` or `confirmed`."""
+        """Release replies after other nodes' answers have moved `committed` or `confirmed`.
+
+        A group that the audience has delayed is due again.
+        """
         self._release()
+        if self._is_delayed:
+            self._is_delayed = False
+            self._arm()
 
     def give_up(self, first: int, last: int) -> None:
         """Fail the replies that wait for a position of [first, last]: their outcome is unknown."""
@@ -260,8 +277,20 @@ class Committer:
 
     # -- private -----------------------------------------------------------------------------------
 
+    def _may_sync(self) -> bool:
+        """Count a group, and return whether the loop may block for its sync."""
+        self._alone_streak = self._alone_streak + 1 if self.is_alone else 0
+        self._writers_streak = 0 if self.has_answered else self._writers_streak + 1
+        self.is_alone, self.has_answered = True, False
+        return self._alone_streak >= _STREAK_GROUPS or (
+            self._writers_streak >= _STREAK_GROUPS
+            and self.group_commit.figures.recent_sync_ns < SHORT_NS
+            # On a leader, a sync would delay the replicas' acks. A replica waits for none.
+            and (self.positions.committed == self.positions.durable or bool(self._store.read_only))
+        )
+
     def _arm(self) -> None:
-        if not self.is_armed and not self._writing:
+        if not (self.is_armed or self._writing or self._is_delayed):
             self.is_armed = True
             if not self.in_turn:
                 self._loop.call_soon(self.write)

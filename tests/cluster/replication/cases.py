@@ -73,6 +73,11 @@ class AcknowledgesAtOnce(Model):
         return self.then(after, {member.upstream: leader._replace(heard=heard)})
 
 
+class ComparesBeforeItSyncs(Model):
+    def may_compare(self, member: Member, leader: Member) -> bool:
+        return True
+
+
 class TrustsACopy(Model):
     def follow(self, world: World, me: int, other: int, *, copies: bool = False) -> Result:
         after = super().follow(world, me, other, copies=copies)
@@ -106,6 +111,9 @@ TWO_TAILS = World((Member(2, True), Member(2, True, (0, 4), 2), Member(2, True, 
 # The same, and that leader has not synced its own batch yet.
 LEADING = Member(3, True, (0, 4, 12), 2, role=LEADER, heard=(2, 0, 0))
 COPYING = World((LEADING, Member(2, True, (0, 8), 2), Member(3, True)))
+# A leader that has committed its first batch, and so may send ahead.
+FOLLOWING = Member(1, True, (0, 4), 2, 2, upstream=0)
+AHEAD = World((Member(1, True, (0, 4), 2, 2, LEADER, heard=(2, 2, 2)), *[FOLLOWING] * 2), (0, 4), 1)
 MISTAKES = {
     "forgets its vote": ForgetsVote(Case()),
     "prefers longer logs": PrefersLongerLogs(Case()),
@@ -114,6 +122,9 @@ MISTAKES = {
     "does not confirm reads": ReadsAtOnce(Case()),
     "commits by counting": CommitsByCounting(Case(epochs=4, start=TWO_TAILS)),
     "acknowledges before it syncs": AcknowledgesAtOnce(Case(syncs_at_once=False)),
+    "compares before it syncs": ComparesBeforeItSyncs(
+        Case(epochs=2, syncs_at_once=False, start=AHEAD)
+    ),
     "calls what it finds committed": TrustsItsDisk(Case()),
     "calls a copy committed": TrustsACopy(Case(epochs=4, syncs_at_once=False, start=COPYING)),
     "changes members at once": SkipsJointConsensus(Case(batches=5, voters=SHRINK)),

@@ -41,9 +41,11 @@ from marram.cluster.replication.members import (
     Roster,
     decode,
 )
+from marram.cluster.replication.messages import Mark
 from marram.cluster.replication.quorum import reached
 from marram.cluster.replication.replica import StoreState
 from marram.foundation.coding.batch import OWN_KEYSPACE, put
+from tests.cluster.replication.model_store import START
 from tests.cluster.replication.network import MS, Weather
 from tests.cluster.replication.shell import Node
 from tests.cluster.replication.world import Op, World
@@ -185,6 +187,20 @@ class Member(Node):
 
     def hears_epoch(self, epoch: int) -> None:
         self.elect(self.election.observe_epoch(epoch, self.clock))
+
+    # -- sending ahead -----------------------------------------------------------------------------
+
+    def kick(self) -> None:
+        if self.group is None:
+            self.send_ahead()
+        super().kick()
+
+    def send_ahead(self) -> None:
+        """Rule send-ahead."""
+        frame = self.store.open_frame() if self.is_primary and self.rules.is_known else None
+        if frame is not None:
+            for link in list(self.downlinks):
+                link.do(link.feed.ahead(frame, self.standing(), self.now))
 
     # -- talking -----------------------------------------------------------------------------------
 
@@ -344,6 +360,11 @@ class ElectedWorld(World):
         self.counts["elected"] += 1
         self.current = node.name
         self.check_kept(node)
+
+    def check_prefix(self, node: Node, tip: Mark) -> None:
+        """A leader wrote it. It may have sent it ahead, so that no disk has it."""
+        assert tip == START or tip in self.parent, f"{node.name} has {tip}, which no leader wrote"
+        self.counts["sent ahead"] += tip != START and not self.holders[tip]
 
     def check_kept(self, primary: Node) -> None:
         """A majority is the level of every write.

@@ -94,6 +94,10 @@ class Tail:
         self._next = after + 1
         self._index = 0
 
+    def skip_to(self, after: int) -> None:
+        assert after <= self._store.durable
+        self._next = max(self._next, after + 1)
+
     def read(self, max_bytes: int) -> list[Frame]:
         store = self._store
         log = store.disk.log
@@ -272,6 +276,12 @@ class ModelStore:
         self.marks[self.tip.sequence] = self.tip
         for change in changes:
             self.written[change[2]] = self.tip.sequence
+
+    def open_frame(self) -> Frame | None:
+        if self._busy or self._open or not self._own:
+            return None
+        payload = b"".join(self._own)
+        return Frame(self.durable + 1, len(self._own), self.epoch, self.now_ms(), payload)
 
     def take_group(self) -> Group | None:
         self._close_frame()

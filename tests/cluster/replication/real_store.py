@@ -124,6 +124,9 @@ class RealStore:
     def write_frame(self, frame: Any) -> int:
         return self.store.write_frame(Frame(*frame))
 
+    def open_frame(self) -> Frame | None:
+        return self.history.open_frame(self.store.now_ms())
+
     def take_group(self) -> Group | None:
         return None if self.last == self.durable else Group(self.store)
 

@@ -87,6 +87,7 @@ class ReplicaConnection:
             case fx.FindMarks(sequences):
 
                 def find() -> list[fx.Effect]:
+                    node.make_durable(sequences[-1])
                     marks = [store.mark(sequence) for sequence in sequences]
                     oldest = store.mark(store.oldest)
                     return feed.found(marks, oldest, store.newest(), node.now)
@@ -124,6 +125,7 @@ class ReplicaConnection:
 
     def read_tail(self, max_bytes: int) -> list[fx.Effect]:
         try:
+            self.tail.skip_to(self.feed.sent.sequence)
             frames = self.tail.read(max_bytes)
         except LogGone:
             return self.feed.log_gone()
@@ -572,6 +574,11 @@ class Node:
             return
         self.group = group
         self.later(self.now + self.world.sync_ns(), lambda: self.synced(group))
+
+    def make_durable(self, sequence: int) -> None:
+        """Rule compare-after-sync."""
+        if self.store.durable < sequence <= self.store.last:
+            self.flush()
 
     def flush(self) -> None:
         """Write all there is, now: what changes the log as a whole would wait for that."""

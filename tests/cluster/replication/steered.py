@@ -93,6 +93,10 @@ class SteeredMember(Member):
         if self.is_syncing:
             super().kick()
 
+    def tick(self) -> None:
+        self.send_ahead()
+        super().tick()
+
     def flush(self) -> None:
         self.is_syncing = True
         self.kick()

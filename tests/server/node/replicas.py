@@ -19,7 +19,7 @@ from marram.cluster.replication.codec import decode_hello
 from marram.commands.spec import CommandError
 from marram.foundation.protocol.frames import FrameParser, Op, encode_error
 from marram.server.cluster.peers import Peer
-from marram.server.cluster.role import PUSH_S
+from marram.server.cluster.push import PUSH_S
 from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.server.node.harness import Client, World
@@ -163,6 +163,8 @@ class Net:
         self.worlds: dict[str, World] = {}
         self.wires: list[Wire] = []
         self.cuts: set[frozenset[int]] = set()
+        self.unsynced: set[World] = set()
+        """The worlds whose commit groups step() leaves open, as if their sync took long."""
         self.now_ms = 0
         self.delay_ms: Callable[[], int] = lambda: 0
         """How long what is sent now is under way."""
@@ -272,7 +274,8 @@ class Net:
             if world.store.closed is not None:
                 continue
             store = world.store
-            if store.last != store.positions.durable and store.failure is None:
+            is_due = store.last != store.positions.durable and world not in self.unsynced
+            if is_due and store.failure is None and world.node.replication.begin_group():
                 assert store.group_commit.flush()
                 done = True
             if done:

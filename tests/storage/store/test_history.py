@@ -163,6 +163,29 @@ def test_a_frame_is_a_group_and_a_read_gives_as_many_as_fit_or_one() -> None:
         assert tail.position == store.last
 
 
+def test_a_tail_skips_forward_to_any_batch_of_any_log() -> None:
+    store = busy_store(MemoryEnv())
+    with closing(store.history.tail(0)) as tail:
+        for after in range(1, store.last, 7):
+            expected = max(after, tail.position) + 1
+            tail.skip_to(after)
+            (frame,) = tail.read(1)
+            assert frame.first_sequence == expected
+            assert frame.chain == store.history.mark(frame.last_sequence).chain
+
+
+def test_the_open_frame_is_what_the_log_gets_next() -> None:
+    store = open_store(MemoryEnv())
+    put(store, b"a")
+    assert store.history.open_frame(7) is None
+    for key in (b"b", b"c"):
+        store.write(put_of(None, 0, key, b"v"))
+    frame = store.history.open_frame(7)
+    store.wait(store.last)
+    with closing(store.history.tail(1)) as tail:
+        assert frame == tail.read(1000)[0]._replace(time_ms=7)
+
+
 def test_a_tail_never_gives_what_is_not_durable_yet() -> None:
     env = MemoryEnv()
     store = open_store(env)

@@ -162,6 +162,14 @@ class Model:
         """Whether a member accepts a leader's heartbeat, or its batches."""
         return leader.role == LEADER and member.epoch <= reign(leader)
 
+    def may_send(self, leader: Member) -> int:
+        """How many of its batches a leader may have sent (rule send-ahead)."""
+        return len(leader.log) if has_committed(leader) else leader.synced
+
+    def may_compare(self, member: Member, leader: Member) -> bool:
+        """Rule compare-after-sync."""
+        return common(member.log, leader.log) <= leader.synced
+
     # -- what a member does ------------------------------------------------------------------------
 
     def crash(self, world: World, me: int, kept: int) -> Result:
@@ -241,21 +249,22 @@ class Model:
         """A leader steps down."""
         return self.then(world, {me: world.members[me]._replace(role=FOLLOWER, heard=())})
 
-    def sync(self, world: World, me: int) -> Result:
-        """It syncs its log, and its leader counts that."""
+    def sync(self, world: World, me: int, size: int = 0) -> Result:
+        """It syncs its log, or only the first `size` batches, and its leader counts that."""
         member = world.members[me]
-        changed = {me: member._replace(synced=len(member.log))}
+        size = size or len(member.log)
+        changed = {me: member._replace(synced=size)}
         heard_by = me if member.role == LEADER else member.upstream
         if heard_by != NO_NODE:
             leader = changed.get(heard_by, world.members[heard_by])
-            changed[heard_by] = leader._replace(heard=put(leader.heard, me, len(member.log)))
+            changed[heard_by] = leader._replace(heard=put(leader.heard, me, size))
         return self.then(world, changed)
 
     def take(self, world: World, me: int) -> Result:
-        """It takes the next batch that its leader has synced."""
+        """It takes the next batch that its leader may send."""
         member = world.members[me]
         leader, size = world.members[member.upstream], len(member.log) + 1
-        if member.upstream == NO_NODE or size > leader.synced:
+        if member.upstream == NO_NODE or size > self.may_send(leader):
             return None
         changed = {me: member._replace(log=leader.log[:size])}
         if self.case.syncs_at_once:
@@ -266,6 +275,8 @@ class Model:
         """It begins to follow a leader: it cuts what that does not have, or takes a full copy."""
         member, leader = world.members[me], world.members[other]
         if member.role == LEADER or not self.may_answer(member, leader):
+            return None
+        if not self.may_compare(member, leader):
             return None
         theirs = leader.log[: leader.synced]
         if copies and theirs == member.log:

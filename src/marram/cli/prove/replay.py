@@ -8,8 +8,9 @@ in the order of time, and last whatever ends the leader's term. That keeps cause
 because a node acts on no message of an older epoch than its own.
 
 Appends are not traced. Every event has the tip of its node's log, and the replay takes the steps
-that lead there: the leader appends and syncs, a follower cuts its log and takes batches. So a tip
-that no steps explain is a finding too, such as a log that has lost an acknowledged batch.
+that lead there: the leader appends, a follower cuts its log and takes batches. A leader has synced
+what it commits. So a tip that no steps explain is a finding too, such as a log that has lost an
+acknowledged batch.
 
 The replay begins when the shard has its three voters; changes of members are not replayed. Batches
 that all nodes have committed are dropped from the logs, so that steps stay cheap.
@@ -183,12 +184,11 @@ class Replay:
         if epoch != event.epoch:
             raise _NotAllowed(f"it acknowledges batches to the leader of epoch {epoch}")
         self._take(me, position - self._dropped)
-        member = self._world.members[me]
-        if member.synced < position - self._dropped:
-            self._step("sync", self._model.sync(self._world, me))
+        self._sync(me, position - self._dropped)
 
     def _commit(self, me: int, event: Event) -> None:
         self._lead(me, event.epoch)
+        self._sync(me, event.numbers[0] - self._dropped)  # it commits only what its own disk has
         if self._world.members[me].known < event.numbers[0] - self._dropped:
             raise _NotAllowed("it commits a batch that no majority has acknowledged")
         self.steps["commit"] += 1
@@ -249,6 +249,12 @@ class Replay:
         while len(self._world.members[me].log) < size:
             self._step("append", self._model.append(self._world, me))
 
+    def _sync(self, me: int, size: int) -> None:
+        """A node has the first `size` batches on its disk, as far as its log has them."""
+        member = self._world.members[me]
+        if member.synced < (size := min(size, len(member.log))):
+            self._step("sync", self._model.sync(self._world, me, size))
+
     def _take(self, me: int, size: int) -> None:
         """A follower has the first `size` batches of its leader."""
         if me not in self._follows:
@@ -256,11 +262,13 @@ class Replay:
         other, epoch = self._follows[me]
         self._lead(other, epoch)
         self._append(other, size)
-        if self._world.members[other].synced < size:
-            self._step("sync", self._model.sync(self._world, other))
+        if self._model.may_send(self._world.members[other]) < size:
+            self._sync(other, size)
         if self._world.members[me].role == LEADER:
             self._step("step down", self._model.rest(self._world, me))
         if self._world.members[me].upstream != other:
+            members = self._world.members
+            self._sync(other, common(members[me].log, members[other].log))
             self._step("follow", self._model.follow(self._world, me, other))
         while len(self._world.members[me].log) < size:
             self._step("take", self._model.take(self._world, me))

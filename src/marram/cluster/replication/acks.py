@@ -18,7 +18,8 @@ disks have them, a failover would still prefer a shorter log that ends in a late
 section 5.4.2).
 
 Rule commit-by-majority: in a shard, the bound is what a majority of the voters has on disk. The
-leader counts as having every batch, because it sends only batches that are on its own disk.
+leader counts as having every batch, because its store commits only what is on its own disk, however
+far the bound is.
 
 Acknowledgements belong to one leadership: a node gets a new AckRules whenever it begins to lead.
 

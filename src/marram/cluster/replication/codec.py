@@ -431,7 +431,7 @@ class Decoder:
         """The messages that `data` completes, in order. Never raises for what `data` holds."""
         messages: list[Any] = []
         at = 0
-        while self.error is None:
+        while self.error is None and at < len(data):
             if self._pieces:
                 taken = memoryview(data)[at : at + self._missing]
                 self._keep(taken)

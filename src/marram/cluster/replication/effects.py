@@ -60,7 +60,10 @@ class Close:
 
 @value
 class FindMarks:
-    """Look up this node's marks at these sequences, then found()."""
+    """Look up this node's marks at these sequences, which ascend; then found().
+
+    An upstream first waits until those that it has are durable (rule compare-after-sync).
+    """
 
     sequences: tuple[int, ...]
 
@@ -100,7 +103,7 @@ class OpenTail:
 
 @value
 class ReadTail:
-    """Read about so many bytes of the log, then frames(), or log_gone(), or failed()."""
+    """Read about so many bytes of the log after `sent`, then frames(), log_gone() or failed()."""
 
     max_bytes: int
 

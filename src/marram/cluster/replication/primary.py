@@ -6,8 +6,12 @@ histories. If the replica's history is a prefix of ours, the feed streams the re
 If the log cannot bring the replica up to date, the feed first sends a snapshot: a *full sync*. A
 replica that feeds other replicas uses the same class. The enum Phase lists the steps.
 
+Rule compare-after-sync: a replica that reconnects may have batches that were sent ahead, and are
+not durable here yet. The histories are compared only once they are. Otherwise the replica would be
+told to roll back batches that it has acknowledged.
+
 * Until the replica has proved the password, no data is sent and nothing it says is believed.
-* Batches are sent in order and without a gap, and only from the durable log.
+* Batches are sent in order and without a gap, from the durable log, or ahead of it by ahead().
 * The bytes in flight stay within the replica's window, and within ours. In addition, the result of
   one read of the log, about chunk_bytes, may wait in memory.
 * A replica that may hold a deposed primary's batches feeds no other replica: its history would
@@ -236,6 +240,8 @@ class ReplicaFeed:
         if self.phase in (Phase.CLOSED, Phase.REFUSING):
             return []
         self._heard_ns = now_ns
+        if isinstance(message, Ack) and self.phase in _STREAMING:
+            return self._acknowledged(message, now_ns)
         if isinstance(message, Refusal):
             return self._refused(message)
         if isinstance(message, Login) and self.phase is Phase.CHALLENGED:
@@ -246,8 +252,6 @@ class ReplicaFeed:
             return self._begin()
         if isinstance(message, Preparing) and self.phase is Phase.WELCOMED:
             return []
-        if isinstance(message, Ack) and self.phase in _STREAMING:
-            return self._acknowledged(message, now_ns)
         what = type(message).__name__
         return self._refuse(Code.MALFORMED, f"{what} while the link is {self.phase.name.lower()}")
 
@@ -353,6 +357,23 @@ class ReplicaFeed:
             self._is_at_end = False
             self._has_more = True
         return self._pump(now_ns)
+
+    def ahead(self, frame: LogFrame, status: UpstreamStatus, now_ns: int) -> list[Effect]:
+        """Send a frame that follows the durable log, and is not synced yet (rule send-ahead).
+
+        If the link is not ready for exactly this frame, it reads it from the log later.
+        """
+        if (
+            self.phase is not Phase.TAIL
+            or frame.first_sequence != self.sent.sequence + 1
+            or self._reading
+            or self._pending
+        ):
+            return []
+        self._status = status
+        self._is_at_end = True
+        self._queue(frame)
+        return self._flush(now_ns)
 
     def tick(self, status: UpstreamStatus, now_ns: int) -> list[Effect]:
         """Check timeouts, and send what is due. Call it at deadline_ns, or often."""
@@ -504,9 +525,9 @@ class ReplicaFeed:
 
     def _pump(self, now_ns: int) -> list[Effect]:
         """Send what fits into the window, and ask the shell to read more if there is room."""
-        effects = self._flush(now_ns)
-        may_read = not self._reading and not self._pending and self.window.room_bytes > 0
+        effects = self._flush(now_ns) if self._pending else []
         wanted = min(self._options.chunk_bytes, self.window.room_bytes)
+        may_read = not self._reading and not self._pending and wanted > 0
         if self.phase is Phase.TAIL:
             reads = may_read and not self._is_at_end
             # HOT: Batches carry `committed` too, so no heartbeat is sent before a read; it would

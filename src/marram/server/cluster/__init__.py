@@ -8,6 +8,7 @@ A primary and its replicas (docs/replication.md):
     replica_connection.py   the link to a replica, at its upstream
     upstream_connection.py  the link to the upstream, at a replica
     bucket_link.py          the link to a primary's backups, at a replica
+    push.py                 when new batches are sent to which replica
     ack_levels.py           the commit bound, and the commands that wait for replicas
     record.py               the files in which role and vote survive a restart
     secrets.py              a cache of the secrets derived from the password

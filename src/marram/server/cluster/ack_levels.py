@@ -55,9 +55,9 @@ class AckLevels:
         self._timer_ns = 0
 
     @property
-    def is_urgent(self) -> bool:
-        """Whether any write or client depends on the replicas' acknowledgements."""
-        return self.rules.is_bounded or bool(self._callbacks)
+    def has_waits(self) -> bool:
+        """Whether a client waits for a number of replicas that it has asked for itself."""
+        return bool(self._callbacks)
 
     @property
     def replicas(self) -> int:
@@ -229,8 +229,8 @@ class Waits:
 
         end = self._replication.levels.wait(position, wanted, level, timeout_ms, on_done)
         if not deferred.done:
-            # Send the replicas what is durable now, without waiting for the next regular push.
-            self._replication.push(self._node.env.monotonic_ns())
+            # Send the replicas what is durable now, without waiting for the next round.
+            self._replication.pusher.round()
 
         def cancel(with_error: bool) -> None:
             if with_error:

@@ -84,7 +84,7 @@ class ServerHooks(Protocol):
         ...
 
     def committed(self) -> None:
-        """`committed` or `confirmed` has moved: release the replies that waited for it."""
+        """`committed` or `confirmed` may have moved: release replies, and end a commit delay."""
         ...
 
     def give_up(self, first: int, last: int) -> None:

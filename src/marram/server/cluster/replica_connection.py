@@ -27,6 +27,7 @@ from marram.server.cluster.address import read_addresses
 from marram.server.cluster.hooks import LONG_WRITE_BYTES, LinkTransport
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
+from marram.storage.log.tail import Frame
 from marram.storage.store.history import LogTail
 
 if TYPE_CHECKING:
@@ -128,6 +129,10 @@ class ReplicaConnection:
         """More is durable, or committed."""
         self.do(self.feed.advanced(self._replication.upstream_status(), self._now()))
 
+    def send_ahead(self, frame: fx.LogFrame) -> None:
+        """Send the batches that follow the durable log, if the replica was sent all of that."""
+        self.do(self.feed.ahead(frame, self._replication.upstream_status(), self._now()))
+
     def tick(self, now_ns: int) -> None:
         """Tick the machine if its deadline has come."""
         if self.feed.deadline_ns <= now_ns:
@@ -145,9 +150,11 @@ class ReplicaConnection:
             if effect.__class__ is fx.Send:
                 self._send(effect.message)
             else:
-                self._flush()
+                if self._out:
+                    self._flush()
                 _STEPS[effect.__class__](self, effect)
-        self._flush()
+        if self._out:
+            self._flush()
 
     def _send(self, message: Any) -> None:
         if self._is_answered:
@@ -194,9 +201,11 @@ class ReplicaConnection:
         self._replication.replica_left(self, effect.why)
 
     def _find_marks(self, effect: fx.FindMarks) -> None:
-        history = self._store.history
+        store, history = self._store, self._store.history
+        ahead = min(effect.sequences[-1], store.last)
 
         def find() -> tuple[list[Mark | None], Mark, Mark]:
+            store.wait_durable(ahead)  # rule compare-after-sync
             marks = [_mark(history.mark(sequence)) for sequence in effect.sequences]
             # Old log may be deleted between the two calls; then ask again what the oldest is.
             while (oldest := _mark(history.mark(history.oldest))) is None:
@@ -225,18 +234,23 @@ class ReplicaConnection:
         self._report(lambda: history.tail(effect.after), opened)
 
     def _read_tail(self, effect: fx.ReadTail) -> None:
-        tail = self._tail
+        tail, sent = self._tail, self.feed.sent.sequence
         assert tail is not None
-        if self._replication.behind_bytes(self.feed.sent.sequence) > LIVE_BYTES:
+
+        def read() -> list[Frame]:
+            tail.skip_to(sent)  # past the batches that were sent ahead
+            return tail.read(effect.max_bytes)
+
+        if self._replication.behind_bytes(sent) > LIVE_BYTES:
             self._report(
-                lambda: tail.read(effect.max_bytes),
+                read,
                 lambda frames: self.feed.frames(
                     frames, self._replication.upstream_status(), self._now()
                 ),
             )
             return
         try:
-            frames = tail.read(effect.max_bytes)
+            frames = read()
         except LogGone:
             self.do(self.feed.log_gone())
         except (Error, OSError) as error:

@@ -19,7 +19,7 @@ Both use the same steps: step_down(), and then begin_following(), or prepare_to_
   closed. A replica that knows the password logs in within a round trip, before it is the oldest.
 
 Not here: the work of a link (replica_connection.py, upstream_connection.py, bucket_link.py);
-waiting for acknowledgements (ack_levels.py).
+when replicas are sent batches (push.py); waiting for acknowledgements (ack_levels.py).
 Threading: the thread that owns the node.
 """
 
@@ -48,6 +48,7 @@ from marram.server.cluster.address import join_address, read_addresses, split_ad
 from marram.server.cluster.hooks import LinkTransport, NoServer, ServerHooks
 from marram.server.cluster.membership import Membership
 from marram.server.cluster.problems import find_problems
+from marram.server.cluster.push import Pusher
 from marram.server.cluster.record import Record, read_ballot, read_record, write_record
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.secrets import Secrets
@@ -65,13 +66,6 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
-PUSH_S: Final = 0.005
-"""How often replicas are sent the newly durable batches, if no write or client waits for them."""
-_PUSH_NS: Final = int(PUSH_S * 1e9)
-_PUSH_PAUSE_FACTOR: Final = 20
-"""The pause between two such pushes is at least so many times as long as the last one took, up to
-_PUSH_PAUSE_MAX_NS. So a busy server spends about 5 % of its time on them at most."""
-_PUSH_PAUSE_MAX_NS: Final = 50_000_000
 UNAUTHENTICATED_MAX: Final = 128
 """The limit of links that have not logged in. Each costs a file descriptor, and little else."""
 NO_ONE: Final = "none"
@@ -100,6 +94,7 @@ class Replication:
         """Whether any link or change feed must be notified of each commit (server/commit.py)."""
         self.levels: AckLevels = AckLevels(store, node.env, node.loop, self._committed_moved)
         self.waits: Waits = Waits(self)
+        self.pusher: Pusher = Pusher(self)
         self.timeline: Timeline = Timeline(store.last, node.env.monotonic_ns())
         self.read_refusal: str = ""
         """Why reads are refused; "" if they are not."""
@@ -125,9 +120,6 @@ class Replication:
         self._known_from = store.last  # the timeline knows nothing of older positions
         self._sent_time_ms = store.now_ms()  # the store's clock, as replicas are sent it
         self._noted = store.positions.point[:2]  # (log file, offset) of the timeline's last sample
-        self._pushed_ns = 0
-        self._push_pause_ns = _PUSH_NS
-        self._is_push_due = False
         self._late: deque[tuple[int, int]] = deque()  # (deadline, position) of uncommitted writes
         self.levels.begin(self._rules())
         self._opened_at = store.last
@@ -620,63 +612,39 @@ class Replication:
 
     # -- positions ---------------------------------------------------------------------------------
 
-    def advanced(self) -> None:
-        """More may be durable or committed: notify change feeds and links.
+    def begin_group(self) -> bool:
+        """The open commit group is due to be written. Returns False if it is to wait."""
+        return self.membership is None or not self.membership.leads or self.pusher.begin_group()
 
-        Replicas are sent the batches at once if a write or a client waits for them; otherwise at
-        most every PUSH_S.
-        """
+    def advanced(self) -> None:
+        """More may be durable or committed: notify change feeds and links."""
         if self.node.feeds.is_awaited:
             self.node.feeds.advanced()
         if self.upstream_connection is not None:
             self.upstream_connection.synced()
-        if not self.replica_connections:
-            return
-        now_ns = self.node.env.monotonic_ns()
-        has_paused = now_ns - self._pushed_ns >= self._push_pause_ns and not self._is_push_due
-        if self.levels.is_urgent or has_paused:
-            self.push(now_ns)
-        else:
-            self._push_later()
+        if self.replica_connections:
+            self.pusher.advanced()
 
-    def _push_later(self) -> None:
-        if not self._is_push_due:
-            self._is_push_due = True
-            self.node.loop.call_later(self._push_pause_ns / 1e9, self._push_due)
-
-    def _push_due(self) -> None:
-        self._is_push_due = False
-        self.push(self.node.env.monotonic_ns())
-
-    def push(self, now_ns: int) -> None:
-        """Send the replicas the durable batches that they lack."""
-        self._pushed_ns = now_ns
-        self._note(now_ns)
-        for link in list(self.replica_connections):
-            if link.feed.node_id:
-                link.advanced()
-        took_ns = self.node.env.monotonic_ns() - now_ns
-        self._push_pause_ns = min(max(_PUSH_NS, _PUSH_PAUSE_FACTOR * took_ns), _PUSH_PAUSE_MAX_NS)
-
-    def _note(self, now_ns: int) -> None:
+    def note_log_end(self) -> None:
         """Add the log's present end to the timeline, from which lags are computed."""
         number, end, sequence, *_ = self._store.positions.point
         if sequence > self.timeline.newest:
             before = self._noted[1] if self._noted[0] == number else 0
-            self.timeline.note(sequence, max(0, end - before), now_ns)
+            self.timeline.note(sequence, max(0, end - before), self.node.env.monotonic_ns())
             self._noted = (number, end)
 
     def _committed_moved(self) -> None:
+        self.pusher.note_committed()
         self.hooks.committed()
         self.node.feeds.advanced()
         # Reads on replicas wait for the new `committed` too. The next batches often carry it first.
         if self.replica_connections:
-            self._push_later()
+            self.pusher.round_soon()
 
     def tick(self) -> None:
         """Drive the links, the timeouts and the election. Called every 100 ms."""
         now_ns = self.node.env.monotonic_ns()
-        self.push(now_ns)
+        self.pusher.round()
         for link in list(self.replica_connections):
             link.tick(now_ns)
         if self.upstream_connection is not None:

@@ -252,15 +252,16 @@ class UpstreamConnection:
                 else:
                     self._out += encode(message)
             else:
-                self._flush()
+                if self._out:
+                    self._flush()
                 _STEPS[effect.__class__](self, effect)
-        self._flush()
+        if self._out:
+            self._flush()
 
     def _flush(self) -> None:
-        if self._out:
-            if self._transport is not None:
-                self._transport.write(b"".join(self._out))
-            self._out.clear()
+        if self._transport is not None:
+            self._transport.write(b"".join(self._out))
+        self._out.clear()
 
     def _report(
         self,

@@ -162,17 +162,30 @@ class History:
         Raises LogGone if they were dropped; InvalidArgument if `after` is beyond the newest batch;
         Corruption, OSError.
         """
-        log, limit = self._log_of(after)
-        file = self._opened(log)
-        try:
-            scan, _ = self._scan_to(log, file, after, limit)
-        except BaseException:
-            file.close()
-            raise
-        tail = LogTail(self, log, scan, after, merges)
+        tail = LogTail(self, *self._seek(after), after, merges)
         with self._lock:
             self._tails.add(tail)
         return tail
+
+    def open_frame(self, time_ms: int) -> Frame | None:
+        """Return the open commit group as a frame of this time. Under the store's lock.
+
+        It is for a store that writes its own batches. Returns None unless the group follows the
+        durable log directly, and is one frame of complete batches.
+        """
+        positions = self._positions
+        frames = positions.open.frames
+        if positions.in_flight is not None or len(frames) != 1:
+            return None
+        pending = frames[0]
+        if len(pending.pieces) != pending.count:
+            return None
+        number, end, sequence, epoch, chain = positions.point
+        if number == self._logs[-1].header.number:  # no reader may pass here, but one may skip here
+            self._passed(self._logs[-1], end, sequence, epoch, chain)
+        payload = b"".join(pending.pieces)
+        chain = crc32(payload, chain)
+        return Frame(pending.first, pending.count, pending.epoch, time_ms, payload, chain)
 
     def copy(self, after: int, last: int, log: LogWriter) -> None:
         """Write the batches (after, last] to another log, with their epochs and times.
@@ -333,14 +346,12 @@ class History:
             ended = log.end is not None
             return limit, self._logs[self._logs.index(log) + 1] if ended else None
 
-    def _passed(self, log: KeptLog, scan: LogScan) -> None:
-        """Add a scan's offset to the log's index now and then, to make later seeks short."""
-        last = log.places[-1].offset if log.places else 0
-        if scan.end - last >= _NOTED_EVERY:
-            place = scan.place
+    def _passed(self, log: KeptLog, offset: int, sequence: int, epoch: int, chain: int) -> None:
+        """Add a LogOffset to the log's index now and then, to make later seeks short."""
+        if offset - (log.places[-1].offset if log.places else 0) >= _NOTED_EVERY:
             with self._lock:
-                if not log.places or log.places[-1].offset < place.offset:
-                    log.places.append(place)
+                if not log.places or log.places[-1].offset < offset:
+                    log.places.append(LogOffset(offset, sequence, epoch, chain))
 
     def _drop_damaged(self, log: KeptLog, error: Corruption) -> None:
         """Drop a damaged log, and all before it, because the history has no gaps."""
@@ -390,6 +401,16 @@ class History:
                 raise _gone(sequence)
             return self._logs[at], self._limit_of(self._logs[at])
 
+    def _seek(self, after: int) -> tuple[KeptLog, LogScan]:
+        """Open the log that continues from a position. The scan is as LogTail() takes it."""
+        log, limit = self._log_of(after)
+        file = self._opened(log)
+        try:
+            return log, self._scan_to(log, file, after, limit)[0]
+        except BaseException:
+            file.close()
+            raise
+
     def _scan_to(
         self, log: KeptLog, file: File, sequence: int, limit: int
     ) -> tuple[LogScan, Frame | None]:
@@ -412,7 +433,7 @@ class History:
                     raise Corruption(f"the log ends at batch {scan.sequence}", file.path, scan.end)
                 if frame.last_sequence > sequence:
                     return LogScan(file, log.header, before), frame
-                self._passed(log, scan)
+                self._passed(log, scan.end, scan.sequence, scan.epoch, scan.chain)
         except Corruption as error:
             self._drop_damaged(log, error)
             raise
@@ -495,6 +516,14 @@ class LogTail:
                 self._error = None if isinstance(error, OSError) else error
         return frames
 
+    def skip_to(self, after: int) -> None:
+        """Go on after this durable batch, if it is beyond `position`. Raises as History.tail()."""
+        with self._lock:
+            if after > self.position:
+                log, scan = self._history._seek(after)
+                self._close_file()
+                self._log, self._scan, self._file, self._after = log, scan, scan.file, after
+
     def close(self) -> None:
         """Close the file; idempotent."""
         with self._lock:
@@ -529,7 +558,7 @@ class LogTail:
                     frame = self._rest(frame)
                 frames.append(frame)
                 left -= len(frame.payload)
-                self._history._passed(self._log, scan)
+                self._history._passed(self._log, scan.end, scan.sequence, scan.epoch, scan.chain)
         except Corruption as error:
             self._history._drop_damaged(self._log, error)
             raise

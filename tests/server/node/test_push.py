@@ -1,0 +1,167 @@
+"""server/cluster/push.py: which replica gets a commit group when; whole nodes, without sockets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from marram.cluster.replication.messages import Code
+from tests.server.node.harness import World
+from tests.server.node.replicas import PUSH_MS, Net, Wire
+
+
+@pytest.fixture
+def net() -> Iterator[Net]:
+    made = Net()
+    yield made
+    for world in made.worlds.values():
+        world.store.close()
+
+
+def shard(net: Net) -> list[World]:
+    """The leader and its two followers."""
+    worlds = [net.world("a", cluster="new"), *(net.world(name, cluster="a") for name in "bc")]
+    net.advance(2000)
+    assert len(worlds[0].node.replication.membership.roster.members.voters) == 3
+    return worlds
+
+
+def write_unsynced(net: Net, world: World) -> int:
+    """SET k, and let all happen that does not need this node's sync. Returns the position."""
+    net.unsynced.add(world)
+    world.client()("SET", "k", "v")
+    assert world.node.replication.begin_group()
+    net.run()
+    return world.store.last
+
+
+def write(net: Net, leader: World) -> int:
+    """SET k, and let all happen that takes no time. Returns the position."""
+    leader.client()("SET", "k", "v")
+    net.run()
+    return leader.store.last
+
+
+def wires_of(net: Net, world: World) -> list[Wire]:
+    return [wire for wire in net.wires if wire.host is world]
+
+
+def leave_behind(net: Net, leader: World, follower: World) -> int:
+    """Two writes, which the follower hears of only when they are committed."""
+    for wire in wires_of(net, follower):
+        wire.pause()
+    write(net, leader)
+    position = write(net, leader)
+    for wire in wires_of(net, follower):
+        wire.resume()
+    net.run()
+    return position
+
+
+def test_followers_sync_beside_the_leader_which_commits_only_after_its_own_sync(net: Net) -> None:
+    leader, *followers = shard(net)
+    position = write_unsynced(net, leader)
+    assert [each.store.positions.durable for each in followers] == [position] * 2
+    assert leader.store.positions.durable < position
+    assert all(each.store.committed < position for each in (leader, *followers))
+    net.unsynced.clear()
+    net.settle()
+    assert all(each.store.committed == position for each in (leader, *followers))
+
+
+def test_a_primary_without_elections_sends_nothing_before_its_sync(net: Net) -> None:
+    primary, replica = net.world("a", min_acks=1), net.world("b", of="a")
+    net.advance(500)
+    position = write_unsynced(net, primary)
+    assert replica.store.last == position - 1
+    net.unsynced.clear()
+    net.run()
+    assert primary.store.committed == position
+
+
+def test_a_leader_that_lost_what_it_sent_does_not_lead_in_that_epoch_again(net: Net) -> None:
+    leader, *followers = shard(net)
+    epoch, position = leader.store.epoch, write_unsynced(net, leader)
+    restarted = net.crash("a", 0.0, 1)
+    assert restarted.store.last == position - 1
+    net.advance(5000)
+    (newest,) = {each.store.history.newest() for each in (restarted, *followers)}
+    assert newest.epoch > epoch
+    assert restarted.store.history.mark(position).epoch == epoch, "a majority had it"
+
+
+def test_a_follower_that_reconnects_keeps_what_the_leader_has_not_synced_yet(net: Net) -> None:
+    leader, follower, _ = shard(net)
+    position = write_unsynced(net, leader)
+    for link in list(leader.node.replication.replica_connections):
+        link.stop(Code.RESTART, "a test")
+    net.advance(300)
+    assert follower.node.replication.upstream_connection.is_streaming
+    assert follower.store.last == position
+    assert not follower.node.replication.diverged_files
+
+
+def test_a_follower_that_commits_did_not_need_gets_its_batches_with_the_next_round(
+    net: Net,
+) -> None:
+    leader, quick, slow = shard(net)
+    before = leave_behind(net, leader, slow)
+    syncs = slow.store.positions.group_count
+    for _ in range(5):
+        position = write(net, leader)
+        assert leader.store.committed == quick.store.last == position
+    assert slow.store.last < before
+    net.advance(PUSH_MS)
+    assert slow.store.history.newest() == leader.store.history.newest()
+    assert slow.store.positions.group_count == syncs + 1
+
+
+def test_if_the_needed_follower_stalls_the_other_takes_its_place_within_a_round(net: Net) -> None:
+    leader, quick, slow = shard(net)
+    leave_behind(net, leader, slow)
+    net.cut(leader, quick)
+    position = write(net, leader)
+    assert leader.store.committed < position
+    net.advance(PUSH_MS)
+    assert leader.store.committed == position
+    assert write(net, leader) == leader.store.committed
+
+
+def test_a_write_that_asks_for_all_followers_does_not_wait_for_a_round(net: Net) -> None:
+    leader, _, slow = shard(net)
+    leave_behind(net, leader, slow)
+    client = leader.client()
+    client("ACKS", 2)
+    client("SET", "k", "v")
+    net.run()
+    assert leader.store.committed == slow.store.last == client.reply_position
+
+
+def write_to_slow_followers(net: Net, leader: World, wait_ms: int) -> None:
+    """Two writes, on a disk that syncs in 2 ms. Commits have recently taken wait_ms longer."""
+    net.delay_ms = lambda: wait_ms // 2
+    for _ in range(20):
+        leader.store.group_commit.figures.recent_sync_ns = 2_000_000
+        write(net, leader)
+        net.advance(wait_ms + 50)
+    net.delay_ms = lambda: 1000
+    for _ in range(2):
+        leader.store.group_commit.figures.recent_sync_ns = 2_000_000
+        write(net, leader)
+
+
+def test_on_a_fast_network_a_group_waits_for_the_last_commit_but_not_for_long(net: Net) -> None:
+    leader, *_ = shard(net)
+    write_to_slow_followers(net, leader, 0)
+    positions = leader.store.positions
+    assert positions.durable == positions.last - 1
+    net.advance(50)
+    assert positions.committed + 2 == positions.durable == positions.last
+
+
+def test_on_a_slow_network_several_groups_are_in_flight(net: Net) -> None:
+    leader, *_ = shard(net)
+    write_to_slow_followers(net, leader, 20)
+    positions = leader.store.positions
+    assert positions.committed + 2 == positions.durable == positions.last
