@@ -18,6 +18,7 @@ import os
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -41,6 +42,8 @@ _C_FILES = Path("build/cython")
 _MADE_BY = _C_FILES / "made-by"  # what the files there were made with; if that changes, all are
 _SHIPPED_C = Path("c")  # only in an sdist
 _MADE_FROM = _SHIPPED_C / "made-from"  # a digest of the sources; patched ones need new C
+
+_PROCESSORS = os.cpu_count() or 1
 
 # Processor time for all modules, on a cloud machine of 2025.
 _CYTHON_S = 160
@@ -71,6 +74,10 @@ _GCC_FLAGS = [
 _OTHER_FLAGS = [
     "-O2", "-DCYTHON_SMALL_CODE=__attribute__((cold, optnone, noinline))", "-g0", "-w",
 ]  # fmt: skip
+
+
+# Unpacking each module's strings would take a thirtieth of a short program's time.
+_MACROS = [("CYTHON_COMPRESS_STRINGS", "0")]
 
 
 def _sources() -> dict[str, Path]:
@@ -108,10 +115,12 @@ def _extensions() -> list[Extension]:
     # The C of marram.foundation.native includes headers that only Linux has.
     if _switch("MARRAM_PURE") or not (must_compile or sys.platform.startswith("linux")):
         return []
-    return [
-        Extension(name, [str(source)], optional=not must_compile)
-        for name, source in _sources().items()
-    ]
+    return [Extension("marram._library", ["src/marram/_library.c"], optional=not must_compile)]
+
+
+def _init_function(module: str) -> str:
+    """What PyInit_NAME is called in the library, where the last part of a name is not unique."""
+    return "init_" + module.replace(".", "__")
 
 
 class _Impossible(Exception):
@@ -125,7 +134,7 @@ def _make_c(flags: list[str]) -> None:
         from Cython.Build import cythonize
     except ImportError:
         raise _Impossible("Cython is missing") from None
-    made_by = repr((version, _DIRECTIVES, flags))
+    made_by = repr((version, _DIRECTIVES, flags, _MACROS))
     if _MADE_BY.exists() and _MADE_BY.read_text() != made_by:
         shutil.rmtree(_C_FILES)
     _C_FILES.mkdir(parents=True, exist_ok=True)
@@ -135,7 +144,7 @@ def _make_c(flags: list[str]) -> None:
         build_dir=str(_C_FILES),
         shared_utility_qualified_name=_constant("SHARED"),
         compiler_directives=_DIRECTIVES,
-        nthreads=os.cpu_count() or 1,
+        nthreads=_PROCESSORS,
         quiet=True,
     )
 
@@ -143,19 +152,38 @@ def _make_c(flags: list[str]) -> None:
 class _Build(build_ext):
     """build_ext, on all processors; it looks for a working compiler before Cython runs."""
 
-    def finalize_options(self) -> None:
-        super().finalize_options()
-        self.parallel = os.cpu_count() or 1
-
     def build_extensions(self) -> None:
         try:
-            self._prepare(self._working_flags())
+            self._flags = self._working_flags()
+            self._c_files = self._prepare()
         except _Impossible as error:
             if _switch("MARRAM_REQUIRE_COMPILED"):
                 raise SystemExit(f"marram: MARRAM_REQUIRE_COMPILED is set, but {error}") from None
             _say(f"{error}; going on in plain Python, which is slower")
             self.extensions = []
         super().build_extensions()
+
+    def build_extension(self, library: Extension) -> None:
+        """Compile the modules that have changed, and link all of them into the library."""
+        # The longest first, so that no processor is alone with one in the end.
+        modules = sorted(self._c_files, key=lambda module: -self._c_files[module].stat().st_size)
+        with ThreadPoolExecutor(_PROCESSORS) as pool:
+            objects = sorted(pool.map(self._compile, modules))
+        each = " ".join(f'DO("{module}", {_init_function(module)})' for module in self._c_files)
+        library.define_macros = [("EACH_MODULE(DO)", each)]
+        library.extra_objects = library.depends = objects
+        super().build_extension(library)
+
+    def _compile(self, module: str) -> str:
+        """Bring a module's object file up to date, and return its path."""
+        source = self._c_files[module]
+        (made,) = self.compiler.object_filenames([str(source)], output_dir=self.build_temp)
+        if self.force or not Path(made).exists() or os.path.getmtime(made) < source.stat().st_mtime:
+            macros = [*_MACROS, (f"PyInit_{module.rpartition('.')[2]}", _init_function(module))]
+            self.compiler.compile(
+                [str(source)], self.build_temp, macros=macros, extra_postargs=self._flags
+            )
+        return str(made)
 
     def _working_flags(self) -> list[str]:
         """The flags that suit the compiler, which setuptools has chosen. Raises _Impossible."""
@@ -175,25 +203,23 @@ class _Build(build_ext):
         errors = [line for line in done.stderr.splitlines() if "error" in line]
         raise _Impossible(f"{command[0]} fails: {(errors or [done.stderr])[0].strip()}")
 
-    def _prepare(self, flags: list[str]) -> None:
-        """Give each extension its C and its flags. Raises _Impossible."""
+    def _prepare(self) -> dict[str, Path]:
+        """Return the C of each module. Raises _Impossible."""
         shipped = _MADE_FROM.exists() and _MADE_FROM.read_text() == _digest()
         if not Path(self.build_temp).exists():  # otherwise only what has changed is compiled
-            self._announce(_COMPILER_S + (0 if shipped else _CYTHON_S))
+            _announce(_COMPILER_S + (0 if shipped else _CYTHON_S))
         if not shipped:
-            _make_c(flags)
-        for extension in self.extensions:
-            c_file = (_SHIPPED_C if shipped else _C_FILES) / extension.sources[0]
-            extension.sources, extension.extra_compile_args = [str(c_file.with_suffix(".c"))], flags
-        # The longest first, so that no processor is alone with one in the end.
-        self.extensions.sort(key=lambda extension: -Path(extension.sources[0]).stat().st_size)
+            _make_c(self._flags)
+        folder = _SHIPPED_C if shipped else _C_FILES
+        return {module: folder / source.with_suffix(".c") for module, source in _sources().items()}
 
-    def _announce(self, processor_s: int) -> None:
-        minutes = math.ceil(processor_s / self.parallel / 60)
-        _say(
-            f"compiling {len(self.extensions)} modules, which takes about {minutes} min on this "
-            "machine. With MARRAM_PURE=1 marram installs in seconds, and runs interpreted."
-        )
+
+def _announce(processor_s: int) -> None:
+    minutes = math.ceil(processor_s / _PROCESSORS / 60)
+    _say(
+        f"compiling {len(_sources())} modules, which takes about {minutes} min on this machine. "
+        "With MARRAM_PURE=1 marram installs in seconds, and runs interpreted."
+    )
 
 
 class _Sdist(sdist):

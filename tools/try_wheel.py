@@ -22,7 +22,7 @@ from marram.foundation.coding.checksum import crc32
 
 
 def check_modules_load() -> None:
-    """A symbol that this machine's C library lacks shows when its module is loaded."""
+    """Each module is in the library, and can be initialized on this Python."""
     for name in compiled.MODULES:
         try:
             importlib.import_module(name)

@@ -31,6 +31,7 @@ The parts of the package, from top to bottom. A part imports only parts below it
     grpc/         the gRPC service definition and the code generated from it
     errors.py     every error, as one tree
     compiled.py   which modules Cython compiles, and whether they run compiled
+    _library.c    the shared library that they are linked into
     version.py    the version number
 """
 

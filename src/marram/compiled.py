@@ -5,8 +5,8 @@ reads the list). The C types of its inner loops are in a .pxd file of the same n
 interpreter never sees. So there is one source with one behaviour, and it is tested both ways. The
 exception is foundation/native/, where a .pyx is compiled and the .py is its pure-Python fallback.
 
-The modules use each other's C types, so either all of them run compiled or none does. They run
-interpreted if there was no compiler, or if one of them could not be built.
+The modules use each other's C types, so either all of them run compiled or none does. They are
+linked into one library (_library.c), and run interpreted if that could not be built.
 
 Two environment variables are read when this module is imported:
 
@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import os
 import sys
-from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, SourceFileLoader
+from importlib.machinery import ExtensionFileLoader, ModuleSpec, SourceFileLoader
 
 TYPE_CHECKING = False  # without importing typing, which is slow
 if TYPE_CHECKING:
@@ -165,6 +165,7 @@ SHARED: Final = "marram._cython"
 VARIABLES: Final = ("MARRAM_PURE", "MARRAM_REQUIRE_COMPILED")
 """The environment variables that this module reads."""
 
+_COMPILED: Final = frozenset((SHARED, *MODULES))
 _PACKAGE: Final = os.path.dirname(__file__)
 
 
@@ -173,14 +174,9 @@ def _path(module: str) -> str:
     return _PACKAGE + module.removeprefix("marram").replace(".", os.sep)
 
 
-def is_built(module: str) -> bool:
-    """Whether a compiled form of the module is there."""
-    return any(os.access(_path(module) + suffix, os.F_OK) for suffix in EXTENSION_SUFFIXES)
-
-
 def state() -> str:
     """How the modules run: "compiled" or "interpreted"."""
-    return "compiled" if _runs_compiled else "interpreted"
+    return "interpreted" if _library is None else "compiled"
 
 
 def outdated() -> list[str]:
@@ -188,32 +184,49 @@ def outdated() -> list[str]:
 
     Only a checkout is examined, because an installer gives files arbitrary modification times.
     """
-    if not os.path.exists(os.path.join(_PACKAGE, "..", "..", "setup.py")):
+    if _library is None or not os.path.exists(os.path.join(_PACKAGE, "..", "..", "setup.py")):
         return []
+    built = os.path.getmtime(_library.__file__ or "")
     found = []
     for module in MODULES:
         # If there is a .pyx, that is the source; the .py is only its pure-Python fallback.
         source = ".pyx" if os.path.exists(f"{_path(module)}.pyx") else ".py"
         sources = [_path(module) + suffix for suffix in (source, ".pxd")]
-        built = [_path(module) + suffix for suffix in EXTENSION_SUFFIXES]
-        changed = max(os.path.getmtime(path) for path in sources if os.path.exists(path))
-        if any(os.path.exists(path) and os.path.getmtime(path) < changed for path in built):
+        if any(os.path.exists(path) and os.path.getmtime(path) > built for path in sources):
             found.append(module)
     return found
 
 
-class _SourceFinder:
-    """Makes the import system load a module's .py, although it would prefer the compiled form."""
+class _LibraryLoader(ExtensionFileLoader):
+    """Loads a module from the library. Its __file__ is the source that it was compiled from."""
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        assert _library is not None
+        module: ModuleType = _library.create(spec.name, spec)
+        return module
+
+
+class _Finder:
+    """Finds marram's modules, in the library or as sources, without listing any folder."""
 
     @staticmethod
     def find_spec(
         name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """The finder protocol of sys.meta_path."""
-        if name not in MODULES:
+        if not name.startswith("marram."):
             return None
-        source = _path(name) + ".py"
-        spec = ModuleSpec(name, SourceFileLoader(name, source), origin=source)
+        stem = _path(name)
+        source, package = f"{stem}.py", f"{stem}{os.sep}__init__.py"
+        if _library is not None and name in _COMPILED:
+            spec = ModuleSpec(name, _LibraryLoader(name, source), origin=source)
+        elif os.access(source, os.F_OK):
+            spec = ModuleSpec(name, SourceFileLoader(name, source), origin=source)
+        elif os.access(package, os.F_OK):
+            spec = ModuleSpec(name, SourceFileLoader(name, package), origin=package)
+            spec.submodule_search_locations = [stem]
+        else:
+            return None  # there is no such module, or marram is in an archive
         spec.has_location = True
         return spec
 
@@ -222,17 +235,22 @@ def _switch(name: str) -> bool:
     return os.environ.get(name, "") not in ("", "0")
 
 
-def _choose() -> bool:
-    """Return whether the modules run compiled. If not all of them can, make sure none does."""
-    missing = [module for module in (SHARED, *MODULES) if not is_built(module)]
-    pure = _switch("MARRAM_PURE")
-    if _switch("MARRAM_REQUIRE_COMPILED") and (pure or missing):
-        why = "MARRAM_PURE is set" if pure else f"not built: {', '.join(missing)}"
+def _load_library() -> ModuleType | None:
+    """Return the library, or None if the modules are to run interpreted."""
+    why = "MARRAM_PURE is set"
+    if not _switch("MARRAM_PURE"):
+        try:
+            import marram._library as library  # type: ignore[import-not-found,unused-ignore]
+        except ModuleNotFoundError:
+            why = "nothing was compiled"
+        else:
+            missing = _COMPILED.difference(library.names().split())
+            if not missing:
+                return library  # type: ignore[no-any-return]
+            why = f"not built: {', '.join(sorted(missing))}"  # in a checkout that has moved on
+    if _switch("MARRAM_REQUIRE_COMPILED"):
         raise ImportError(f"MARRAM_REQUIRE_COMPILED: {why}")
-    if pure or missing:
-        sys.meta_path.insert(0, _SourceFinder)
-        return False
-    return True
+    return None
 
 
 def _warn_without_gil() -> None:
@@ -249,4 +267,5 @@ def _warn_without_gil() -> None:
 
 
 _warn_without_gil()
-_runs_compiled: Final = _choose()
+_library: Final = _load_library()
+sys.meta_path.insert(0, _Finder)

@@ -9,8 +9,10 @@ import re
 import shutil
 import subprocess
 import sys
-from importlib.machinery import EXTENSION_SUFFIXES
+import zipfile
+from importlib.util import find_spec
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -29,8 +31,8 @@ SOURCE = Path(__file__).parents[2] / "src"
 _FILES = """
 import importlib, json, sys
 from marram import compiled
-files = [importlib.import_module(name).__file__ for name in compiled.MODULES]
-json.dump([compiled.state(), files], sys.stdout)
+loaders = {type(importlib.import_module(name).__loader__).__name__ for name in compiled.MODULES}
+json.dump([compiled.state(), *loaders], sys.stdout)
 """
 
 
@@ -42,15 +44,14 @@ def run(code: str, source: Path = SOURCE, **switches: str) -> subprocess.Complet
     )
 
 
-def loaded(source: Path = SOURCE, **switches: str) -> tuple[str, list[str]]:
+def loaded(source: Path = SOURCE, **switches: str) -> list[str]:
     done = run(_FILES, source, **switches)
     assert done.returncode == 0, done.stderr
-    state, files = json.loads(done.stdout)
-    return state, files
+    return json.loads(done.stdout)
 
 
 def built() -> bool:
-    return all(map(compiled.is_built, (compiled.SHARED, *compiled.MODULES)))
+    return find_spec("marram._library") is not None
 
 
 needs_a_build = pytest.mark.skipif(not built(), reason="the leaves were not compiled here")
@@ -66,8 +67,9 @@ def test_only_a_checkout_can_be_outdated(tmp_path: Path, monkeypatch: pytest.Mon
     (package / "storage" / "store").mkdir(parents=True)
     monkeypatch.setattr(compiled, "MODULES", ("marram.storage.store.store",))
     monkeypatch.setattr(compiled, "_PACKAGE", str(package))
-    for seconds, suffix in enumerate((EXTENSION_SUFFIXES[0], ".py")):
-        path = package / "storage" / "store" / f"store{suffix}"
+    library = package / "_library.so"
+    monkeypatch.setattr(compiled, "_library", SimpleNamespace(__file__=str(library)))
+    for seconds, path in enumerate((library, package / "storage" / "store" / "store.py")):
         path.touch()
         os.utime(path, (seconds, seconds))
     assert compiled.outdated() == []  # a wheel's files have the times at which they were unpacked
@@ -109,16 +111,12 @@ def test_a_python_without_the_gil_is_warned_of_once() -> None:
 @pytest.mark.slow
 @needs_a_build
 def test_what_was_compiled_is_used() -> None:
-    state, files = loaded()
-    assert state == "compiled"
-    assert all(file.endswith(tuple(EXTENSION_SUFFIXES)) for file in files)
+    assert loaded() == ["compiled", "_LibraryLoader"]
 
 
 @pytest.mark.slow
 def test_marram_pure_runs_the_sources() -> None:
-    state, files = loaded(MARRAM_PURE="1")
-    assert state == "interpreted"
-    assert all(file.endswith(".py") for file in files)
+    assert loaded(MARRAM_PURE="1") == ["interpreted", "SourceFileLoader"]
 
 
 def test_a_switch_of_0_is_none() -> None:
@@ -130,7 +128,7 @@ def test_marram_require_compiled_accepts_nothing_less(tmp_path: Path) -> None:
     shutil.copytree(SOURCE, plain, ignore=shutil.ignore_patterns("*.so", "__pycache__"))
     done = run("import marram", plain, MARRAM_REQUIRE_COMPILED="1")
     assert done.returncode == 1
-    assert f"not built: {', '.join((compiled.SHARED, *compiled.MODULES))}" in done.stderr
+    assert "MARRAM_REQUIRE_COMPILED: nothing was compiled" in done.stderr
     done = run("import marram", MARRAM_PURE="1", MARRAM_REQUIRE_COMPILED="1")
     assert "ImportError: MARRAM_REQUIRE_COMPILED: MARRAM_PURE is set" in done.stderr
 
@@ -140,14 +138,22 @@ def test_marram_require_compiled_accepts_nothing_less(tmp_path: Path) -> None:
 def test_where_one_is_missing_none_is_used(tmp_path: Path) -> None:
     partly = tmp_path / "partly"
     shutil.copytree(SOURCE, partly, ignore=shutil.ignore_patterns("__pycache__"))
-    missing = compiled.MODULES[-1].replace(".", "/")
-    for path in partly.glob(f"{missing}.*.so"):
-        path.unlink()
-    state, files = loaded(partly)
-    assert state == "interpreted"
-    assert all(file.endswith(".py") for file in files)
+    listing = partly / "marram" / "compiled.py"
+    opening = "MODULES: Final = ("
+    listing.write_text(listing.read_text().replace(opening, f"{opening}'marram.version',"))
+    assert loaded(partly) == ["interpreted", "SourceFileLoader"]
     done = run("import marram", partly, MARRAM_REQUIRE_COMPILED="1")
-    assert f"not built: {compiled.MODULES[-1]}" in done.stderr
+    assert "not built: marram.version" in done.stderr
+
+
+@pytest.mark.slow
+def test_marram_runs_from_a_zip_file(tmp_path: Path) -> None:
+    with zipfile.ZipFile(tmp_path / "app.zip", "w") as archive:
+        for path in SOURCE.rglob("*.py"):
+            archive.write(path, path.relative_to(SOURCE))
+    program = "import marram, sys; marram.open({!r}).close(); print(marram.compiled.__file__)"
+    done = run(program.format(str(tmp_path / "data")), tmp_path / "app.zip")
+    assert "app.zip" in done.stdout, done.stderr
 
 
 def _declared(pxd: str) -> dict[str, set[str]]:

@@ -62,7 +62,7 @@ def test_an_sdist_is_compiled_from_its_c_unless_it_was_patched(
     files = {
         "src/marram/compiled.py": "MODULES: Final = ('marram.a',)\nSHARED: Final = 'marram.b'",
         "src/marram/a.py": "", "c/src/marram/a.c": "", "c/src/marram/b.c": "",
-        "blocked/Cython.py": "raise ImportError",
+        "src/marram/_library.c": "", "blocked/Cython.py": "raise ImportError",
     }  # fmt: skip
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
