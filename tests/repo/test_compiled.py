@@ -178,7 +178,8 @@ def test_a_leaf_declares_every_attribute_it_sets() -> None:
     """The interpreter would not mind; the compiled class has no room for what is not declared."""
     classes: dict[str, set[str]] = {}
     for path in SOURCE.rglob("*.pxd"):
-        classes |= _declared(path.read_text())
+        for name, declared in _declared(path.read_text()).items():
+            classes.setdefault(name, set()).update(declared)  # there are two Connections
     for path in SOURCE.rglob("*.pxd"):
         if path.with_suffix(".pyx").exists() or not path.with_suffix(".py").exists():
             continue  # it has C alone; the plain form may be made otherwise

@@ -70,16 +70,19 @@ class PosixChild:
         self.pid = self._process.pid
 
     def send(self, data: bytes, idle: Callable[[], None] = lambda: None) -> None:
+        """See api.Child."""
         with self._pipes:
             fd = self._sending.fileno() if not self._sending.closed else NO_FD
             _write_all(fd, data, _IDLE_S, idle)
 
     def receive(self, size: int, idle: Callable[[], None] = lambda: None) -> bytes:
+        """See api.Child."""
         with self._pipes:
             fd = self._receiving.fileno() if not self._receiving.closed else NO_FD
             return _read_all(fd, size, _IDLE_S, idle)
 
     def kill(self) -> None:
+        """See api.Child."""
         if os.getpid() != self._owner:
             return  # this is a forked copy, and the helper belongs to the parent
         import subprocess
