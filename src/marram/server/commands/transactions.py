@@ -6,17 +6,13 @@ Threading: control handlers, which run on the node's thread.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from marram.commands.grammar import KEYS
 from marram.commands.spec import Args, Command, Reply, flags
 from marram.foundation.coding.batch import DATABASES
-from marram.foundation.coding.entry import Pause
 from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
-from marram.storage.store.counting import Counted, count, count_at_once
-from marram.storage.store.store import Store
 
 _KEYSPACES: Final = {b"%d" % number: number for number in range(DATABASES)}
 
@@ -38,20 +34,12 @@ def _exec(context: Context, args: Args) -> Reply:
 
 def _count_beforehand(context: Context) -> None:
     """Raise Postponed if a queued DBSIZE would take long, because inside EXEC it can't wait."""
-    store, keyspace = context.node.store, context.session.keyspace
-    if store.served is not None:
-        return  # while slots move, a count is not kept
+    keyspace = context.session.keyspace
     for row, args in context.session.queue or ():
         if row.name == "select" and args[1] in _KEYSPACES:
             keyspace = _KEYSPACES[args[1]]
         elif row.name == "dbsize":
-            counted = Counted(keyspace, with_expired=True)
-            if count_at_once(store, counted) is None:
-                context.view.postpone("count", keyspace, partial(_count, store, counted))
-
-
-def _count(store: Store, counted: Counted, pause: Pause) -> None:
-    count(store, counted)  # the engine keeps the result
+            context.node.large_values.count_beforehand(context.view, keyspace)
 
 
 def _discard(context: Context, args: Args) -> Reply:

@@ -6,7 +6,7 @@ thread does the work a slice at a time, and the command runs again from the star
 * A collection that is only stored is read and decoded once, however many commands wait for it.
 * DUMP, RENAME, MOVE and COPY get their reply or batch made from a snapshot. A batch is used only if
   the key has not changed since. So commands that would change it are held back meanwhile.
-* An EXEC that has a DBSIZE waits until the lsm engine knows the number of its keys.
+* An EXEC or a new script that has a DBSIZE waits until the lsm engine knows the number of its keys.
 * Work may be in vain: a compaction may move the value, or another one push it out of the cache. A
   command waits _TRIES times for the same work, and then does it itself. So does, at once, a command
   inside EXEC or a script.
@@ -29,7 +29,8 @@ from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
 from marram.server.node.watches import KeyId
 from marram.server.node.work import Work
-from marram.storage.store.view import Postponed
+from marram.storage.store.counting import Counted, count, count_at_once
+from marram.storage.store.view import Postponed, View
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node
@@ -111,6 +112,16 @@ class LargeValues:
             worker.do(work, partial(self._loaded, job))
         row.calls -= 1  # it is counted when it runs again
         return command.deferred
+
+    def count_beforehand(self, view: View, keyspace: int) -> None:
+        """Raise Postponed if DBSIZE would take long, for a caller that can't wait later on."""
+        store, counted = self._node.store, Counted(keyspace, with_expired=True)
+
+        def work(_: object) -> None:
+            count(store, counted)  # the engine keeps the result, except while slots move
+
+        if store.served is None and count_at_once(store, counted) is None:
+            view.postpone("count", keyspace, work)
 
     def holds(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether a command has to wait, because it may change a key that is `moving`."""

@@ -298,10 +298,13 @@ class Scripts(Host):
         return self._node.count_error(ErrorReply(refusal))
 
     def _of(self, text: bytes) -> Script:
-        """Return the cached script, compiling it if it is new. Raises CommandError."""
+        """Return the cached script, compiling it if it is new. Raises CommandError, Postponed."""
         name = hashlib.sha1(text).hexdigest().encode()
         script = self._scripts.get(name)
         if script is None:
+            if b"dbsize" in text.lower():  # a reopened store has no count yet, and no cached script
+                caller = self._node.session
+                self._node.large_values.count_beforehand(caller.view, caller.keyspace)
             code, flags = _without_shebang(text)
             script = Script(code, Running(name, flags))
             self._compile(script)

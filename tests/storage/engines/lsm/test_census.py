@@ -174,6 +174,21 @@ def test_other_clients_are_served_while_dbsize_counts_and_randomkey_needs_no_cou
     world.close()
 
 
+def test_a_new_script_waits_for_the_count_that_its_dbsize_needs_and_runs_once():
+    world = World(engine="lsm")
+    counter, other = world.client(), world.client()
+    other("MSET", *(word for n in range(100) for word in (n, "v")))
+    world.store.checkpoint()
+
+    script = b"redis.call('APPEND', '1', 'x') return redis.call('DbSize')"
+    waiting = world.node.execute(counter.session, [b"EVAL", script, b"0"])
+    assert world.node.execute(other.session, [b"GET", b"1"]) == b"v"
+    world.settle()
+
+    assert (waiting.reply, other("GET", "1")) == (100, b"vx")
+    world.close()
+
+
 def test_an_exec_waits_for_the_count_that_its_dbsize_needs_and_then_checks_its_watches():
     world = World(engine="lsm")
     counter, watcher, other = world.client(), world.client(), world.client()
