@@ -119,6 +119,7 @@ _HAS_DEADLINE = 2**63  # in FramedPuts.places
 _TYPES = 16  # every engine can store a type below this
 _NUMBER_LIMIT = 2**63
 _LONGEST = 2**31  # longer batches are encoded with struct, which checks that the sizes fit
+_LONG_BYTES = 2**20  # a Put does not copy such a value
 
 # Scratch space in which compiled code builds headers, where a call of struct would take longer than
 # all the rest. Interpreted, struct is faster, so code that reads or writes a header has both forms.
@@ -151,7 +152,7 @@ class Batch:
 class Single(Batch):
     """A batch of one change of one key, without a tuple. Nearly all batches are of this kind.
 
-    data: the encoded batch; None for a Put of 1 MiB or more, whose bytes are head_of() and `value`.
+    data: the encoded batch; None for a Put of _LONG_BYTES, whose bytes are head_of() and `value`.
     """
 
     __slots__ = ("data", "deadline_ms", "key", "keyspace", "value")
@@ -544,7 +545,7 @@ def _encode_one(
         flags, head_size = _FLAG_NUMBER, _SINGLE_SIZE + _NUMBER_SIZE
     key_size, value_size = len(key), len(value)
     size = head_size - 4 + key_size + value_size
-    if _COMPILED and keyspace >> 8 == 0 and size < 2**20:
+    if _COMPILED and keyspace >> 8 == 0 and size < 2**20:  # _LONG_BYTES, without a look-up
         put_u32(_HEAD, 0, size)
         put_u32(_HEAD, 4, 1)
         put_u32(_HEAD, _BATCH_SIZE, kind | keyspace << 8 | type_ << 16 | flags << 24)
@@ -552,7 +553,7 @@ def _encode_one(
         put_u32(_HEAD, _BATCH_SIZE + 8, value_size)
         put_u64(_HEAD, _SINGLE_SIZE, number)  # beyond head_size, and so ignored, if it is 0
         return headed(_HEAD, head_size, key, value)
-    if value_size >= 2**20 and kind == _PUT:
+    if value_size >= _LONG_BYTES and kind == _PUT:
         return None
     head = _SINGLE.pack(size, 1, kind, keyspace, type_, flags, key_size, value_size)
     if number:

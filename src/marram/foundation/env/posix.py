@@ -63,8 +63,9 @@ except ModuleNotFoundError as error:  # Windows
 T = TypeVar("T")
 
 # How often to try a lock that is taken although the kernel lists no holder for it.
-_REST_S, _REST_EVERY_S = 0.0003, 0.002  # see pause()
 _LOCK_TRIES = 10
+# A background thread's long pause, and how long it works between two of them; see pause().
+_REST_S, _REST_EVERY_S = 0.0003, 0.002
 
 
 class _Directory:
