@@ -110,7 +110,9 @@ def test_a_queue_that_always_has_an_item_never_seems_empty(
             rivals.pop()()
         return scan(*args, **kwargs)
 
+    cache.push("older")
     cache.push("old")
+    cache.pull()  # after which only a scan finds the front
     monkeypatch.setattr(SharedDB, "scan", after_a_rival)
     assert cache.pull()[1] == "new"
 

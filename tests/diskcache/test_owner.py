@@ -142,6 +142,11 @@ def test_a_short_scan_is_one_message(cache: Cache) -> None:
     assert sent(cache, lambda: list(cache.iterkeys())) == {"scanrange": 1}
 
 
+def test_a_push_after_a_push_needs_no_scan(cache: Cache, clock: Clock) -> None:
+    cache.push("a")
+    assert "scanrange" not in sent(cache, lambda: cache.push("b"))
+
+
 def test_writers_time_out_during_a_transaction(cache: Cache, rival: Cache) -> None:
     cache["n"] = 0
     with transaction_elsewhere(rival):

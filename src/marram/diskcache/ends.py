@@ -65,7 +65,13 @@ class Queue:
             for index, row in enumerate(self._bounds):
                 if row is not None and (bound := from_row(row))[1] == self._not_pushed:
                     limits[index] = bound[0]
-            for found in self._rows.scan(limits[0], limits[1], 1, self._is_back):
+            # After a push, this side's bound is at its item, and no scan is needed.
+            low, high = limits
+            key = high[:-1] if self._is_back else low
+            was_pushed = limits[self._is_back].endswith(b"\0") == self._is_back
+            if was_pushed and low <= key < high and (row := self._rows.get(key)) is not None:
+                return key, row
+            for found in self._rows.scan(low, high, 1, self._is_back):
                 return found
             # Other writers may have moved the queue out of the bounds before the scan.
             if self._bounds == list(map(self._rows.get, self._names)):
