@@ -24,12 +24,14 @@ from __future__ import annotations
 import dataclasses
 import enum
 import inspect
+import os
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial, update_wrapper
 from hashlib import blake2b
+from itertools import count
 from json.encoder import encode_basestring
 from typing import (
     Any,
@@ -277,7 +279,7 @@ class _Results:
 
     def _compute_at_once(self, key: bytes, args: Any, kwargs: Any) -> bytes | None:
         """Claim, compute and store a result, with two commits; None if the claim is refused."""
-        db, claim, owner = self._db, key + _CLAIM, _new_owner()
+        db, claim, owner = self._db, key + _CLAIM, _owner_ids.new()
         try:
             try:
                 if not db._commit_with_ttl({key: None, claim: None}, {claim: owner}, self._hold):
@@ -304,7 +306,7 @@ class _Results:
     ) -> tuple[bytes, bool]:
         """Return the encoded result, and whether this call computed it. result: the stored one."""
         while result is None:
-            owner = _new_owner()
+            owner = _owner_ids.new()
             try:
                 try:
                     found = await self._do(_claim, key, owner, self._hold)
@@ -383,8 +385,23 @@ class _Computing:
         self._lease.end()
 
 
-def _new_owner() -> bytes:
-    return posix_env().random_bytes(8).hex().encode()
+class _OwnerIds:
+    """Ids for claims. HOT: they count from a random number, because randomness is a system call."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Start at another number, as a forked child must."""
+        self._numbers = count(int.from_bytes(posix_env().random_bytes(8)))
+
+    def new(self) -> bytes:
+        """Return an id that no other claim has."""
+        return b"%016x" % next(self._numbers)
+
+
+_owner_ids: Final = _OwnerIds()
+os.register_at_fork(after_in_child=_owner_ids.reset)
 
 
 # -- steps (steps.py) ------------------------------------------------------------------------------
