@@ -14,9 +14,10 @@
 enum { CLIENTS = 1024, RECEIVED = 1 << 16, DEPTH = 64 };
 
 int main(int count, char **words) {
-    static char received[RECEIVED], answers[RECEIVED];
+    static char received[RECEIVED];
     static int clients[CLIENTS], requests[CLIENTS];
     const int one = 1, size = strlen(words[2]);
+    char *const answers = malloc(DEPTH * size);
     const int file = count > 3 ? open(words[3], O_CREAT | O_TRUNC | O_WRONLY, 0600) : -1;
     const int door = socket(AF_INET, SOCK_STREAM, 0), polled = epoll_create1(0);
     struct sockaddr_in here = {.sin_family = AF_INET, .sin_port = htons(atoi(words[1]))};

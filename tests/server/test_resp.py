@@ -500,7 +500,7 @@ def test_a_crowd_of_slow_senders_does_not_stop_a_good_client(running: Running) -
 @pytest.mark.slow
 def test_before_login_refusals_that_are_not_read_cost_bounded_memory(tmp_path: Path) -> None:
     with (
-        serving(tmp_path, password="sesame") as running,
+        serving(tmp_path, password="sesame", handshake_timeout_s=0) as running,
         Client(running.address(), small_buffers=True) as client,
         running.connect() as other,
     ):
