@@ -18,6 +18,7 @@ cdef Py_ssize_t _FEW
 cdef Py_ssize_t _CROWD
 cdef long long _CLOSE_NS
 cdef int _GATHER_NS
+cdef Py_ssize_t _SHARERS_MAX
 cdef int _BACKOFF_MAX
 cdef int _CLOSING
 cdef Py_ssize_t _GATHER_BYTES
@@ -125,7 +126,7 @@ cdef class EpollListener:
     @cython.locals(transport=EpollTransport)
     cdef bint _serve_only_client(self) except -1
 
-    @cython.locals(transports=list, missing=Py_ssize_t)
+    @cython.locals(transports=list, expected=Py_ssize_t, missing=Py_ssize_t)
     cdef _serve_all(self)
 
     @cython.locals(

@@ -88,6 +88,7 @@ _FEW: Final = 8
 _CROWD: Final = 12
 _CLOSE_NS: Final = 30_000
 _GATHER_NS: Final = 40_000
+_SHARERS_MAX: Final = 256  # a commit delay expects no more clients: the loop has other work, too
 _BACKOFF_MAX: Final = 255  # so many commit delays are skipped after many that were in vain
 _OWN_READS: Final = 8  # after a read that fills a batch's slot, so many bypass the batch
 _PIECES: Final = 64  # sent in one system call
@@ -607,7 +608,8 @@ class EpollListener:
             transports = ready(self._epoll, self._by_fd)
         self._count(transports)
         self._serve(transports)
-        missing = self._active - self._active // 8 - len(transports)  # the last few may be slow
+        expected = min(self._active - self._active // 8, _SHARERS_MAX)  # the last few may be slow
+        missing = expected - len(transports)
         if missing > 0 and self._committer.may_delay():
             self._delay_commit(missing)
 
