@@ -272,7 +272,8 @@ class _Results:
     def _decoded(self, result: bytes, key: bytes) -> Any:
         if len(result) < _SHORT_BYTES:
             try:
-                return decoded_many(self._values, [result])[0]  # HOT: json.loads() starts slowly
+                (value,) = decoded_many(self._values, [result])  # HOT: json.loads() starts slowly
+                return value
             except REFUSALS:
                 pass
         return decoded(self._values, result, key)
