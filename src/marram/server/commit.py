@@ -186,6 +186,8 @@ class Committer:
 
     def delay_limit_ns(self) -> int:
         """How long after its start a turn may still take more requests: as long as a sync takes."""
+        if self.positions.bound is not None:
+            return 0  # the clients that come later can send while this group waits for replicas
         recent_sync_ns: int = self.group_commit.figures.recent_sync_ns
         return min(recent_sync_ns, SHORT_NS)
 
