@@ -24,6 +24,7 @@
 #include <sys/statvfs.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
+#include <sys/uio.h>
 #include <sys/vfs.h>
 #include <time.h>
 #include <unistd.h>
@@ -128,6 +129,18 @@ ssize_t pwrite(int fd, const void *bytes, size_t size, off_t offset) {
     return syscall(SYS_pwrite64, fd, bytes, size, offset);
 }
 
+ssize_t pwritev2(int fd, const struct iovec *pieces, int count, off_t offset, int flags) {
+    struct record file;
+    int64_t stop = offset;
+    for (int at = 0; at < count; at++) stop += pieces[at].iov_len;
+    if (is_data(fd, &file) && change(fd, file, offset, stop)) return -1;
+    return syscall(SYS_pwritev2, fd, pieces, count, offset, 0L, flags);
+}
+
+ssize_t pwritev(int fd, const struct iovec *pieces, int count, off_t offset) {
+    return pwritev2(fd, pieces, count, offset, 0);
+}
+
 int ftruncate(int fd, off_t size) {
     struct record file;
     if (is_data(fd, &file) && change(fd, file, size, file.old_size)) return -1;
@@ -158,6 +171,8 @@ int fstatvfs(int fd, struct statvfs *found) {
 #ifdef __GLIBC__ /* it has a second name for these */
 #define ALIAS(name, of) __asm__(".globl " #name "\n.type " #name ", %function\n.set " #name ", " #of)
 ALIAS(pwrite64, pwrite);
+ALIAS(pwritev64, pwritev);
+ALIAS(pwritev64v2, pwritev2);
 ALIAS(ftruncate64, ftruncate);
 ALIAS(posix_fallocate64, posix_fallocate);
 ALIAS(fstatvfs64, fstatvfs);
