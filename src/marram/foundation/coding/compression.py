@@ -11,6 +11,7 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Callable
 from functools import cache, partial
 
@@ -73,7 +74,7 @@ def load_zstd() -> Any:
     """
     for name in _ZSTD_MODULES:
         try:
-            return __import__(name, fromlist=["compress"])
+            return importlib.import_module(name)
         except ImportError:
             continue
     raise UnsupportedFormat(
