@@ -27,6 +27,11 @@ MEMORY_ALONE = {
     "test_who_asks_during_a_checkpoint_gets_one_of_its_own",
     "test_bgsave_starts_one",
     "test_debug_describes_and_reloads",
+    # Leave a group unsynced, which such a flush would sync.
+    "test_followers_sync_beside_the_leader_which_commits_only_after_its_own_sync",
+    "test_a_primary_without_elections_sends_nothing_before_its_sync",
+    "test_a_leader_that_lost_what_it_sent_does_not_lead_in_that_epoch_again",
+    "test_a_follower_that_reconnects_keeps_what_the_leader_has_not_synced_yet",
     # Look at the files of the memory engine; test_compact.py looks at those of lsm.
     "test_verify_tells_what_it_read",
     "test_verify_finds_damage_under_a_running_store",
