@@ -28,6 +28,7 @@ from marram.api.recipes.steps import finished, rows, with_snapshot
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS
 from marram.foundation.protocol.replies import OK
+from marram.server.node.snapshots import Snapshots
 from tests.api.client.faces import url_of
 from tests.server.serving import DEADLINE_S, Running, config_for, serving
 
@@ -520,3 +521,18 @@ def test_options_out_of_range_are_refused():
             marram.connect("marram://127.0.0.1:1", **options)
     with pytest.raises(marram.InvalidArgument):
         marram.connect_async("marram://127.0.0.1:1", timeout_s=0)
+
+
+def test_a_snapshot_that_a_stopping_owner_refuses_is_asked_for_again(running, monkeypatch):
+    refusals, real = [True, True], Snapshots.open
+
+    def open_snapshot(self, *arguments, **options):
+        self.is_refusing = bool(refusals) and refusals.pop()
+        return real(self, *arguments, **options)
+
+    monkeypatch.setattr(Snapshots, "open", open_snapshot)
+    with marram.connect(url_of(running)) as db:
+        db[b"k"] = b"v"
+        with db.snapshot() as snapshot:
+            assert snapshot.get(b"k") == b"v"
+    assert not refusals

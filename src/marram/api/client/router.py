@@ -320,10 +320,12 @@ class Router:
                 try:
                     found.append(await ask(self.transport(route, home.keyspace)))
                 except LOST as error:
-                    if not shards.is_clustered:
+                    # Outside a cluster, Redirected comes from an owner that hands its store back.
+                    if not shards.is_clustered and not isinstance(error, Redirected):
                         raise
                     timeouts.lost(error)
-                    await self._fail_over(home, route, error)
+                    if shards.is_clustered:
+                        await self._fail_over(home, route, error)
                     break
             else:
                 if cover_all_slots(found):
