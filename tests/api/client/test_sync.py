@@ -523,7 +523,13 @@ def test_options_out_of_range_are_refused():
         marram.connect_async("marram://127.0.0.1:1", timeout_s=0)
 
 
-def test_a_snapshot_that_a_stopping_owner_refuses_is_asked_for_again(running, monkeypatch):
+@pytest.mark.parametrize(
+    ("method", "options"),
+    [("snapshot", {}), ("transaction", {}), ("transaction", {"exclusive": True})],
+)
+def test_a_snapshot_that_a_stopping_owner_refuses_is_asked_for_again(
+    running, monkeypatch, method, options
+):
     refusals, real = [True, True], Snapshots.open
 
     def open_snapshot(self, *arguments, **options):
@@ -533,6 +539,6 @@ def test_a_snapshot_that_a_stopping_owner_refuses_is_asked_for_again(running, mo
     monkeypatch.setattr(Snapshots, "open", open_snapshot)
     with marram.connect(url_of(running)) as db:
         db[b"k"] = b"v"
-        with db.snapshot() as snapshot:
-            assert snapshot.get(b"k") == b"v"
+        with getattr(db, method)(**options) as view:
+            assert view.get(b"k") == b"v"
     assert not refusals
