@@ -48,7 +48,7 @@ def wires_of(net: Net, world: World) -> list[Wire]:
 
 
 def leave_behind(net: Net, leader: World, follower: World) -> int:
-    """Two writes, which the follower hears of only when they are committed."""
+    """Two writes, which the follower receives only when they are committed."""
     for wire in wires_of(net, follower):
         wire.pause()
     write(net, leader)

@@ -148,9 +148,8 @@ class DirectCalls:
                 reply = _only_reply(connection.exchange(encode_command(command), 1, True))
             except LOST as error:
                 connection.close()
-                if not was_used and not isinstance(
-                    error, Redirected
-                ):  # which a stopping owner sends
+                # A stopping owner answers with Redirected.
+                if not was_used and not isinstance(error, Redirected):
                     raise
             except BaseException:
                 connection.close()
