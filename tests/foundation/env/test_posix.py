@@ -23,12 +23,13 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import marram
-from marram.foundation.env import PosixEnv, posix_env
+from marram.foundation.env import PosixEnv, posix, posix_env
 from marram.foundation.env import file as file_module
 from marram.foundation.env.api import Child, DirectoryBusy
 from tests.system import IS_LINUX, linux_only, open_files, state_of
@@ -105,6 +106,37 @@ def test_any_number_of_pieces_is_written_whole(
     monkeypatch.setattr(os, "pwritev", pwritev)
     file.write_pieces(pieces, 3)
     assert Path(file.path).read_bytes() == bytes(3) + b"".join(pieces)
+
+
+def test_a_background_thread_writes_a_long_piece_in_steps(tmp_path, monkeypatch):
+    pieces, sizes, real = [b"head", os.urandom((5 << 20) + 3), b"", b"tail"], [], os.pwrite
+    file = ENV.open(f"{tmp_path}/f", write=True, create=True)
+    monkeypatch.setattr(os, "pwrite", lambda *it: sizes.append(len(it[1])) or real(*it))
+
+    ENV.start("writer", lambda: file.write_pieces(pieces, 3)).join()
+
+    assert Path(file.path).read_bytes() == bytes(3) + b"".join(pieces)
+    assert sys.platform != "linux" or max(sizes) == 1 << 20
+
+
+def test_only_a_background_thread_rests_in_its_pauses_and_not_in_each(monkeypatch):
+    slept, now = [], [0.0]
+    clock = SimpleNamespace(sleep=slept.append, monotonic=lambda: now[0])
+    monkeypatch.setattr(posix, "time", clock)
+    monkeypatch.setattr(posix.PosixEnv, "_rest_at", 0.0)
+
+    def work():
+        for now[0] in 0.0, 0.001, 0.003:
+            ENV.pause()
+
+    ENV.start("worker", work).join()
+    assert [seconds > 0 for seconds in slept] == [True, False, True]
+
+    now[0], slept[:] = 1.0, []
+    users = threading.Thread(target=ENV.pause)
+    users.start()
+    users.join()
+    assert slept == [0]
 
 
 def test_a_write_that_takes_no_bytes_is_an_error(

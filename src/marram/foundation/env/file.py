@@ -15,8 +15,10 @@ import functools
 import mmap
 import os
 import time
+from threading import get_ident
 
 from marram.foundation.env.api import MappedRange
+from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.light import Final
 from marram.foundation.native.pages import cached, expect, write_back
 
@@ -24,6 +26,10 @@ NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file 
 _ZEROS = bytes(1 << 20)  # takes no physical memory, because it is never written to
 _QUICK_BYTES = 1 << 16  # the most that a read copies while holding the GIL: some microseconds
 _PIECES = 1024  # the most that one pwritev() takes: IOV_MAX
+
+# The kernel lets a thread use up its time slice, some milliseconds, before one that woke up.
+# While long writes occupy all cores, a request and its reply wait that long at every step.
+_LONG_BYTES, _STEP_BYTES = 4 << 20, 1 << 20
 
 # Many disks serve no reads while they flush their cache, which takes 1 ms per megabyte. So
 # write_back() syncs often, in small steps, but spends at most a quarter of the time on it.
@@ -99,6 +105,9 @@ class PosixFile:
             offset += done
 
     def write_pieces(self, pieces: list[bytes], offset: int) -> None:
+        if get_ident() in own_threads and max(map(len, pieces), default=0) > _LONG_BYTES:
+            self._write_in_steps(pieces, offset)
+            return
         for first in range(0, len(pieces), _PIECES):
             some = pieces[first : first + _PIECES]
             done = os.pwritev(self.fd, some, offset)
@@ -169,6 +178,15 @@ class PosixFile:
 
     def __del__(self) -> None:
         self.close()
+
+    def _write_in_steps(self, pieces: list[bytes], offset: int) -> None:
+        """write_pieces() in the background: other threads get the processor between the steps."""
+        for piece in pieces:
+            for start in range(0, len(piece), _STEP_BYTES):
+                if start:
+                    time.sleep(0)
+                self.write(memoryview(piece)[start : start + _STEP_BYTES], offset + start)
+            offset += len(piece)
 
     def _reserve(self, offset: int, size: int) -> bool:
         """Allocate the range without writing it; return False if the file system cannot."""

@@ -1,6 +1,6 @@
 # Frees much memory in short steps. free() gives up to 64 MB back to the kernel at once, which takes
 # 15 ms, and other threads wait for locks of malloc and of the kernel meanwhile. So the pages are
-# dropped first, a few at a time.
+# dropped first, a few at a time, and a thread that waits for the processor gets it in between.
 #
 # Not here: which memory is freed in the background (elements.pyx).
 # Threading: any thread.
@@ -15,6 +15,10 @@ from marram.foundation.native.pieces cimport sized
 
 cdef extern from "Python.h":
     Py_ssize_t Py_REFCNT(PyObject* it) noexcept
+    bint PyGILState_Check() noexcept nogil
+
+cdef extern from "<sched.h>" nogil:
+    int sched_yield()
 
 cdef enum:
     _PAGE_BYTES = 1 << 16  # a multiple of any page's size
@@ -30,6 +34,8 @@ cdef inline void drop_pages(void* memory, size_t size) noexcept nogil:
     while at < stop:
         madvise(<void*>at, min(stop - at, <size_t>_DROPPED_BYTES), MADV_DONTNEED)
         at += _DROPPED_BYTES
+        if at < stop and not PyGILState_Check():
+            sched_yield()
 
 
 cdef inline int _by_address(const void* one, const void* other) noexcept nogil:

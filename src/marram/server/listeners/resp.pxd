@@ -92,6 +92,7 @@ cdef class EpollTransport(Polled):
 
     @cython.locals(took=Py_ssize_t)
     cdef _send_more(self)
+    cdef list _next_pieces(self)
 
     @cython.locals(wanted=int)
     cdef watch(self)

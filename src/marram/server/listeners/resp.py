@@ -91,7 +91,8 @@ _GATHER_NS: Final = 40_000
 _SHARERS_MAX: Final = 256  # a commit delay expects no more clients: the loop has other work, too
 _BACKOFF_MAX: Final = 255  # so many commit delays are skipped after many that were in vain
 _OWN_READS: Final = 8  # after a read that fills a batch's slot, so many bypass the batch
-_PIECES: Final = 64  # sent in one system call
+# The most that one system call sends. To a quick reader on this machine it would go on for 10 ms.
+_PIECES, _SENT_BYTES = 64, 1280 << 10
 _HIGH_BYTES: Final = 64 << 10
 _RETRY_S: Final = 1.0  # before accepting again, after running out of descriptors or memory
 _NO_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
@@ -492,7 +493,7 @@ class EpollTransport(Polled):
         """Send what the socket did not accept before."""
         unsent = self._unsent
         try:
-            took = self._sock.sendmsg(islice(unsent, _PIECES))
+            took = self._sock.sendmsg(self._next_pieces())
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
@@ -505,6 +506,15 @@ class EpollTransport(Polled):
                 unsent.appendleft(memoryview(first)[took:])
                 return
             took -= len(first)
+
+    def _next_pieces(self) -> list[bytes | memoryview]:
+        """Return as much of the unsent bytes as one system call may send."""
+        pieces, room = list(islice(self._unsent, _PIECES)), _SENT_BYTES
+        for at, piece in enumerate(pieces):
+            if len(piece) >= room:
+                return [*pieces[:at], memoryview(piece)[:room]]
+            room -= len(piece)
+        return pieces
 
     def _check_unsent(self) -> None:
         """After a send: update the epoll set, pause the connection if full, or complete a close."""

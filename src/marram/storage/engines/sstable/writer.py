@@ -60,6 +60,7 @@ __all__ = ["TOMBSTONE", "Output", "Row", "TableInfo", "TableOptions", "TableWrit
 WRITE_BYTES = 256 * 1024
 """Blocks are collected up to about this size before they are written, bytes."""
 
+_STEP_BYTES = 1 << 20  # a longer part is written in steps, so that it holds up no core and no sync
 _PAGE_BYTES = 64 * 1024  # a multiple of the memory page size on any machine
 
 OWN_PREFIX = "table."
@@ -629,7 +630,8 @@ class Output:
             self.end += len(part)
             if len(part) >= WRITE_BYTES:  # on its own, rather than copied into a larger one
                 self.flush()
-                self._write(part)
+                for start in range(0, len(part), _STEP_BYTES):
+                    self._write(memoryview(part)[start : start + _STEP_BYTES])
             else:
                 self._parts.append(part)
         if self.end - self._written >= WRITE_BYTES:
