@@ -227,9 +227,9 @@ if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any nam
         found = _LAZY.get(name)
         if found is None:
             raise AttributeError(f"module 'marram' has no attribute {name!r}")
-        from marram.foundation.light import Uncollected
+        from marram.foundation.light import Importing
 
-        with Uncollected():
+        with Importing():
             value = getattr(__import__(found[0], fromlist=[found[1]]), found[1])
         globals()[name] = value
         return value

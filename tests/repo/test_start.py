@@ -173,6 +173,29 @@ def test_loading_leaves_the_garbage_collector_as_it_was(before):
     assert done.stdout == f"{before == 'enable'}\n", done.stderr
 
 
+def test_what_was_imported_is_not_scanned_afterwards():
+    program = """
+import gc, marram
+gc.unfreeze()
+gc.collect()
+scanned = []
+gc.callbacks.append(lambda *_: scanned.append(len(gc.get_objects(0))))
+marram.open
+[[] for _ in range(3000)]
+print(max(scanned), gc.get_freeze_count())
+"""
+    most, frozen = map(int, bare(program).stdout.split())
+
+    assert frozen == 0 or sys.version_info[:2] == (3, 12)  # which freezes immortal objects itself
+    assert most < 5000 or frozen
+
+
+def test_loading_leaves_frozen_what_the_program_has_frozen():
+    done = bare("import gc, marram; gc.freeze(); marram.open; print(gc.get_freeze_count())")
+
+    assert int(done.stdout) > 1000, done.stderr
+
+
 def test_options_and_acks_that_0_2_pickled_load():
     start = b"ccopyreg\n__newobj__\n("
     options = start + b"cmarram.options\nOptions\ntR(Vlsm\nVnone\nlb."

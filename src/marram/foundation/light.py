@@ -9,7 +9,7 @@ here. All other modules use the standard library. tests/repo/test_start.py says 
     frozen                      like dataclass(frozen=True), but it generates no code
     logger()                    like logging.getLogger(), from the first message on
     lazy_module()               a module that is imported when it is first used
-    Uncollected                 a block without garbage collection, for loading code or data
+    Uncollected, Importing      blocks without garbage collection, for loading data and code
 
 Type checkers see the standard library's definitions. A Protocol or a generic alias that is made of
 placeholders can't be combined with typing's, so a module that extends one imports from here, too.
@@ -71,9 +71,9 @@ else:
     dataclass_transform = lambda **_: overload  # noqa: E731
 
 __all__ = [
-    "IO", "TYPE_CHECKING", "Any", "ClassVar", "Concatenate", "Field", "Final", "Generic", "Literal",
-    "NamedTuple", "NoReturn", "ParamSpec", "Protocol", "Self", "TypeAlias", "TypeVar",
-    "Uncollected", "cast", "frozen", "lazy_module", "logger", "overload", "replace",
+    "IO", "TYPE_CHECKING", "Any", "ClassVar", "Concatenate", "Field", "Final", "Generic",
+    "Importing", "Literal", "NamedTuple", "NoReturn", "ParamSpec", "Protocol", "Self", "TypeAlias",
+    "TypeVar", "Uncollected", "cast", "frozen", "lazy_module", "logger", "overload", "replace",
 ]  # fmt: skip
 
 T = TypeVar("T")
@@ -265,6 +265,8 @@ class _OfDataclass:
 
 # -- importing on first use ------------------------------------------------------------------------
 
+_MANY_OBJECTS = 5000
+
 
 class Uncollected:
     """Disables the garbage collector for a block that loads modules, or a store.
@@ -280,6 +282,21 @@ class Uncollected:
     def __exit__(self, *exception: object) -> None:
         if self._was_enabled:
             gc.enable()
+
+
+class Importing(Uncollected):
+    """Uncollected, for imports. Their objects join the oldest generation without being scanned.
+
+    Otherwise the next allocation would scan them all, which is a fifteenth of a short program. The
+    program's own young objects get old with them, so this is only done after many allocations.
+    """
+
+    def __exit__(self, *exception: object) -> None:
+        # unfreeze() would also release the objects that the program has frozen.
+        if self._was_enabled and gc.get_count()[0] > _MANY_OBJECTS and not gc.get_freeze_count():
+            gc.freeze()
+            gc.unfreeze()
+        super().__exit__()
 
 
 class _LazyModule:

@@ -218,8 +218,8 @@ def test_a_handle_lost_in_a_cycle_goes_with_the_cycle(tmp_path: Path) -> None:
     circle: dict[str, Any] = {"db": marram.open(tmp_path, durability="interval")}
     circle["self"] = circle
     circle["db"].put(b"k", b"v")
-    del circle
     with pytest.warns(ResourceWarning, match="was not closed"):
+        del circle  # only here: entering the block may start a collection
         gc.collect()
     with marram.open(tmp_path) as again:
         assert dict(again) == {b"k": b"v"}
