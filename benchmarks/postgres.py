@@ -5,6 +5,7 @@ alternates between the two sides. Each figure is the median of the rounds' ratio
 and in the processor time of client and server together; above 1, marram is faster. Linux only.
 
 --rows A B instead compares marram's get and scan at two sizes of the table; above 1, B is slower.
+--slower-sync US makes each sync of the server that many microseconds longer, as on a slower disk.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -27,6 +27,7 @@ Work = Callable[[], object]
 VALUE = b"v" * 100
 ROUNDS = 15
 THREADS = 8
+_TIMES = {"get": 500, "scan of 5,000": 10, "queue job": 30, "8 x 10 puts": 2, "8 x 10 jobs": 1}
 UPSERT = "INSERT INTO kv VALUES (%s, %s) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
 _KEYS = (
     "SELECT convert_to('k' || lpad(n::text, 9, '0'), 'UTF8'), %s{} FROM generate_series(0, %s) n"
@@ -68,12 +69,15 @@ def with_marram(db: marram.RemoteDB, rows: int) -> dict[str, Work]:
     }
 
 
-def by_hand(sql: Any, rows: int) -> dict[str, Work]:
-    """The same work on plain tables, with prepared statements and binary results."""
+def fill_by_hand(sql: Any, rows: int) -> None:
     sql.execute("CREATE TABLE kv (key bytea PRIMARY KEY, value bytea NOT NULL)")
     sql.execute(f"INSERT INTO kv {_KEYS.format('')}", (VALUE, rows - 1))
     sql.execute("VACUUM ANALYZE kv")
     sql.execute("CREATE TABLE jobs (id bigserial PRIMARY KEY, value bytea, until timestamptz)")
+
+
+def by_hand(sql: Any, rows: int) -> dict[str, Work]:
+    """The same work on plain tables, with prepared statements and binary results."""
     run = sql.cursor(binary=True).execute
     scan = "SELECT key, value FROM kv WHERE key >= %s ORDER BY key LIMIT %s"
     take = """UPDATE jobs SET until = now() + interval '30 s' WHERE id = (SELECT id FROM jobs
@@ -88,7 +92,9 @@ def by_hand(sql: Any, rows: int) -> dict[str, Work]:
 
     def job() -> None:
         run("INSERT INTO jobs (value) VALUES (%s)", (VALUE,))
-        run("DELETE FROM jobs WHERE id = %s", run(take).fetchone()[:1])
+        while (taken := run(take).fetchone()) is None:
+            pass  # another worker has taken this job, and left one that is newer than the query
+        run("DELETE FROM jobs WHERE id = %s", taken[:1])
 
     return {
         "get": lambda: run("SELECT value FROM kv WHERE key = %s", (any_key(rows),)).fetchone(),
@@ -100,16 +106,12 @@ def by_hand(sql: Any, rows: int) -> dict[str, Work]:
     }
 
 
-def upsert(sql: Any, key: bytes) -> None:
-    sql.execute(UPSERT, (key, VALUE))
-
-
-def together(puts: list[Callable[[bytes], object]]) -> Work:
-    """Ten puts by each of several threads."""
+def together(works: list[Work]) -> Work:
+    """Each of these ten times, on a thread of its own."""
 
     def work() -> None:
-        with ThreadPoolExecutor(len(puts)) as threads:
-            list(threads.map(lambda put: [put(any_key(100_000)) for _ in range(10)], puts))
+        with ThreadPoolExecutor(len(works)) as threads:
+            list(threads.map(lambda each: [each() for _ in range(10)], works))
 
     work()  # opens the connections
     return work
@@ -132,7 +134,7 @@ def compare(server: Postgres, ours: dict[str, Work], theirs: dict[str, Work]) ->
         return [(end - begin) / times * 1e6 for begin, end in zip(before, clocks(), strict=True)]
 
     for name, work in theirs.items():
-        times = {"get": 500, "scan of 5,000": 10, "queue job": 30, "8 x 10 puts": 2}.get(name, 100)
+        times = _TIMES.get(name, 100)
         rounds = [(timed_us(ours[name], times), timed_us(work, times)) for _ in range(ROUNDS + 1)]
         line = f"{name:14}"
         for at, clock in enumerate(("elapsed", "processor")):
@@ -146,15 +148,19 @@ def compare(server: Postgres, ours: dict[str, Work], theirs: dict[str, Work]) ->
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, nargs=2, metavar=("A", "B"))
-    sizes = parser.parse_args().rows
-    with postgres() as server, server.session() as sql:
+    parser.add_argument("--slower-sync", type=int, default=0, metavar="US")
+    given = parser.parse_args()
+    sizes, delay = given.rows, ("commit_siblings=0", f"commit_delay={given.slower_sync}")
+    with postgres(*delay) as server, server.session() as sql:
         print(sql.execute("SELECT version()").fetchall()[0][0])
         if sizes is None:
             with filled(server, "a", 100_000) as db, ExitStack() as stack:
+                fill_by_hand(sql, 100_000)
                 ours, theirs = with_marram(db, 100_000), by_hand(sql, 100_000)
                 sessions = [stack.enter_context(server.session()) for _ in range(THREADS)]
-                ours["8 x 10 puts"] = together([partial(db.put, value=VALUE)] * THREADS)
-                theirs["8 x 10 puts"] = together([partial(upsert, each) for each in sessions])
+                for name, many in ("put", "8 x 10 puts"), ("queue job", "8 x 10 jobs"):
+                    ours[many] = together([ours[name]] * THREADS)
+                    theirs[many] = together([by_hand(each, 100_000)[name] for each in sessions])
                 compare(server, ours, theirs)
             return
         with filled(server, "a", sizes[0]) as first, filled(server, "b", sizes[1]) as second:

@@ -46,7 +46,7 @@ class PostgresSink:
     """A Sink (sink.py) for PostgreSQL. A batch is atomic, unless it is too large for one commit."""
 
     def __init__(self, engine: PostgresEngine) -> None:
-        from marram.api.client.foreign.postgres import MAX_COMMIT_BYTES, MAX_KEY_BYTES
+        from marram.api.client.foreign.postgres_sql import MAX_COMMIT_BYTES, MAX_KEY_BYTES
 
         self._engine = engine
         self.max_key_bytes: int = MAX_KEY_BYTES

@@ -294,6 +294,21 @@ def test_a_long_scan_reads_several_chunks_at_once_if_its_rows_are_small(db, valu
     assert len(sent) == pages
 
 
+@pytest.mark.parametrize("has_chunks", [True, False])
+def test_a_page_of_many_rows_is_whole_however_libpq_delivers_it(db, monkeypatch, has_chunks):
+    has_chunks &= postgres_connection._HAS_CHUNKS
+    monkeypatch.setattr(postgres_connection, "_HAS_CHUNKS", has_chunks)
+    pairs = [(b"%04d" % number, b"v") for number in range(3 * postgres_connection.CHUNK_ROWS - 1)]
+    db.put_many(pairs)
+    with db.snapshot() as snapshot:
+        db.delete(b"0300")
+        assert list(snapshot.scan()) == pairs
+        assert list(snapshot.scan(reverse=True)) == pairs[::-1]
+    with db.transaction() as t:
+        assert list(t.scan()) == pairs[:300] + pairs[301:]
+    assert list(db.scan(b"none")) == []
+
+
 # -- queues ----------------------------------------------------------------------------------------
 
 
@@ -338,6 +353,11 @@ def test_a_jobs_steps_write_what_its_transactions_would(db, queue, sql, monkeypa
     in_sql = changes()
     monkeypatch.setattr(db._foreign_engine, "job_steps", None)
     assert changes() == in_sql
+
+
+def test_a_queue_whose_keys_are_too_long_is_refused(db):
+    with pytest.raises(marram.InvalidArgument, match="PostgreSQL takes 2048"):
+        db.queue("q" * 2048, bytes).put(b"job")
 
 
 def test_looking_at_an_empty_queue_writes_nothing(db, queue):
@@ -578,10 +598,10 @@ def test_a_reply_lost_after_the_commit_is_in_doubt_and_counts_nothing_twice(coun
         commits = db._foreign_engine._commits
         db.increment(b"n")  # prepares the statements
 
-        async def lossy(connection: Connection, statements: Any) -> Any:
+        async def lossy(connection: Connection, statements: Any, make: Any = None) -> Any:
             if any(b"lost" in each for _, given in statements[1:] for each in given):
                 relay.lose("down")
-            return await run(connection, statements)
+            return await run(connection, statements, make)
 
         monkeypatch.setattr(Connection, "run", lossy)
         commits._has_thread = count > 1  # so the commits stay queued until all are there

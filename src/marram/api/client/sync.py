@@ -190,7 +190,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
     @property
     def _job_steps(self) -> _BlockingJobSteps | None:
         """See job_steps_of()."""
-        steps = None if isinstance(self._db, AsyncRemoteDB) else self._db._job_steps
+        steps = getattr(self._db, "_job_steps", None)
         return None if steps is None else _BlockingJobSteps(steps)
 
     def _own(self) -> AsyncRemoteDB:
@@ -245,6 +245,9 @@ class _BlockingJobSteps:
 
     def __init__(self, steps: JobSteps) -> None:
         self._steps = steps
+
+    async def add(self, *arguments: Any) -> None:
+        block_on(self._steps.add(*arguments))
 
     async def claim(self, *arguments: Any) -> tuple[bytes, bytes] | None:
         return block_on(self._steps.claim(*arguments))

@@ -34,7 +34,11 @@ FIRST_DELIVERY: Final = Deliveries(1)
 
 
 class JobSteps(Protocol):
-    """A store's own way to do a queue's two frequent transactions. Each step is atomic."""
+    """A store's own way to do a queue's three frequent commits. Each step is atomic."""
+
+    async def add(self, job: bytes, data: bytes, state: bytes, row: bytes) -> None:
+        """Put the two keys of a new job, `job` and `state`, with these values."""
+        ...
 
     async def claim(
         self, keys: QueueKeys, start: bytes, holder: bytes, lease_ms: int

@@ -69,6 +69,7 @@ _CANDIDATES: Final = 8  # competing workers spread over this many of the oldest 
 _REQUEUE_MAX: Final = 30  # abandoned jobs, and due ones, per transaction: etcd allows 128 changes
 _PAUSE_S: Final = 0.05  # the first pause between polls where there is no change feed
 _PAUSE_MAX_S: Final = 0.5
+_NEW_ROW: Final = NOT_DELIVERED.encode()
 _STATES: Final = ("ready", "delayed", "taken", "dead")
 
 
@@ -147,12 +148,14 @@ class AsyncQueue(Generic[V]):
         state_key = self._keys.ready + id_
         if wait_ms:
             state_key = self._keys.delayed_until(posix_env().wall_ms() + wait_ms, id_)
-        pairs = [(self._keys.job + id_, data), (state_key, NOT_DELIVERED.encode())]
-        if on is None:
-            await done(self._db.put_many(pairs))
+        job, state = (self._keys.job + id_, data), (state_key, _NEW_ROW)
+        if on is not None:
+            await done(on.put(*job))
+            await done(on.put(*state))
+        elif (steps := job_steps_of(self._db)) is not None:
+            await steps.add(*job, *state)
         else:
-            for key, row in pairs:
-                await done(on.put(key, row))
+            await done(self._db.put_many([job, state]))
         return id_.decode()
 
     @overload
@@ -409,8 +412,8 @@ class AsyncQueue(Generic[V]):
         """Undo _take_oldest(), if it did commit. Only the lease tells which job it took."""
         for key, value in await rows(self._db.scan(self._keys.held)):
             if value == holder:
-                id_, row = id_of(key).rpartition(b".")[0], NOT_DELIVERED.encode()
-                undo = partial(self._put_back, id_, holder, row, FIRST_DELIVERY)
+                id_ = id_of(key).rpartition(b".")[0]
+                undo = partial(self._put_back, id_, holder, _NEW_ROW, FIRST_DELIVERY)
                 await run(self._db, undo, _FOR_EVER)
 
     async def _put_back(

@@ -36,7 +36,7 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.client.foreign.postgres_connection import Statement, rows_of
+from marram.api.client.foreign.postgres_connection import CHUNK_ROWS, Statement, rows_of
 from marram.api.client.foreign.postgres_feed import Listener, PostgresFeed, check_kept
 from marram.api.client.foreign.postgres_group import LOCK, GroupCommit
 from marram.api.client.foreign.postgres_jobs import PostgresJobs
@@ -44,7 +44,7 @@ from marram.api.client.foreign.postgres_pool import Pool
 from marram.api.client.foreign.postgres_sql import bigint, bigints, byteas
 from marram.api.client.foreign.postgres_url import PostgresTarget
 from marram.api.handles.loading import PORTION
-from marram.errors import Conflict, InvalidArgument, ReadOnly, ServerError, StoreFull
+from marram.errors import Conflict, ReadOnly, ServerError, StoreFull
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 
@@ -62,9 +62,7 @@ LACKS: Final = {
 }
 """What PostgreSQL cannot do, or does by itself."""
 
-MAX_KEY_BYTES: Final = 2048  # an entry of a B-tree has at most 2,704
-MAX_COMMIT_BYTES: Final = 256 << 20  # a message has at most 1 GiB
-_PAST_ALL_KEYS: Final = b"\xff" * (MAX_KEY_BYTES + 1)
+_PAST_ALL_KEYS: Final = b"\xff" * (sql.MAX_KEY_BYTES + 1)
 _NEWEST: Final = 2**63 - 1
 _RECENT_COMMITS: Final = 256  # up to here, reading all their changes beats a range's whole history
 _UPKEEP_NS: Final = 200 * 10**6
@@ -140,7 +138,7 @@ class PostgresEngine(Engine):
         if only_puts and not unchanged:
             await self.put(puts)
             return 0
-        _check_size(puts)
+        sql.check_size(puts)
         if only_puts and len(puts) <= sql.FEW_PUTS and len(unchanged) <= sql.FEW_CHECKS:
             if (await self._commit(sql.putting(puts, unchanged.items()))).command_tuples:
                 return 0
@@ -149,7 +147,7 @@ class PostgresEngine(Engine):
         raise Conflict("something that was read has changed or expired since")
 
     async def put(self, puts: Sequence[Put]) -> None:
-        _check_size(puts)
+        sql.check_size(puts)
         await self._commit(sql.putting(puts), puts)
 
     async def grant(self, ttl_ms: int) -> int:
@@ -186,7 +184,11 @@ class PostgresEngine(Engine):
         low, high = _bounds(within)
         rest = bigint(limit + 1), bigint(at or _NEWEST)
         text = sql.scan(reverse, is_bare, self._pool.is_distributed)
-        position, rows = await self._rows(text, (low, high, *rest))
+        if limit <= CHUNK_ROWS:
+            position, rows = await self._rows(text, (low, high, *rest))
+        else:
+            rows = await self._pool.run((text, (low, high, *rest)), make=tuple if is_bare else _row)
+            position = _pop_head(rows, _NEWEST)
         if at and at < position.sequence:
             if len(rows) > limit:  # what lies beyond these rows is for a later page
                 low, high = (rows[-1][0], high) if reverse else (low, rows[-1][0])
@@ -204,9 +206,7 @@ class PostgresEngine(Engine):
         """Run a query that has the head among its rows. Raises LogGone if `at` is too old."""
         (result,) = await self._pool.run((text, parameters))
         rows = rows_of(result, tuple if result.nfields == 2 else _row)
-        epoch, sequence, oldest = map(int, rows.pop(-1 if rows[0][0] else 0)[1].split())
-        check_kept(at, oldest)
-        return Position(epoch, sequence), rows
+        return _pop_head(rows, at), rows
 
     async def _commit(self, statement: Statement, puts: Sequence[Put] = ()) -> PGresult:
         if self._now_ns() >= self._upkeep_at_ns:
@@ -229,6 +229,13 @@ class PostgresEngine(Engine):
                 removed += await run((sql.TRIM, most))
         if any(result.command_tuples == _UPKEEP_ROWS for result in removed):
             self._upkeep_at_ns = 0  # there is more
+
+
+def _pop_head(rows: list[Any], at: int) -> Position:
+    """Remove the head from a query's rows, and return its position. Raises LogGone."""
+    epoch, sequence, oldest = map(int, rows.pop(-1 if rows[0][0] else 0)[1].split())
+    check_kept(at, oldest)
+    return Position(epoch, sequence)
 
 
 def _statement(commit: Commit) -> Statement:
@@ -256,18 +263,6 @@ def _disjoint(ranges: Sequence[Range]) -> tuple[bytes, bytes]:
             lows.append(low)
             highs.append(high)
     return byteas(lows), byteas(highs)
-
-
-def _check_size(puts: Sequence[Put]) -> None:
-    size_bytes = 0
-    for key, value, _ in puts:
-        if len(key) > MAX_KEY_BYTES:
-            raise InvalidArgument(
-                f"a key has {len(key)} bytes, and PostgreSQL takes {MAX_KEY_BYTES}; use its hash"
-            )
-        size_bytes += len(key) + len(value)
-    if size_bytes > MAX_COMMIT_BYTES:
-        raise InvalidArgument(f"PostgreSQL takes {MAX_COMMIT_BYTES >> 20} MiB at once; split it")
 
 
 def _bounds(within: Range) -> tuple[bytes, bytes]:

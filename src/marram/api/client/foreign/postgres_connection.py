@@ -36,6 +36,12 @@ from marram.foundation.env import posix_env
 
 Statement = tuple[str, Sequence[bytes]]
 """SQL, and its parameters in binary format."""
+Make = Callable[[Any], Any]
+"""Makes a row from the tuple of its columns."""
+
+CHUNK_ROWS: Final = 256
+"""How many rows of a long query are decoded at a time."""
+_HAS_CHUNKS: Final = psycopg.capabilities.has_stream_chunked()  # from libpq 17 on
 
 _SETTINGS: Final = {
     # Stricter levels are correct too, but a commit that waited for the lock must start again.
@@ -137,9 +143,10 @@ class Connection:
                 raise error.error() from None
             raise
 
-    async def run(self, statements: Sequence[Statement]) -> list[PGresult]:
+    async def run(self, statements: Sequence[Statement], make: Make | None = None) -> list[Any]:
         """Run statements as one transaction, and return their results.
 
+        make: for one long query. Return its rows instead, decoded while the server sends more.
         Raises Refused; or ConnectionLost, and then the transaction may have committed.
         """
         libpq, prepared = self._libpq, self._prepared
@@ -149,7 +156,9 @@ class Connection:
                     await self._prepare(text)
             for text, parameters in statements:
                 libpq.send_query_prepared(prepared[text], parameters, _BINARY[len(parameters)], 1)
-            return await self._results()
+            if make is not None and _HAS_CHUNKS:
+                libpq.set_chunked_rows_mode(CHUNK_ROWS)
+            return await self._results(make)
         except psycopg.OperationalError as error:
             raise ConnectionLost(f"PostgreSQL: {_first_line(error)}") from None
 
@@ -180,9 +189,10 @@ class Connection:
         await self._results()
         self._prepared[text] = name
 
-    async def _results(self) -> list[PGresult]:
+    async def _results(self, make: Make | None = None) -> list[Any]:
         """End the transaction, and wait for the results of what was sent."""
-        libpq, wait, results = self._libpq, self._socket.wait, []
+        libpq, wait = self._libpq, self._socket.wait
+        results: list[Any] = []
         libpq.pipeline_sync()
         while libpq.flush():
             if not await wait(self._wait_s, writes=True):
@@ -202,8 +212,10 @@ class Connection:
                 break
             elif status == _FAILED:
                 failure = failure or _refusal(result)
-            else:
+            elif make is None:
                 results.append(result)
+            else:
+                results += rows_of(result, make)
         if failure is not None:
             raise failure
         return results
@@ -258,8 +270,8 @@ class Connection:
         await self._rows("COMMIT")
 
 
-def rows_of(result: PGresult, make: Callable[[Any], Any] = tuple) -> list[Any]:
-    """Decode the rows of a result. make: makes a row from the tuple of its columns."""
+def rows_of(result: PGresult, make: Make = tuple) -> list[Any]:
+    """Decode the rows of a result."""
     transformer = _decoder.transformer
     transformer.set_pgresult(result)
     rows = transformer.load_rows(0, result.ntuples, make)

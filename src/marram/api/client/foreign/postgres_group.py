@@ -71,10 +71,10 @@ class GroupCommit:
 
         puts: if the statement is putting(puts); then it may be merged with others.
         """
-        if self._pid != self._current_pid():
-            self._start_empty()
         is_busy = self._is_caller_sending or self._has_thread
-        if is_busy and sum(map(len, statement[1])) <= _SMALL_BYTES:
+        if is_busy and self._pid != self._current_pid():
+            self._start_empty()
+        elif is_busy and sum(map(len, statement[1])) <= _SMALL_BYTES:
             result = await self._in_group(_Queued(statement, puts, Future()))
             if result is not None:
                 return result

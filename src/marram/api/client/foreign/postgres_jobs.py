@@ -1,4 +1,4 @@
-"""A queue's two frequent steps on PostgreSQL, each in one round trip: take a job, and complete it.
+"""A queue's frequent steps on PostgreSQL, each in one round trip: add a job, take it, complete it.
 
 They change the same keys, and write the same history, as the queue's transactions would. Workers
 don't conflict, because each chooses its job while it holds the lock of the commits.
@@ -27,6 +27,10 @@ class PostgresJobs(JobSteps):
 
     def __init__(self, commit: Callable[[Statement], Awaitable[PGresult]]) -> None:
         self._commit = commit
+
+    async def add(self, job: bytes, data: bytes, state: bytes, row: bytes) -> None:
+        sql.check_size(((job, data, 0), (state, row, 0)))
+        await self._commit((sql.ADD, (job, data, state, row)))
 
     async def claim(
         self, keys: QueueKeys, start: bytes, holder: bytes, lease_ms: int

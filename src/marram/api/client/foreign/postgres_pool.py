@@ -14,11 +14,13 @@ from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import Future
 from threading import Lock
+from typing import Any, overload
 
 from psycopg.pq.abc import PGresult
 
 from marram.api.client.foreign.postgres_connection import (
     Connection,
+    Make,
     Refused,
     Statement,
     check_options,
@@ -52,15 +54,22 @@ class Pool:
         self._waiting: deque[Future[None]] = deque()  # guarded by _lock
         self._pid = self._current_pid()
 
-    async def run(self, *statements: Statement, writes: bool = False) -> list[PGresult]:
+    @overload
+    async def run(self, *statements: Statement, writes: bool = False) -> list[PGresult]: ...
+    @overload
+    async def run(self, *statements: Statement, make: Make) -> list[Any]: ...
+    async def run(
+        self, *statements: Statement, writes: bool = False, make: Make | None = None
+    ) -> list[Any]:
         """Run statements as one transaction, and return their results.
 
         writes: whether it would do harm to run them twice. Then this may raise OutcomeUnknown.
+        make: as for Connection.run().
         """
         retries = None
         while True:
             try:
-                return await self._run_once(statements, writes)
+                return await self._run_once(statements, writes, make)
             except Refused as refused:
                 if not refused.is_transient:
                     raise refused.error() from None
@@ -89,7 +98,9 @@ class Pool:
             self.is_closed = True
             self._close_idle()
 
-    async def _run_once(self, statements: Sequence[Statement], writes: bool) -> list[PGresult]:
+    async def _run_once(
+        self, statements: Sequence[Statement], writes: bool, make: Make | None
+    ) -> list[Any]:
         self.check_open()
         with self._lock:
             turn: Future[None] | None = None
@@ -106,7 +117,7 @@ class Pool:
                 taken = self._take_idle(writes)
                 used = taken or await self._open()
                 try:
-                    results = await used.run(statements)
+                    results = await used.run(statements, make)
                     connection = used
                     return results
                 except Refused as refused:

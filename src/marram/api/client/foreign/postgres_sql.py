@@ -24,6 +24,8 @@ from functools import cache
 from struct import Struct
 from typing import Final
 
+from marram.errors import InvalidArgument
+
 _CLOCK: Final = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"
 
 # -- the layout ------------------------------------------------------------------------------------
@@ -289,6 +291,12 @@ def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
 _TAKEN: Final = "$6::bytea || name"
 _HELD: Final = "$7::bytea || name || $9::bytea"
 
+ADD: Final = f"""WITH put AS (INSERT INTO marram_keys SELECT key, value, {_NEXT}, 0
+        FROM (VALUES ($1::bytea, $2::bytea), ($3::bytea, $4::bytea)) AS given (key, value)
+        RETURNING key, changed)
+    {_NOTE} SELECT key, changed, {_CLOCK}, false FROM put"""
+"""Put two keys that are new, each with its value. Unlike put(), this has no rows to replace."""
+
 CLAIM: Final = f"""WITH claimed AS (
         DELETE FROM marram_keys AS ready USING marram_keys AS job
         WHERE ready.key = (SELECT key FROM marram_keys WHERE {_IN_RANGE} ORDER BY key LIMIT 1)
@@ -350,10 +358,26 @@ With "sequence =" the planner would find each row by its sequence, among all of 
 
 # -- parameters, in PostgreSQL's binary format -----------------------------------------------------
 
+MAX_KEY_BYTES: Final = 2048  # an entry of a B-tree has at most 2,704
+MAX_COMMIT_BYTES: Final = 256 << 20  # a message has at most 1 GiB
+
 bigint: Final = Struct("!q").pack
 _length: Final = Struct("!i").pack
 _array_header: Final = Struct("!5i").pack  # dimensions, has nulls, type, length, first index
 _BYTEA, _BIGINT = 17, 20
+
+
+def check_size(puts: Sequence[tuple[bytes, bytes, int]]) -> None:
+    """Raise InvalidArgument if a key is too long, or all puts together are."""
+    size_bytes = 0
+    for key, value, _ in puts:
+        if len(key) > MAX_KEY_BYTES:
+            raise InvalidArgument(
+                f"a key has {len(key)} bytes, and PostgreSQL takes {MAX_KEY_BYTES}; use its hash"
+            )
+        size_bytes += len(key) + len(value)
+    if size_bytes > MAX_COMMIT_BYTES:
+        raise InvalidArgument(f"PostgreSQL takes {MAX_COMMIT_BYTES >> 20} MiB at once; split it")
 
 
 def byteas(items: Sequence[bytes], type_: int = _BYTEA) -> bytes:
