@@ -466,6 +466,23 @@ def test_adjacent_puts_of_different_keys_are_one_commit(db, sql, many):
     assert [db.ttl(key) is None for key in (b"a", b"c0")] == [True, False]
 
 
+def test_the_next_group_waits_for_the_callers_of_the_last(db, sql, monkeypatch):
+    gathered, limits = db._foreign_engine._commits._gathered, []
+    wait = gathered.wait
+    monkeypatch.setattr(gathered, "wait", lambda limit_s: limits.append(limit_s) or wait(60))
+    with grouped(db, sql, *(partial(db.put, key, b"") for key in (b"a", b"b", b"c"))):
+        pass
+    eventually(lambda: limits)
+    monkeypatch.undo()
+    with ThreadPoolExecutor(3) as threads:
+        for count, key in enumerate((b"x", b"y"), 1):
+            threads.submit(db.put, key, b"")
+            eventually(lambda count=count: queued(db) == count)
+        threads.submit(db.put, b"z", b"")
+    assert sql.execute("SELECT DISTINCT changed FROM marram_keys WHERE key >= 'x'").rowcount == 1
+    assert 0 < limits[0] <= 0.002
+
+
 def test_a_commit_that_is_refused_does_not_fail_its_group(db, sql):
     sql.execute("ALTER TABLE marram_keys ADD CHECK (key <> 'b')")
     with grouped(db, sql, *(partial(db.increment, key) for key in (b"a", b"b", b"c"))) as futures:

@@ -7,6 +7,8 @@ only its own commit: that is withdrawn if it is still queued.
 * Each commit of a group has its own sequence and its own checks, and sees the commits before it.
   A failed check does not end the transaction.
 * Adjacent commits that only put, each other keys, are merged into one. They share its sequence.
+* After a group of several, the next waits until as many callers are back, for at most as long as
+  that group took, and 2 ms. Otherwise busy callers would split into two groups that take turns.
 * If the server refuses a group, each caller sends its commit alone and gets its own answer.
 * If the outcome of a group is unknown, each of its callers gets OutcomeUnknown.
 
@@ -19,7 +21,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import Future
-from threading import Lock
+from threading import Condition, Lock
 from typing import Final, NamedTuple
 
 from psycopg.pq.abc import PGresult
@@ -35,6 +37,7 @@ from marram.foundation.env import posix_env
 
 _GROUP_COMMITS: Final = 64
 _SMALL_BYTES: Final = 64 << 10  # a larger commit is sent alone, which bounds the size of a group
+_DELAY_MAX_NS: Final = 2 * 10**6
 
 
 LOCK: Final[Statement] = sql.LOCK, ()
@@ -63,6 +66,8 @@ class GroupCommit:
         self._lock = Lock()
         self._queue: deque[_Queued] = deque()  # guarded by _lock
         self._has_thread = False  # guarded by _lock
+        self._expected = 0  # the thread waits until the queue is this long; guarded by _lock
+        self._gathered = Condition(self._lock)
         self._is_caller_sending = False  # a hint: a wrong value only costs time
         self._pid = self._current_pid()
 
@@ -91,20 +96,28 @@ class GroupCommit:
                     posix_env().start("marram-commit", self._send_queue)
                     self._has_thread = True
                 self._queue.append(queued)
+                if len(self._queue) == self._expected:
+                    self._gathered.notify()
             return await until(queued.result)
         except BaseException:
             queued.result.cancel()  # has no effect once the thread has taken it
             raise
 
     def _send_queue(self) -> None:
+        now_ns, delay_ns = posix_env().monotonic_ns, 0
         while True:
             with self._lock:
+                if len(self._queue) < self._expected > 1:
+                    self._gathered.wait(delay_ns / 1e9)
+                self._expected = 0
                 if not self._queue:
                     self._has_thread = False
                     return
                 taken = [self._queue.popleft() for _ in range(len(self._queue))[:_GROUP_COMMITS]]
             if group := [each for each in taken if each.result.set_running_or_notify_cancel()]:
+                began_ns = now_ns()
                 self._send(group)
+                delay_ns = min(now_ns() - began_ns, _DELAY_MAX_NS)
 
     def _send(self, group: list[_Queued]) -> None:
         try:
@@ -122,6 +135,8 @@ class GroupCommit:
                 else:
                     each.result.set_exception(OutcomeUnknown(str(error)))
         else:
+            with self._lock:
+                self._expected = min(len(self._queue) + len(group), _GROUP_COMMITS)
             for run, result in zip(runs, results, strict=True):
                 for each in run:
                     each.result.set_result(result)
