@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client import direct
 from marram.api.client.calls import Call, Opened
 from marram.api.client.pool import Pool
 from marram.api.client.route import Redirected
@@ -24,6 +25,7 @@ from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.url import Target
 from marram.api.client.views import AsyncRemoteSnapshot
+from marram.api.client.waiting import Timeouts
 from marram.api.recipes.steps import finished, rows, with_snapshot
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS
@@ -542,3 +544,22 @@ def test_a_snapshot_that_a_stopping_owner_refuses_is_asked_for_again(
         with getattr(db, method)(**options) as view:
             assert view.get(b"k") == b"v"
     assert not refusals
+
+
+def test_an_owner_that_never_stops_is_asked_for_its_lock_with_pauses_and_not_for_ever(
+    running, monkeypatch
+):
+    asked, real = [], Snapshots.open
+
+    def open_snapshot(self, *arguments, **options):
+        asked.append(self)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self, "is_refusing", True)
+            return real(self, *arguments, **options)
+
+    with marram.connect(url_of(running)) as db:
+        monkeypatch.setattr(Snapshots, "open", open_snapshot)
+        monkeypatch.setattr(direct, "Timeouts", lambda _: Timeouts(0.1))
+        with pytest.raises(marram.Error, match="stopping"):
+            direct.DirectCalls(db).lock(1, [])
+    assert 2 <= len(asked) <= 22

@@ -24,6 +24,7 @@ from marram.api.client.near_cache import UNKNOWN
 from marram.api.client.pooling import Connections
 from marram.api.client.refusals import refusal
 from marram.api.client.route import LOST, Redirected
+from marram.api.client.waiting import Timeouts
 from marram.api.handles.conditional import Outcome, Values
 from marram.commands.ordered import MAX_ANSWER_BYTES
 from marram.errors import Closed, Conflict, ConnectionLost
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
 Rows = dict[bytes, bytes | None]
 
 _USUAL_WAIT: Final = calls.lock_wait(LOCK_WAIT_S, None)
+_STOPPING_S: Final = 0.005  # between two requests to an owner that is stopping
 _PAGE_ROWS: Final = 128  # for more, a snapshot's scan is faster in spite of its three messages
 
 
@@ -141,6 +143,7 @@ class DirectCalls:
         if keys:
             command.append(b"GET")
             command += keys
+        timeouts = None
         while True:
             connection, was_used = self._pool.lend()
             lock = OwnerLock(self._pool, connection)
@@ -148,8 +151,11 @@ class DirectCalls:
                 reply = _only_reply(connection.exchange(encode_command(command), 1, True))
             except LOST as error:
                 connection.close()
-                # A stopping owner answers with Redirected.
-                if not was_used and not isinstance(error, Redirected):
+                if isinstance(error, Redirected):  # the owner is stopping
+                    timeouts = timeouts or Timeouts(self._pool.timeout_s)
+                    timeouts.lost(error)
+                    posix_env().wait(_STOPPING_S)
+                elif not was_used:
                     raise
             except BaseException:
                 connection.close()
