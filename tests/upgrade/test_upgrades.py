@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -101,8 +101,12 @@ def test_a_shared_directory_process_by_process(tmp_path: Path, old: Release, eng
     directory = tmp_path / "data"
     marram.open(directory, engine=engine).close()
 
+    def version_of_owner() -> str | None:
+        with suppress(ValueError):  # the next owner has not written it yet
+            return json.loads((directory / "owner.lock").read_bytes())["marram_version"]
+
     def owner() -> str:
-        return str(json.loads((directory / "owner.lock").read_bytes())["marram_version"])
+        return str(until(version_of_owner, "an owner"))
 
     with load(str(directory), tmp_path, old, "old1", "old2") as workers:
         assert owner() != __version__
@@ -114,7 +118,7 @@ def test_a_shared_directory_process_by_process(tmp_path: Path, old: Release, eng
             client.sendall(command(b"SHUTDOWN"))
             client.recv(100)
         workers.go_on()
-        assert owner() != __version__, "the old process has started the next one"
+        until(lambda: owner() != __version__, "the old process to start the next owner")
         workers.start("new2")
         assert owner() == __version__
         with marram.open(directory, shared=True) as db:
