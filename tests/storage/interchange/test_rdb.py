@@ -24,6 +24,7 @@ from marram.foundation.coding.collections import (
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import made_by
 from marram.foundation.coding.streams import CONSUMER, GROUP, PENDING, STREAM, number_bytes
+from marram.storage.interchange import rdb
 from marram.storage.interchange.rdb import VERSION, payload_of
 from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherType, value_of
 
@@ -127,3 +128,21 @@ def read(body: bytes) -> None:
         return
     assert type_ == TYPE_STRING or made_by(type_, value) == value
     assert value_of(payload_of(type_, value)) == (type_, value)
+
+
+def test_a_stream_with_many_pending_entries_is_written_in_short_pieces(monkeypatch):
+    ids = [each.to_bytes(16, "big") for each in range(1, 12_001)]
+    steps = [step(ADD, [id_, b"field", b"value"]) for id_ in ids]
+    steps.append(step(GROUP, [b"g", ids[-1], number_bytes(1)]))
+    steps += [step(CONSUMER, [b"g", name, number_bytes(5)]) for name in (b"0", b"1", b"idle")]
+    for id_ in ids:
+        consumer = b"%d" % (id_[-1] % 2)
+        steps.append(step(PENDING, [b"g", consumer, id_, number_bytes(7), number_bytes(300)]))
+    value, real, work = made_by(STREAM, b"".join(steps)), rdb.read_slices, []
+    monkeypatch.setattr(rdb, "read_slices", lambda *it: (work.append("r") or s for s in real(*it)))
+
+    payload = payload_of(STREAM, value, lambda: work.append("|"))
+
+    assert value_of(payload) == (STREAM, value)
+    assert "rrr" not in "".join(work), "several slices were read without a pause"
+    assert max(map(len, rdb.pieces_of(STREAM, value))) <= 64 << 10

@@ -44,7 +44,11 @@ TIMED_VERSION: Final = 12
 TIMED_HASH: Final = 24  # the form of a hash whose fields have deadlines
 FOOTER: Final = struct.Struct("<HQ")
 LIBRARY: Final = b"\xf5"
+_SMALL_NUMBERS: Final = [bytes((each, 1)) for each in range(128)]  # as listpack elements
+_WIDE_NUMBER: Final = struct.Struct("<BqB")
+_ID: Final = struct.Struct(">QQ")
 _NODE_ENTRIES: Final = 100
+_PIECE_BYTES: Final = 64 << 10
 _COUNTED_SLICES: Final = 8  # counting so many takes about as long as writing one
 _STEP: Final = struct.Struct("<BI")  # kind, count
 DOUBLE: Final = struct.Struct("<d")
@@ -147,10 +151,10 @@ def _timed_pieces(value: bytes) -> Iterator[bytes]:
 def _packed(value: int | bytes) -> bytes:
     """Encode a listpack element, followed by its own length."""
     if isinstance(value, int):
-        data = bytes((value,)) if 0 <= value < 128 else b"\xf4" + struct.pack("<q", value)
-    elif len(value) < 64:
-        data = bytes((0x80 | len(value),)) + value
-    elif len(value) < 4096:
+        return _SMALL_NUMBERS[value] if 0 <= value < 128 else _WIDE_NUMBER.pack(0xF4, value, 9)
+    if len(value) < 64:
+        return b"%c%b%c" % (0x80 | len(value), value, len(value) + 1)
+    if len(value) < 4096:
         data = struct.pack(">H", 0xE000 | len(value)) + value
     else:
         data = b"\xf0" + struct.pack("<I", len(value)) + value
@@ -177,54 +181,72 @@ def _id_lengths(id_: bytes) -> bytes:
 
 def _stream_pieces(value: bytes) -> Iterator[bytes]:
     count, first = 0, NO_ID
-    others: list[tuple[int, list[bytes]]] = []
+    last, added, deleted = NO_ID, number(0), NO_ID
+    groups: dict[bytes, _Group] = {}
     for steps in read_slices(STREAM, value):
         for kind, items in steps:
-            if kind != ADD:
-                others.append((kind, items))
-            else:
+            if kind == ADD:
                 count, first = count + 1, first if count else items[0]
+            elif kind == PENDING:
+                groups[items[0]].add_pending(*items[1:])
+            elif kind == CONSUMER:
+                groups[items[0]].add_consumer(*items[1:])
+            elif kind == GROUP:
+                groups[items[0]] = _Group(*items)
+            elif kind == SET_LAST:
+                last, added, deleted = items
         yield b""
     yield length_of(-(-count // _NODE_ENTRIES))
-    entries = (
-        items for steps in read_slices(STREAM, value) for kind, items in steps if kind == ADD
-    )
+    every = chain.from_iterable(read_slices(STREAM, value))
+    entries = islice((items for kind, items in every if kind == ADD), count)  # groups come after
     while node := list(islice(entries, _NODE_ENTRIES)):
         ms, sequence = halves_of(node[0][0])
         values: list[int | bytes] = [len(node), 0, 0, 0]
         for id_, *fields in node:
-            its_ms, its_sequence = halves_of(id_)
+            its_ms, its_sequence = _ID.unpack(id_)
             values += (0, its_ms - ms, its_sequence - sequence, len(fields) // 2)
             values += (*fields, len(fields) + 4)
         yield _string_as_is(node[0][0]) + _string_as_is(_listpack(values))
-    last, added, deleted = next(items for kind, items in others if kind == SET_LAST)
     yield length_of(count) + _id_lengths(last) + _id_lengths(first)
     yield _id_lengths(deleted) + length_of(read_number(added))
-    yield _groups_body(others)
+    yield length_of(len(groups))
+    for group in groups.values():
+        yield from group.pieces()
 
 
 def _string_as_is(data: bytes) -> bytes:
     return length_of(len(data)) + data
 
 
-def _groups_body(steps: Sequence[tuple[int, list[bytes]]]) -> bytes:
-    groups = [items for kind, items in steps if kind == GROUP]
-    parts = [length_of(len(groups))]
-    for name, last, read in groups:
-        pending = sorted(
-            (items[2], items) for kind, items in steps if kind == PENDING and items[0] == name
-        )
-        consumers = [items[1:] for kind, items in steps if kind == CONSUMER and items[0] == name]
-        entries_read = read_number(read) - 1
-        parts += (string_of(name), _id_lengths(last), length_of(entries_read & 2**64 - 1))
-        parts.append(length_of(len(pending)))
-        for id_, (_, _, _, time_ms, count) in pending:
-            parts += (id_, time_ms, length_of(read_number(count)))
-        parts.append(length_of(len(consumers)))
-        for consumer, seen_ms in consumers:
-            own = [id_ for id_, items in pending if items[1] == consumer]
-            parts += (string_of(consumer), seen_ms, length_of(len(own)), *own)
-    return b"".join(parts)
+class _Group:
+    """A consumer group in RDB's encoding. It keeps bytes, as many objects are slow to free."""
+
+    def __init__(self, name: bytes, last: bytes, read: bytes) -> None:
+        self._head = string_of(name) + _id_lengths(last)
+        self._head += length_of(read_number(read) - 1 & 2**64 - 1)
+        self._count = 0
+        self._pending = bytearray()
+        self._consumers: dict[bytes, tuple[bytes, bytearray]] = {}  # when seen, and its ids
+
+    def add_consumer(self, name: bytes, seen_ms: bytes) -> None:
+        self._consumers[name] = seen_ms, bytearray()
+
+    def add_pending(self, consumer: bytes, id_: bytes, time_ms: bytes, count: bytes) -> None:
+        self._count += 1
+        self._pending += id_ + time_ms + length_of(read_number(count))
+        self._consumers[consumer][1].extend(id_)
+
+    def pieces(self) -> Iterator[bytes]:
+        yield self._head + length_of(self._count)
+        yield from _in_pieces(self._pending)
+        yield length_of(len(self._consumers))
+        for name, (seen_ms, ids) in self._consumers.items():
+            yield string_of(name) + seen_ms + length_of(len(ids) // _ID.size)
+            yield from _in_pieces(ids)
+
+
+def _in_pieces(data: bytearray) -> Iterator[bytes]:
+    return (bytes(data[at : at + _PIECE_BYTES]) for at in range(0, len(data), _PIECE_BYTES))
 
 
 _BODIES: Final[dict[int, tuple[int, Callable[[bytes], Iterator[bytes]]]]] = {
