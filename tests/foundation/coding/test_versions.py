@@ -88,6 +88,22 @@ def test_a_large_collection_is_decoded_and_encoded_in_slices_while_its_copies_ch
         decoded(Entry(value[:-3], 0, type_), type_, 0)
 
 
+@pytest.mark.parametrize("error", [0, -1, 1])
+def test_a_long_collection_is_written_whole_even_if_its_length_is_an_estimate(error):
+    parts, passes = [b"%d" % number * 20_000 for number in range(40)], []
+
+    class Long:
+        def __len__(self):
+            return sum(map(len, parts)) + error
+
+        def parts(self):
+            passes.append(None)
+            return iter(parts)
+
+    assert flat(Entry(Long(), 0, HASH), lambda: None).value == b"".join(parts)
+    assert error or len(passes) == 1
+
+
 def test_an_original_answers_lookups_after_its_copy_has_changed() -> None:
     scored = [item for n in range(1000) for item in (score_bytes(-n), b"m%d" % n)]
     live = decoded(Entry(step(ADD, scored), 0, SORTED_SET), SORTED_SET, 0)
