@@ -4,7 +4,7 @@
     python tools/wheels.py cp313-manylinux_aarch64 any  the sdist, and only these wheels
 
 Cython runs once, for the sdist. Every wheel is built from that sdist, so a compiled one costs
-about four minutes of processor time. A wheel gets to dist/ only after it was installed in an empty
+two to four minutes of processor time. A wheel gets to dist/ only after it was installed in an empty
 environment of its own Python, and passed try_wheel.py there.
 
     a target needs      from
