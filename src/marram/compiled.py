@@ -203,6 +203,7 @@ class _LibraryLoader(ExtensionFileLoader):
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         assert _library is not None
         module: ModuleType = _library.create(spec.name, spec)
+        module.__file__ = spec.origin
         return module
 
 
@@ -219,8 +220,9 @@ class _Finder:
         stem = _path(name)
         source, package = f"{stem}.py", f"{stem}{os.sep}__init__.py"
         if _library is not None and name in _COMPILED:
-            spec = ModuleSpec(name, _LibraryLoader(name, source), origin=source)
-        elif os.access(source, os.F_OK):
+            # Without has_location, which would have Python work out the path of a .pyc file.
+            return ModuleSpec(name, _LibraryLoader(name, source), origin=source)
+        if os.access(source, os.F_OK):
             spec = ModuleSpec(name, SourceFileLoader(name, source), origin=source)
         elif os.access(package, os.F_OK):
             spec = ModuleSpec(name, SourceFileLoader(name, package), origin=package)

@@ -21,6 +21,7 @@ from marram.foundation import light
 
 MOST_OWN_MODULES = 116
 SLOW = {"typing", "dataclasses", "logging", "re", "enum", "json", "inspect", "asyncio", "click"}
+SLOW |= {"heapq", "weakref"}
 
 FIRST_PUT = """
 import sys, marram

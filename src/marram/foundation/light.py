@@ -7,6 +7,7 @@ here. All other modules use the standard library. tests/repo/test_start.py says 
     Any, Final, Protocol, ...   typing's own if that is loaded already; else placeholders
     NamedTuple                  like typing's, but it evaluates and compiles nothing
     frozen                      like dataclass(frozen=True), but it generates no code
+    WeakSet, ref                weakref's, without the rest of it
     logger()                    like logging.getLogger(), from the first message on
     lazy_module()               a module that is imported when it is first used
     Uncollected, Importing      blocks without garbage collection, for loading data and code
@@ -21,6 +22,8 @@ from __future__ import annotations
 
 import gc
 import sys
+from _weakref import ref
+from _weakrefset import WeakSet
 from collections import _tuplegetter, namedtuple  # type: ignore[attr-defined]
 
 TYPE_CHECKING = False
@@ -73,7 +76,8 @@ else:
 __all__ = [
     "IO", "TYPE_CHECKING", "Any", "ClassVar", "Concatenate", "Field", "Final", "Generic",
     "Importing", "Literal", "NamedTuple", "NoReturn", "ParamSpec", "Protocol", "Self", "TypeAlias",
-    "TypeVar", "Uncollected", "cast", "frozen", "lazy_module", "logger", "overload", "replace",
+    "TypeVar", "Uncollected", "WeakSet", "cast", "frozen", "lazy_module", "logger", "overload",
+    "ref", "replace",
 ]  # fmt: skip
 
 T = TypeVar("T")

@@ -12,6 +12,9 @@ cdef unsigned int _POLYNOMIAL
 cdef unsigned long long _TABLE_64[256]
 cdef unsigned long long _POLYNOMIAL_64
 
+@cython.locals(narrow="unsigned int", wide="unsigned long long", bit=int, at=int)
+cdef void _fill_tables() noexcept
+
 @cython.locals(value="unsigned long long", at="Py_ssize_t")
 cpdef unsigned long long crc64(bytes data, unsigned long long seed=*)
 

@@ -44,6 +44,7 @@ KIND_CRC32 = 1
 
 # Named, because compiled code would treat literals of this size as Python integers.
 _POLYNOMIAL = 0xEDB88320
+_POLYNOMIAL_64 = 0x95AC9329AC4BC9B5  # Jones's, reflected
 _ONES = 0xFFFFFFFF
 
 # _SHORT is the length in bytes up to which the loop here beats a call of zlib: 52 bytes take 25 ns
@@ -56,24 +57,27 @@ _FOLDED_MIN = 64
 _PART = 16
 
 
-def _tables(polynomial: int, count: int) -> list[int]:
-    """Tables of 256 entries, joined: [n][b] is the effect of byte b on the checksum n bytes later.
+def _fill_tables() -> None:
+    """Fill _TABLE_64, and the eight joined tables of 256 entries in _TABLES.
 
-    A CRC is linear: the effect of a byte is the XOR of the effects of its bits.
+    [n][b] is the effect of byte b on the checksum n bytes later. A CRC is linear: the effect of a
+    byte is the XOR of the effects of its bits.
     """
-    tables: list[int] = []
-    effects = [1 << bit for bit in range(8)]
-    for _ in range(count):
-        for _ in range(8):
-            effects = [value >> 1 ^ (polynomial if value & 1 else 0) for value in effects]
-        table = [0]
-        for effect in effects:
-            table += [entry ^ effect for entry in table]
-        tables += table
-    return tables
+    narrow, wide, bit = _POLYNOMIAL, _POLYNOMIAL_64, 128
+    while bit:
+        for at in range(0, 256, 2 * bit):
+            _TABLES[at + bit] = _TABLES[at] ^ narrow
+            _TABLE_64[at + bit] = _TABLE_64[at] ^ wide
+        narrow = narrow >> 1 ^ (_POLYNOMIAL if narrow & 1 else 0)
+        wide = wide >> 1 ^ (_POLYNOMIAL_64 if wide & 1 else 0)
+        bit >>= 1
+    for at in range(7 * 256):
+        _TABLES[at + 256] = _TABLES[at] >> 8 ^ _TABLES[_TABLES[at] & 0xFF]
 
 
-_TABLES = _tables(_POLYNOMIAL, 8)
+if not cython.compiled:  # else they are C arrays
+    _TABLES, _TABLE_64 = [0] * 2048, [0] * 256
+_fill_tables()
 
 _LONG = 1024 * 1024  # from this many bytes on, the GIL is released
 
@@ -100,9 +104,6 @@ def _quickest() -> Callable[..., int]:
 
 crc32: Final = _quickest()
 """crc32(data, seed=0): the checksum of `data`; `seed` is the checksum of the bytes before it."""
-
-_POLYNOMIAL_64 = 0x95AC9329AC4BC9B5  # Jones's, reflected
-_TABLE_64 = _tables(_POLYNOMIAL_64, 1)
 
 
 def crc64(data: bytes, seed: int = 0) -> int:

@@ -20,13 +20,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from weakref import WeakValueDictionary
 
 from marram.errors import Locked
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.api import DirectoryBusy, Env, File, LockedDirectory, Task
 from marram.foundation.env.layout import LOCK, OWNER_SOCKET
-from marram.foundation.light import NamedTuple
+from marram.foundation.light import NamedTuple, ref
 
 _TEXT_MAX = 4096
 _SHARE = "to share it, let every process open it with shared=True"
@@ -63,7 +62,8 @@ class DirectoryLock:
         path = f"{directory}/{LOCK}"
         before: DirectoryLock | None = None
         while True:
-            lost = _lost.get(directory)  # look first: its close may end right after the attempt
+            # Look first: its close may end right after the attempt.
+            lost = _lost[directory]() if directory in _lost else None
             try:
                 return cls(directory, env.lock(path, write=write, alone=alone))
             except BlockingIOError as error:
@@ -111,7 +111,7 @@ class DirectoryLock:
         """
         with suppress(RuntimeError):  # no more threads: the lock then ends with the process
             self._leaving = self.env.start("marram-close", close)
-            _lost[self._directory] = self
+            _lost[self._directory] = ref(self)
 
     def _write(self, text: bytes) -> File:
         file = self._locked_directory.file
@@ -121,8 +121,8 @@ class DirectoryLock:
         return file
 
 
-# The locks of dropped handles, by directory. An entry lives until its close() has finished.
-_lost: WeakValueDictionary[str, DirectoryLock] = WeakValueDictionary()
+# The locks of dropped handles, by directory. Each lives until its close() has finished.
+_lost: dict[str, ref[DirectoryLock]] = {}
 
 
 def _note_text(note: CloseNote) -> bytes:

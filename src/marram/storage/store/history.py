@@ -27,13 +27,12 @@ import contextlib
 import threading
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from weakref import WeakSet
 
 from marram.errors import Corruption, InvalidArgument, LogGone
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
-from marram.foundation.light import Any, NamedTuple, logger
+from marram.foundation.light import Any, NamedTuple, WeakSet, logger
 from marram.foundation.options import Options
 from marram.storage.log.format import LogHeader
 from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of

@@ -20,7 +20,6 @@ import contextlib
 import os
 import sys
 import warnings
-import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
@@ -33,7 +32,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.uninterrupted import shielded_if_plain
-from marram.foundation.light import TYPE_CHECKING, Any, Final, Protocol, logger
+from marram.foundation.light import TYPE_CHECKING, Any, Final, Protocol, WeakSet, logger
 from marram.foundation.native.guard import Guard
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Absent, Engine, Origin, Pin, Progress, Range, rows_of
@@ -766,7 +765,7 @@ class Store:
         }
 
 
-_open_stores: weakref.WeakSet[Store] = weakref.WeakSet()
+_open_stores: WeakSet[Store] = WeakSet()
 
 
 def _after_fork_in_child() -> None:

@@ -19,8 +19,8 @@ Threading: changes under the store's lock. get() and get_at() need no lock (see 
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Callable, Iterator, Sequence
-from heapq import heappop, heappush
 from itertools import repeat
 
 from marram.foundation.coding.batch import FramedPuts, Puts
@@ -138,10 +138,10 @@ class Space(Keyspace):
         while True:
             for at in below:
                 key, deadline_ms = self.map.volatile_at(at)
-                heappush(front, (deadline_ms, at, key))
+                insort(front, (deadline_ms, at, key))
             if not front or len(found) == count:
                 return found
-            deadline_ms, at, key = heappop(front)
+            deadline_ms, at, key = front.pop(0)
             found.append((key, deadline_ms))
             below = range(4 * at + 1, min(4 * at + 5, size))
 
