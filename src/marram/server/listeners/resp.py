@@ -91,7 +91,7 @@ _GATHER_NS: Final = 40_000
 _SHARERS_MAX: Final = 256  # a commit delay expects no more clients: the loop has other work, too
 _BACKOFF_MAX: Final = 255  # so many commit delays are skipped after many that were in vain
 _OWN_READS: Final = 8  # after a read that fills a batch's slot, so many bypass the batch
-# The most that one system call sends. To a quick reader on this machine it would go on for 10 ms.
+# The most that one system call sends. To a quick reader on loopback it would go on for 10 ms.
 _PIECES, _SENT_BYTES = 64, 1280 << 10
 _HIGH_BYTES: Final = 64 << 10
 _RETRY_S: Final = 1.0  # before accepting again, after running out of descriptors or memory

@@ -107,7 +107,7 @@ class GroupCommit:
         now_ns, delay_ns = posix_env().monotonic_ns, 0
         while True:
             with self._lock:
-                if len(self._queue) < self._expected > 1:
+                if self._expected > max(1, len(self._queue)):
                     self._gathered.wait(delay_ns / 1e9)
                 self._expected = 0
                 if not self._queue:
