@@ -188,7 +188,7 @@ print(max(scanned), gc.get_freeze_count())
     most, frozen = map(int, bare(program).stdout.split())
 
     assert frozen == 0 or sys.version_info[:2] == (3, 12)  # which freezes immortal objects itself
-    assert most < 5000 or frozen
+    assert most < 5000
 
 
 def test_loading_leaves_frozen_what_the_program_has_frozen():

@@ -270,6 +270,7 @@ class _OfDataclass:
 # -- importing on first use ------------------------------------------------------------------------
 
 _MANY_OBJECTS = 5000
+_FROZEN_BY_PYTHON = 1000  # 3.12 freezes some hundred immortal objects; a program freezes thousands
 
 
 class Uncollected:
@@ -297,7 +298,8 @@ class Importing(Uncollected):
 
     def __exit__(self, *exception: object) -> None:
         # unfreeze() would also release the objects that the program has frozen.
-        if self._was_enabled and gc.get_count()[0] > _MANY_OBJECTS and not gc.get_freeze_count():
+        is_worth_it = self._was_enabled and gc.get_count()[0] > _MANY_OBJECTS
+        if is_worth_it and gc.get_freeze_count() < _FROZEN_BY_PYTHON:
             gc.freeze()
             gc.unfreeze()
         super().__exit__()
