@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import operator
 import random
+import select
 import socket
 import threading
 from collections.abc import Iterator
@@ -314,6 +315,22 @@ def test_a_client_that_does_not_read_is_not_run_and_then_gets_all(running: Runni
         for _ in range(400):
             assert len(client.reply()) == len(value)
         sender.join()
+
+
+@pytest.mark.skipif(not hasattr(select, "epoll"), reason="asyncio's transports have no such limit")
+@pytest.mark.parametrize("count", [1, 16])  # a reply of many pieces is joined first
+def test_a_long_reply_is_sent_in_steps_and_whole(running: Running, count: int) -> None:
+    value = bytes(range(256)) * (8 * MIB // 256 // count)
+
+    def sent_at_once(server: Server) -> int:
+        connection = the_connection(server, client)
+        connection.data_received(wire(b"MGET", *[b"big"] * count))
+        return 8 * MIB - connection.unsent_bytes()
+
+    with running.connect() as client:
+        assert client.ask(b"SET", b"big", value) == OK
+        assert MIB // 64 < running.call(sent_at_once) < 3 * MIB // 2
+        assert client.reply() == [value] * count
 
 
 def test_a_whole_pipeline_may_be_sent_before_a_reply_is_read(running: Running) -> None:

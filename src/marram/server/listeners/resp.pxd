@@ -25,6 +25,7 @@ cdef Py_ssize_t _GATHER_BYTES
 cdef Py_ssize_t _OUT_HIGH_BYTES
 cdef Py_ssize_t _TURN_REQUESTS
 cdef Py_ssize_t _SEND_BYTES
+cdef Py_ssize_t _LONG_SEND_BYTES
 cdef Py_ssize_t _SLOT_BYTES
 cdef int _OWN_READS
 cdef object _NO_REPLY

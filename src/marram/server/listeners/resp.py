@@ -91,8 +91,9 @@ _GATHER_NS: Final = 40_000
 _SHARERS_MAX: Final = 256  # a commit delay expects no more clients: the loop has other work, too
 _BACKOFF_MAX: Final = 255  # so many commit delays are skipped after many that were in vain
 _OWN_READS: Final = 8  # after a read that fills a batch's slot, so many bypass the batch
-# The most that one system call sends. To a quick reader on loopback it would go on for 10 ms.
-_PIECES, _SENT_BYTES = 64, 1280 << 10
+# Limits of one send. Otherwise a send to a fast reader on loopback can block the loop for 10 ms.
+_PIECES: Final = 64
+_LONG_SEND_BYTES: Final = 1280 << 10
 _HIGH_BYTES: Final = 64 << 10
 _RETRY_S: Final = 1.0  # before accepting again, after running out of descriptors or memory
 _NO_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
@@ -342,7 +343,10 @@ class EpollTransport(Polled):
 
     def write(self, data: bytes) -> None:
         """Send as much as the socket accepts now, and the rest later."""
-        self.write_all([data], len(data))
+        if len(data) > _LONG_SEND_BYTES:
+            self.writelines([data])
+        else:
+            self.write_all([data], len(data))
 
     def writelines(self, pieces: list[bytes]) -> None:
         """Send pieces without ever joining them."""
@@ -509,7 +513,7 @@ class EpollTransport(Polled):
 
     def _next_pieces(self) -> list[bytes | memoryview]:
         """Return as much of the unsent bytes as one system call may send."""
-        pieces, room = list(islice(self._unsent, _PIECES)), _SENT_BYTES
+        pieces, room = list(islice(self._unsent, _PIECES)), _LONG_SEND_BYTES
         for at, piece in enumerate(pieces):
             if len(piece) >= room:
                 return [*pieces[:at], memoryview(piece)[:room]]
