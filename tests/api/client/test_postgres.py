@@ -298,7 +298,7 @@ def test_a_long_scan_reads_several_chunks_at_once_if_its_rows_are_small(db, valu
 def test_a_page_of_many_rows_is_whole_however_libpq_delivers_it(db, monkeypatch, has_chunks):
     has_chunks &= postgres_connection._HAS_CHUNKS
     monkeypatch.setattr(postgres_connection, "_HAS_CHUNKS", has_chunks)
-    pairs = [(b"%04d" % number, b"v") for number in range(3 * postgres_connection.CHUNK_ROWS - 1)]
+    pairs = [(b"%04d" % number, b"v") for number in range(3 * postgres_connection.DECODED_ROWS - 1)]
     db.put_many(pairs)
     with db.snapshot() as snapshot:
         db.delete(b"0300")

@@ -27,8 +27,8 @@ _ZEROS = bytes(1 << 20)  # takes no physical memory, because it is never written
 _QUICK_BYTES = 1 << 16  # the most that a read copies while holding the GIL: some microseconds
 _PIECES = 1024  # the most that one pwritev() takes: IOV_MAX
 
-# The kernel lets a thread use up its time slice, some milliseconds, before one that woke up.
-# While long writes occupy all cores, a request and its reply wait that long at every step.
+# A thread that wakes up waits for a free core, or for the end of a time slice: some milliseconds.
+# So a background thread writes a piece above _LONG_BYTES in steps, and sleeps between them.
 _LONG_BYTES, _STEP_BYTES = 4 << 20, 1 << 20
 
 # Many disks serve no reads while they flush their cache, which takes 1 ms per megabyte. So

@@ -121,7 +121,7 @@ class DirectoryLock:
         return file
 
 
-# The locks of dropped handles, by directory. Each lives until its close() has finished.
+# The locks of dropped handles, by directory. A reference is dead once close() has finished.
 _lost: dict[str, ref[DirectoryLock]] = {}
 
 

@@ -110,7 +110,7 @@ def start_first_log(
     header = header_at(origin, 0, max(epoch, origin.epoch))
     if closed_ms:
         header = header._replace(time_ms=closed_ms)
-    log = LogWriter.create(env, directory, header, 0, spare=0)  # opening would cut it off
+    log = LogWriter.create(env, directory, header, 0, spare=0)  # recovery truncates spare space
     if closed_ms:
         log.mark(origin.sequence, header.epoch, closed_ms)
         log.trim()

@@ -36,7 +36,7 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.client.foreign.postgres_connection import CHUNK_ROWS, Statement, rows_of
+from marram.api.client.foreign.postgres_connection import DECODED_ROWS, Statement, rows_of
 from marram.api.client.foreign.postgres_feed import Listener, PostgresFeed, check_kept
 from marram.api.client.foreign.postgres_group import LOCK, GroupCommit
 from marram.api.client.foreign.postgres_jobs import PostgresJobs
@@ -184,7 +184,7 @@ class PostgresEngine(Engine):
         low, high = _bounds(within)
         rest = bigint(limit + 1), bigint(at or _NEWEST)
         text = sql.scan(reverse, is_bare, self._pool.is_distributed)
-        if limit <= CHUNK_ROWS:
+        if limit <= DECODED_ROWS:
             position, rows = await self._rows(text, (low, high, *rest))
         else:
             rows = await self._pool.run((text, (low, high, *rest)), make=tuple if is_bare else _row)

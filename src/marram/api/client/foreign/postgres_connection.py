@@ -39,7 +39,7 @@ Statement = tuple[str, Sequence[bytes]]
 Make = Callable[[Any], Any]
 """Makes a row from the tuple of its columns."""
 
-CHUNK_ROWS: Final = 256
+DECODED_ROWS: Final = 256
 """How many rows of a long query are decoded at a time."""
 _HAS_CHUNKS: Final = psycopg.capabilities.has_stream_chunked()  # from libpq 17 on
 
@@ -157,7 +157,7 @@ class Connection:
             for text, parameters in statements:
                 libpq.send_query_prepared(prepared[text], parameters, _BINARY[len(parameters)], 1)
             if make is not None and _HAS_CHUNKS:
-                libpq.set_chunked_rows_mode(CHUNK_ROWS)
+                libpq.set_chunked_rows_mode(DECODED_ROWS)
             return await self._results(make)
         except psycopg.OperationalError as error:
             raise ConnectionLost(f"PostgreSQL: {_first_line(error)}") from None

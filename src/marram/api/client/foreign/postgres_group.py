@@ -7,8 +7,9 @@ only its own commit: that is withdrawn if it is still queued.
 * Each commit of a group has its own sequence and its own checks, and sees the commits before it.
   A failed check does not end the transaction.
 * Adjacent commits that only put, each other keys, are merged into one. They share its sequence.
-* After a group of several, the next waits until as many callers are back, for at most as long as
-  that group took, and 2 ms. Otherwise busy callers would split into two groups that take turns.
+* Commit delay: the next group waits for the callers of the last one to commit again. It waits at
+  most as long as that group took, and at most 2 ms. Otherwise busy callers would form two groups
+  that alternate, each with its own sync.
 * If the server refuses a group, each caller sends its commit alone and gets its own answer.
 * If the outcome of a group is unknown, each of its callers gets OutcomeUnknown.
 

@@ -60,7 +60,7 @@ __all__ = ["TOMBSTONE", "Output", "Row", "TableInfo", "TableOptions", "TableWrit
 WRITE_BYTES = 256 * 1024
 """Blocks are collected up to about this size before they are written, bytes."""
 
-_STEP_BYTES = 1 << 20  # a longer part is written in steps, so that it holds up no core and no sync
+_STEP_BYTES = 1 << 20  # a longer part is written in steps, so that the log's syncs need not wait
 _PAGE_BYTES = 64 * 1024  # a multiple of the memory page size on any machine
 
 OWN_PREFIX = "table."
