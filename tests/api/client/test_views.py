@@ -6,7 +6,7 @@ import dataclasses
 import inspect
 import pydoc
 from collections import Counter
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from decimal import Decimal
@@ -334,14 +334,14 @@ def test_the_watch_of_a_view_has_its_types(store, db):
         db.hash(b"{v}/h").put(b"f", b"v")
         db.delete(b"{v}/h")
     sessions.delete(1)
-    events = sessions.watch(after=position, timeout=timedelta(seconds=DEADLINE_S))
-    put, deleted = next(events), next(events)
-    events.close()
+    with closing(sessions.watch(after=position, timeout=timedelta(seconds=DEADLINE_S))) as events:
+        put, deleted = next(events), next(events)
     assert (put.kind, put.key, put.value) == ("put", 1, Session(["tea"]))
     assert (deleted.kind, deleted.key, deleted.value) == ("delete", 1, None)
-    again = sessions.watch(after=put.position, timeout=DEADLINE_S)
-    assert next(again) == deleted
-    again.close()
+    with closing(sessions.watch(after=put.position, timeout=DEADLINE_S)) as events:
+        again = next(events)
+    # Not the positions: they also say how far other shards had been read by then.
+    assert (again.kind, again.key, again.value) == ("delete", 1, None)
 
 
 def test_an_asynchronous_watch_is_closed_with_or_without_await(tmp_path):
