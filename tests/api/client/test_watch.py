@@ -206,3 +206,25 @@ def test_it_ends_for_a_waiting_reader_though_it_is_closed_in_between(tmp_path, m
 
         monkeypatch.setattr(ThreadListener, "clear", closed_before)
         assert list(watch) == []
+
+
+@pytest.mark.parametrize("closed", ["watch", "handle"])
+@pytest.mark.parametrize("face", ["RemoteDB", "GroupsDB"])
+def test_closing_frees_its_sockets_though_it_is_still_referred_to(face, closed, tmp_path):
+    with opened(face, tmp_path) as db:
+        watch = db.watch(after=db.position())
+        sockets = [each.guard.connection for each in watch.source._source._connections.values()]
+        assert sockets and all(each.fileno() >= 0 for each in sockets)
+        (watch if closed == "watch" else db).close()
+        assert [each.fileno() for each in sockets] == [-1] * len(sockets)
+
+
+def test_a_socket_that_is_in_use_is_closed_by_its_user(tmp_path):
+    # Else its number could be another file's while the user still waits on it.
+    with opened("RemoteDB", tmp_path) as db:
+        watch = db.watch()
+        (dedicated,) = watch.source._source._connections.values()
+        with dedicated.guard.in_use() as connection:
+            watch.close()
+            assert connection.fileno() >= 0
+        assert connection.fileno() == -1

@@ -14,7 +14,8 @@ from __future__ import annotations
 import os
 import select
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from typing import Any, TypeVar
 
 from marram.api.client import calls
@@ -38,7 +39,7 @@ class Pool(Connections):
     ) -> None:
         """Connections are opened on demand. shards: updated from each new handshake."""
         super().__init__(shards, route, keyspace, timeout_s, size)
-        self.dedicated_connections: set[Connection] = set()
+        self.dedicated_connections: set[Guard] = set()
         _pools.add(self)
 
     def after_fork(self) -> None:
@@ -71,7 +72,7 @@ class Pool(Connections):
         self.check()
         made = Connection(self.target, self.timeout_s, self.forks)
         self.shards.learn(made.view, self.route)
-        dedicated = DedicatedSocket(self, made)
+        dedicated = DedicatedSocket(self, Guard(made))
         self.check()  # close() may have come before it could see this one
         return dedicated
 
@@ -80,10 +81,15 @@ class Pool(Connections):
     ) -> Sequence[DedicatedSocket]:
         """See Transport. After the timeout it returns one connection, whose read then times out."""
         poll, found = select.poll(), {}
-        for each in connections:
-            found[each.connection.fileno()] = each
-            poll.register(each.connection, select.POLLIN)
-        ready = poll.poll(None if self.timeout_s is None else self.timeout_s * 1000)
+        with ExitStack() as used:
+            for each in connections:
+                try:
+                    fileno = used.enter_context(each.guard.in_use()).fileno()
+                except ConnectionLost:
+                    return [each]  # whose receive() raises it again
+                found[fileno] = each
+                poll.register(fileno, select.POLLIN)
+            ready = poll.poll(None if self.timeout_s is None else self.timeout_s * 1000)
         return [found[fileno] for fileno, _ in ready] or connections[:1]
 
     async def discover(self, target: Target) -> None:
@@ -98,40 +104,76 @@ class Pool(Connections):
         Threads that wait for a permit, or on a dedicated connection, are woken.
         """
         self.shut()
-        for connection in list(self.dedicated_connections):
-            connection.hang_up()
+        for guard in list(self.dedicated_connections):
+            guard.hang_up()
+
+
+class Guard:
+    """Guards a connection that one thread uses, and that any thread may end.
+
+    A socket is not closed under its user, since its number could then go to another file. Each side
+    sets its own flag before it reads the other's, so at least one of them closes the socket.
+    """
+
+    __slots__ = ("_is_hung_up", "_is_in_use", "connection")
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection: Connection = connection
+        self._is_hung_up = self._is_in_use = False
+
+    @contextmanager
+    def in_use(self) -> Iterator[Connection]:
+        """Keep hang_up() from closing the socket. Raises ConnectionLost if that came first."""
+        self._is_in_use = True
+        try:
+            if self._is_hung_up:
+                raise ConnectionLost(f"the connection to {self.connection.address} was closed")
+            yield self.connection
+        finally:
+            self._is_in_use = False
+            if self._is_hung_up:
+                self.connection.close()
+
+    def hang_up(self) -> None:
+        """Close the socket; or, while it is in use, wake its user, who closes it."""
+        self._is_hung_up = True
+        self.connection.hang_up()
+        if not self._is_in_use:
+            self.connection.close()
 
 
 class DedicatedSocket:
     """The DedicatedConnection of a pool."""
 
-    __slots__ = ("_call", "_pool", "connection")
+    __slots__ = ("_call", "_pool", "guard")
 
-    def __init__(self, pool: Pool, connection: Connection) -> None:
+    def __init__(self, pool: Pool, guard: Guard) -> None:
         self._pool = pool
-        self.connection: Connection = connection
+        self.guard: Guard = guard
         self._call: Call[Any] = calls.ping()
-        pool.dedicated_connections.add(connection)
+        pool.dedicated_connections.add(guard)
 
     def send(self, call: Call[Any]) -> None:
         """See DedicatedConnection. Also raises Forked if it belongs to the parent process."""
-        self._pool.check_owner(self.connection)
+        self._pool.check_owner(self.guard.connection)
         self._call = call
-        self.connection.send(request_of(call))
+        with self.guard.in_use() as connection:
+            connection.send(request_of(call))
 
     async def receive(self) -> Any:
         """See DedicatedConnection."""
         call = self._call
-        return answer_of(call, self.connection.exchange(b"", len(call.commands)))
+        with self.guard.in_use() as connection:
+            return answer_of(call, connection.exchange(b"", len(call.commands)))
 
     def hang_up(self) -> None:
         """See DedicatedConnection."""
-        self.connection.hang_up()
+        self.guard.hang_up()
 
     def close(self) -> None:
         """See DedicatedConnection."""
-        self._pool.dedicated_connections.discard(self.connection)
-        self.connection.close()
+        self._pool.dedicated_connections.discard(self.guard)
+        self.guard.connection.close()
 
     def __del__(self) -> None:
         self.close()
