@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 from marram.api.client.url import parse_address
 from marram.cli.cluster.status import ask, ask_status
+from marram.cluster.sharding.moves import Moves
 from marram.errors import Error
 from marram.foundation.coding.slots import SLOTS, Slots
 from marram.foundation.env import posix_env
@@ -34,24 +35,19 @@ def group(
 
 def await_groups(running: Running, count: int) -> None:
     """Wait until a server knows of so many groups, each with a leader."""
-    env = posix_env()
-    until_ns = env.monotonic_ns() + int(DEADLINE_S * 1e9)
-    while env.monotonic_ns() < until_ns:
+
+    def knows() -> bool:
         with contextlib.suppress(Error):
-            found = ask_status(parse_address(address_of(running)))
-            if len(found["groups"]) == count and all(each["leader"] for each in found["groups"]):
-                return
-        env.wait(0.01)
-    raise AssertionError("the groups do not find each other")
+            groups = ask_status(parse_address(address_of(running)))["groups"]
+            return len(groups) == count and all(each["leader"] for each in groups)
+        return False
+
+    _await(knows, "the groups do not find each other")
 
 
 def await_voters(running: Running, count: int) -> None:
     """Wait until so many members of a server's group vote."""
-    env = posix_env()
-    until_ns = env.monotonic_ns() + int(DEADLINE_S * 1e9)
-    while running.call(_voters) != count:
-        assert env.monotonic_ns() < until_ns, "the members do not join"
-        env.wait(0.01)
+    _await(lambda: running.call(_voters) == count, "the members do not join")
 
 
 def _voters(server: Any) -> int:
@@ -61,10 +57,14 @@ def _voters(server: Any) -> int:
 
 @contextlib.contextmanager
 def two_groups(directory: Path) -> Iterator[tuple[Running, Running]]:
-    """Two groups; the second has the slots below 8192, the first the others."""
+    """Two groups; the second has the slots below 8192, the first the others.
+
+    The move has ended in both, so their positions change only when a test writes.
+    """
     with group(directory / "one") as first, group(directory / "two", first) as second:
         await_groups(first, 2)
         take(second, range(SLOTS // 2))
+        _await(lambda: _are_at_rest(first, second), "the groups do not come to rest")
         yield first, second
 
 
@@ -72,12 +72,29 @@ def take(running: Running, slots: range) -> None:
     """Have a group take slots, and wait until it has them."""
     target = parse_address(address_of(running))
     ask(target, b"CLUSTER", b"TAKE", str(Slots.of(slots)).encode())
+    wanted = Slots.of(slots)
+    _await(lambda: running.call(lambda at: wanted <= _shard(at).own), "the slots do not arrive")
+
+
+def _are_at_rest(*groups: Running) -> bool:
+    """Whether no slots move, all is committed, and gossip has nothing new to tell."""
+
+    def gossip(server: Any) -> bytes | None:
+        shard = _shard(server)
+        is_idle = shard.moves == Moves() and shard.store.committed == shard.store.last
+        return shard._gossip_text() if is_idle else None
+
+    texts = {running.call(gossip) for running in groups}
+    return len(texts) == 1 and None not in texts
+
+
+def _shard(server: Any) -> Any:
+    return server.node.replication.membership.shard
+
+
+def _await(holds: Callable[[], bool], failure: str) -> None:
     env = posix_env()
     until_ns = env.monotonic_ns() + int(DEADLINE_S * 1e9)
-    while running.call(lambda server: _lacks(server, slots)):
-        assert env.monotonic_ns() < until_ns, "the slots do not arrive"
+    while not holds():
+        assert env.monotonic_ns() < until_ns, failure
         env.wait(0.005)
-
-
-def _lacks(server: Any, slots: range) -> bool:
-    return not Slots.of(slots) <= server.node.replication.membership.shard.own
