@@ -607,7 +607,6 @@ def test_close_ends_a_real_process(runner: Callable[[Env], MergeRunner], tmp_pat
 def test_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(worker, "SILENT_S", 1)
     stopped = threading.Event()
     runs, ends = MergeRunner(ENV), []
     task = slow_task(tmp_path)
@@ -623,6 +622,7 @@ def test_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
     pid = runs.pid
     assert pid is not None
     os.kill(pid, signal.SIGSTOP)
+    monkeypatch.setattr(worker, "SILENT_S", 1)  # only now: on a busy machine it starts slowly
     wait_until(lambda: bool(caplog.records))
     assert f"pid {pid}, has reported nothing for 1 s" in caplog.text
     assert runs.silent_s >= 1
