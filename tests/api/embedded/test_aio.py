@@ -327,8 +327,9 @@ def test_a_lost_handle_lets_go_of_the_directory_and_its_thread(tmp_path: Path) -
         async with marram.open_async(tmp_path / "d") as again:
             assert await again.get(b"k") == b"v"
 
+    others = set(threading.enumerate())
     run(work)
-    for thread in threading.enumerate():
+    for thread in set(threading.enumerate()) - others:
         if thread.name == "marram-commit":
             thread.join(DEADLINE_S)
             assert not thread.is_alive()
