@@ -50,6 +50,23 @@ def test_a_failed_sync_leaves_writes_in_doubt_and_reads_of_settled_keys_answered
     assert running.call(lambda server: server.why_not_ready()) is not None
 
 
+@pytest.mark.parametrize("fails", [False, True])
+def test_long_replies_that_wait_for_a_commit_are_whole_or_one_error_each(
+    failing: tuple[Running, FaultyEnv], fails: bool
+) -> None:
+    running, env = failing
+    long = bytes(range(256)) * 300
+    with running.connect() as client:
+        assert client.ask(b"SET", b"long", long) == OK
+        if fails:
+            env.add(Fault("sync_data", "*logfile*", times=None))
+        reads = wire(b"MGET", b"long", b"k", b"long") + wire(b"GET", b"long")
+        client.send(wire(b"SET", b"k", b"v") + reads)
+        replies = client.replies(3)
+        assert all(map(in_doubt, replies)) if fails else replies == [OK, [long, b"v", long], long]
+        assert client.ask(b"PING") == Simple("PONG")
+
+
 def test_a_read_whose_leader_was_not_confirmed_is_not_answered(
     failing: tuple[Running, FaultyEnv],
 ) -> None:

@@ -48,7 +48,7 @@ cdef class Connection(PendingReplies):
     cpdef release(self, long long committed)
     @cython.locals(
         held=list, parts=list, position="long long", heartbeat="long long", confirmed="long long",
-        data=bytes,
+        data=bytes, size=Py_ssize_t,
     )
     cdef _write_held(self, long long committed)
     cpdef give_up(self, long long first, long long last)
@@ -63,6 +63,7 @@ cdef class Connection(PendingReplies):
     )
     cpdef flush(self)
 
+    cdef _write_pieces(self, list pieces, Py_ssize_t size)
     cdef _write(self, bytes data)
 
     cdef _hold(self, long long position, long long heartbeat, bytes data, Py_ssize_t replies)
@@ -82,3 +83,7 @@ cdef class Connection(PendingReplies):
     cdef _check_output(self)
     cdef _cut_off(self, str reason)
     cpdef _unparsed_bytes(self)
+
+
+@cython.locals(parts=list, start=Py_ssize_t, long_bytes=Py_ssize_t, at=Py_ssize_t)
+cdef list _gathered(list pieces)

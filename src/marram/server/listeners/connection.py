@@ -106,9 +106,7 @@ _RESUMED: Final = -1  # in _unsent_before: requests have run since it was measur
 _NOT_KNOWN: Final = 1 << 62  # later than every batch
 _TICKS_A_SECOND: Final = 10
 _ABSTRACT: Final = "every protocol has its own"
-# Output this large, in so few pieces, is sent without joining them: the copy would cost more.
-GATHER_BYTES: Final = 64 << 10
-_GATHER_PIECES: Final = 8
+GATHER_BYTES: Final = 64 << 10  # a piece of output this long is not copied to join it with others
 
 
 class ConnectionRegistry:
@@ -372,15 +370,17 @@ class Connection(PendingReplies):
     def _write_held(self, committed: int) -> None:
         held = self._held
         parts = []
+        size = 0
         confirmed = self._committer.confirmed
         for position, heartbeat, data, _ in held:
             if position > committed or heartbeat > confirmed:
                 break
-            self._held_bytes -= len(data)
+            size += len(data)
             parts.append(data)
         if parts:
             del held[: len(parts)]
-            self._write(parts[0] if len(parts) == 1 else b"".join(parts))
+            self._held_bytes -= size
+            self._write_pieces(parts, size)
 
     def fail(self) -> None:
         """The log has failed: send the held replies, the uncommitted ones as errors."""
@@ -529,6 +529,11 @@ class Connection(PendingReplies):
                 self._hold(0, 0, b"".join(out[:sure]), self._sure_replies)
                 del out[:sure]
                 replies -= self._sure_replies
+            if size >= GATHER_BYTES and out:  # if the commit fails, errors replace all of these
+                out[:] = _gathered(out)
+                for piece in out[:-1]:
+                    self._hold(position, heartbeat, piece, 0)
+                del out[:-1]
             self._hold(position, heartbeat, b"".join(out), replies)
             out.clear()
             if is_first:
@@ -539,12 +544,17 @@ class Connection(PendingReplies):
             return
         if replies and not position:
             self._committer.has_answered = True
-        self._traffic.sent_bytes += size
-        if size >= GATHER_BYTES and len(out) <= _GATHER_PIECES:
-            self.transport.writelines(out)  # a large value is not copied
-        else:
-            self.transport.write(b"".join(out))
+        self._write_pieces(out, size)
         out.clear()
+
+    def _write_pieces(self, pieces: list[bytes], size: int) -> None:
+        self._traffic.sent_bytes += size
+        if size >= GATHER_BYTES:
+            pieces = _gathered(pieces)
+            if len(pieces) > 1:
+                self.transport.writelines(pieces)
+                return
+        self.transport.write(b"".join(pieces))
 
     def _write(self, data: bytes) -> None:
         self._traffic.sent_bytes += len(data)
@@ -748,6 +758,21 @@ class Connection(PendingReplies):
 
     def _buffers(self) -> Buffers:
         return Buffers(self._unparsed_bytes() + len(self._unread), self.unsent_bytes())
+
+
+def _gathered(pieces: list[bytes]) -> list[bytes]:
+    """Return the pieces with the adjacent short ones joined."""
+    parts = []
+    start, long_bytes = 0, GATHER_BYTES
+    for at, piece in enumerate(pieces):
+        if len(piece) >= long_bytes:
+            if start < at:
+                parts.append(b"".join(pieces[start:at]))
+            parts.append(piece)
+            start = at + 1
+    if start < len(pieces):
+        parts.append(b"".join(pieces[start:] if start else pieces))
+    return parts
 
 
 def _cork(transport: asyncio.Transport) -> None:
