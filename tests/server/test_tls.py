@@ -74,8 +74,8 @@ def test_every_listener_speaks_it_to_a_client_with_a_certificate(
 ) -> None:
     me = office.issue("me")
     with marram.connect(url(running, ca=office.ca, **me)) as db:
-        db.put(b"k", bytes(3_000_000))
-        assert db.get(b"k") == bytes(3_000_000)
+        db.put(b"k", long := bytes(range(251)) * 20_000)  # it is sent in pieces
+        assert db.get(b"k") == long
         db.put(b"k", b"v")
     context = ssl.create_default_context(cafile=office.ca)
     context.load_cert_chain(me["cert"], me["key"])

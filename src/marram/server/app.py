@@ -46,6 +46,7 @@ from marram.server.config import OFF, ServerConfig, is_loopback
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.frames import FrameConnection
 from marram.server.listeners.local import LocalConnection
+from marram.server.listeners.paced import paced
 from marram.server.listeners.resp import HAVE_EPOLL, EpollListener, RespConnection
 from marram.server.listeners.while_busy import BusyResponder, Listener
 from marram.server.logs import event
@@ -345,7 +346,9 @@ class Server:
                 is_local = sock.family == socket.AF_UNIX
                 create = loop.create_unix_server if is_local else loop.create_server
                 tls = {} if is_plain else handshake
-                listener = await create(factory, sock=sock, backlog=config.tcp_backlog, **tls)
+                listener = await create(
+                    paced(factory), sock=sock, backlog=config.tcp_backlog, **tls
+                )
             self._listeners.append(listener)
             if is_plain:
                 self._busy_responder.add_listener(listener, factory)

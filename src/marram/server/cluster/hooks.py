@@ -9,7 +9,7 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from marram.server.cluster.peers import Peer
@@ -32,10 +32,6 @@ class ReplyGate(Protocol):
     def hold(self, waiter: PendingReplies) -> None:
         """Release the waiter once its position is committed and its heartbeat confirmed."""
         ...
-
-
-LONG_WRITE_BYTES: Final = 4 << 20
-"""A LinkTransport sends a longer write in pieces, between which other clients are served."""
 
 
 class LinkTransport(Protocol):

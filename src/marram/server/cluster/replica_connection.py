@@ -24,7 +24,8 @@ from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
 from marram.errors import Error, LogGone
 from marram.foundation.protocol.frames import encode_error, encode_ok
 from marram.server.cluster.address import read_addresses
-from marram.server.cluster.hooks import LONG_WRITE_BYTES, LinkTransport
+from marram.server.cluster.hooks import LinkTransport
+from marram.server.listeners.paced import LONG_WRITE_BYTES
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
 from marram.storage.log.tail import Frame

@@ -15,21 +15,20 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
 from marram.cluster.replication.codec import decode_hello
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
-from marram.foundation.native.elements import free_later
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
 from marram.server.cluster.address import join_address
-from marram.server.cluster.hooks import LONG_WRITE_BYTES, ReplyGate
+from marram.server.cluster.hooks import ReplyGate
 from marram.server.cluster.peers import Mismatch, Peer
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.commit import Committer
+from marram.server.listeners.paced import paced
 from marram.server.listeners.presence import keep_alive
 from marram.server.node.node import Node
 
@@ -44,21 +43,16 @@ CLOSE_GRACE_S: Final = 5.0
 _KEEPALIVE_S: Final = 60
 _SHUTDOWN_GRACE_S: Final = 1.0  # for a link to end when the server does
 _TRIES: Final = 100
-_PIECE_BYTES: Final = 512 * 1024  # of a long write, in one turn of the loop
 
 
 class Link(asyncio.Protocol):
-    """A LinkTransport over an asyncio transport: the base of the three kinds of link."""
+    """A LinkTransport over a Paced transport: the base of the three kinds of link."""
 
     def __init__(self, hooks: EventLoopHooks) -> None:
         self._hooks = hooks
         self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._grace: asyncio.TimerHandle | None = None
         self._is_over = False
-        # A long write, and what follows it. The transport would copy it, which blocks the loop.
-        self._backlog: deque[memoryview] = deque()
-        self._is_full = False  # the transport has asked for a pause
-        self._is_sending = False  # _send_piece() is scheduled
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the link, and switch TCP keepalive on."""
@@ -69,36 +63,20 @@ class Link(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the link."""
         self._is_over = True
-        self._backlog.clear()
         self._hooks.links.discard(self)
         if self._grace is not None:
             self._grace.cancel()
 
     def write(self, data: bytes) -> None:
         """Send bytes, unless the link is closing."""
-        if self._is_over or self._transport.is_closing():
-            return
-        if self._backlog or len(data) > LONG_WRITE_BYTES:
-            self._backlog.append(memoryview(free_later(data)))
-            self._send_soon()
-        else:
+        if not self._is_over and not self._transport.is_closing():
             self._transport.write(data)
-
-    def pause_writing(self) -> None:
-        """The transport's buffer is full."""
-        self._is_full = True
-
-    def resume_writing(self) -> None:
-        """The transport's buffer has room again."""
-        self._is_full = False
-        self._send_soon()
 
     def close(self) -> None:
         """Close once the buffered bytes are sent, or after CLOSE_GRACE_S."""
         if not self._is_over:
             self._is_over = True
-            if not self._backlog:  # else _send_piece() does it
-                self._transport.close()
+            self._transport.close()
             self._grace = self._hooks.loop.call_later(CLOSE_GRACE_S, self._transport.abort)
 
     def abort(self) -> None:
@@ -107,7 +85,7 @@ class Link(asyncio.Protocol):
 
     def unsent_bytes(self) -> int:
         """How many written bytes are still buffered here."""
-        return self._transport.get_write_buffer_size() + sum(map(len, self._backlog))
+        return self._transport.get_write_buffer_size()
 
     def pause(self) -> None:
         """Stop reading."""
@@ -118,23 +96,6 @@ class Link(asyncio.Protocol):
         """Read again."""
         if not self._transport.is_closing():
             self._transport.resume_reading()
-
-    def _send_soon(self) -> None:
-        if self._backlog and not self._is_full and not self._is_sending:
-            self._is_sending = True
-            self._hooks.loop.call_soon(self._send_piece)
-
-    def _send_piece(self) -> None:
-        self._is_sending = False
-        if not self._backlog or self._transport.is_closing():
-            return
-        data = self._backlog.popleft()
-        if len(data) > _PIECE_BYTES:
-            self._backlog.appendleft(data[_PIECE_BYTES:])
-        self._transport.write(bytes(data[:_PIECE_BYTES]))
-        if self._is_over and not self._backlog:
-            self._transport.close()
-        self._send_soon()
 
 
 class ReplicaLink(Link):
@@ -300,7 +261,7 @@ class EventLoopHooks:
             try:
                 async with asyncio.timeout(CONNECT_TIMEOUT_S):
                     context = None if self._tls is None else self._tls.link
-                    await self.loop.create_connection(make, host, port, ssl=context)
+                    await self.loop.create_connection(paced(make), host, port, ssl=context)
             except OSError as error:  # TimeoutError is one
                 failed(error)
 

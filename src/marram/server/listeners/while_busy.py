@@ -25,6 +25,7 @@ from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from marram.server.listeners.connection import Connection, ConnectionRegistry, Factory
+from marram.server.listeners.paced import Paced
 from marram.server.listeners.resp import EpollTransport
 
 _READ_BYTES: Final = 64 << 10
@@ -211,7 +212,7 @@ class _DirectTransport:
             connection.connection_lost(None)
         else:
             adoption = loop.create_task(
-                loop.connect_accepted_socket(lambda: _Adoption(connection, self), self.sock)
+                loop.connect_accepted_socket(lambda: Paced(_Adoption(connection, self)), self.sock)
             )
             _adoptions.add(adoption)
             adoption.add_done_callback(_adoptions.discard)

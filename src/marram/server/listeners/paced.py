@@ -1,0 +1,166 @@
+"""Paced: sends a long write a piece at a time, so that the event loop serves others in between.
+
+asyncio's transports copy, and with TLS encrypt, all of a write at once: 40 ms for 45 MB. Paced
+stands between such a transport and its protocol, and is to each what the other one would be.
+
+    protocol  <->  Paced  <->  asyncio's transport
+
+* Writes keep their order. close() and write_eof() take effect after the last of them.
+* The protocol's writing is paused while there is a backlog, or the transport is full.
+* If the transport closes by itself, because the peer has left, the backlog is dropped.
+
+Not here: RESP without TLS on Linux, whose own transport does the same (resp.py).
+Threading: the event loop's thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, cast
+
+from marram.foundation.native.elements import free_later
+
+LONG_WRITE_BYTES: Final = 4 << 20
+"""Above this, a write is sent in pieces."""
+
+_PIECE_BYTES: Final = 512 << 10  # in one turn of the loop
+
+
+def paced(factory: Callable[[], Any]) -> Callable[[], Paced]:
+    """Return a protocol factory for the loop, which puts Paced before each protocol."""
+    return lambda: Paced(factory())
+
+
+class Paced(asyncio.Protocol):
+    """The protocol of asyncio's transport, and the transport of `protocol`."""
+
+    def __init__(self, protocol: Any) -> None:
+        self._protocol = protocol
+        self._transport: asyncio.Transport = cast(asyncio.Transport, None)
+        self._backlog: deque[memoryview] = deque()  # a long write, and what follows it
+        self._backlog_bytes = 0
+        self._end: Callable[[], None] | None = None  # what to do after the backlog
+        self._is_closing = False
+        self._is_full = False  # the transport has asked for a pause
+        self._is_paused = False  # the protocol was asked for one
+        self._is_sending = False  # _send_piece() is scheduled
+
+    # -- as a protocol -----------------------------------------------------------------------------
+
+    def connection_made(self, transport: Any) -> None:
+        """See asyncio.Protocol."""
+        self._transport = transport
+        self._protocol.connection_made(self)
+
+    def data_received(self, data: bytes) -> None:
+        """See asyncio.Protocol."""
+        self._protocol.data_received(data)
+
+    def eof_received(self) -> Any:
+        """See asyncio.Protocol."""
+        return self._protocol.eof_received()
+
+    def pause_writing(self) -> None:
+        """See asyncio.Protocol."""
+        self._is_full = True
+        self._go_on()
+
+    def resume_writing(self) -> None:
+        """See asyncio.Protocol."""
+        self._is_full = False
+        self._go_on()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """See asyncio.Protocol."""
+        self._is_closing = True
+        self._backlog.clear()
+        self._backlog_bytes = 0
+        protocol, self._protocol = self._protocol, asyncio.Protocol()  # it refers back to this
+        protocol.connection_lost(exc)
+
+    # -- as a transport ----------------------------------------------------------------------------
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)
+
+    def set_protocol(self, protocol: Any) -> None:
+        """See asyncio.Transport."""
+        self._protocol = protocol
+
+    def write(self, data: bytes) -> None:
+        """See asyncio.Transport."""
+        if self._backlog or len(data) > LONG_WRITE_BYTES:
+            self._queue([data])
+        else:
+            self._transport.write(data)
+
+    def writelines(self, pieces: list[bytes]) -> None:
+        """See asyncio.Transport."""
+        if self._backlog or sum(map(len, pieces)) > LONG_WRITE_BYTES:
+            self._queue(pieces)
+        else:
+            self._transport.writelines(pieces)
+
+    def get_write_buffer_size(self) -> int:
+        """See asyncio.Transport."""
+        return self._transport.get_write_buffer_size() + self._backlog_bytes
+
+    def write_eof(self) -> None:
+        """See asyncio.Transport."""
+        if not self._backlog:
+            self._transport.write_eof()
+        elif not self._is_closing:
+            self._end = self._transport.write_eof
+
+    def close(self) -> None:
+        """See asyncio.Transport."""
+        if not self._backlog:
+            self._transport.close()
+        elif not self.is_closing():
+            self._transport.pause_reading()
+            self._is_closing, self._end = True, self._transport.close
+
+    def is_closing(self) -> bool:
+        """See asyncio.Transport."""
+        return self._is_closing or self._transport.is_closing()
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _queue(self, pieces: list[bytes]) -> None:
+        if not self.is_closing():
+            self._backlog += (memoryview(free_later(piece)) for piece in pieces)
+            self._backlog_bytes += sum(map(len, pieces))
+            self._go_on()
+
+    def _go_on(self) -> None:
+        """Schedule the next piece if there is room for it, and pause or resume the protocol."""
+        if self._backlog and not self._is_full and not self._is_sending:
+            self._is_sending = True
+            asyncio.get_running_loop().call_soon(self._send_piece)
+        if self._is_paused != (self._is_full or bool(self._backlog)):
+            self._is_paused = not self._is_paused
+            if self._is_paused:
+                self._protocol.pause_writing()
+            else:
+                self._protocol.resume_writing()
+
+    def _send_piece(self) -> None:
+        self._is_sending = False
+        if not self._backlog or self._transport.is_closing():
+            return
+        parts, room = [], _PIECE_BYTES
+        while self._backlog and room:
+            data = self._backlog.popleft()
+            if len(data) > room:
+                self._backlog.appendleft(data[room:])
+            parts.append(data[:room])
+            room -= len(parts[-1])
+        self._backlog_bytes -= _PIECE_BYTES - room
+        self._transport.write(b"".join(parts))
+        if self._end is not None and not self._backlog and not self._transport.is_closing():
+            with suppress(OSError):  # the peer has reset the connection, as the loop will report
+                self._end()
+        self._go_on()
