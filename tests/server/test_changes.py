@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 from collections.abc import Iterator
@@ -155,6 +156,15 @@ def test_events_reach_a_browser_and_go_on_where_it_was(running: Running, client:
     for query, headers in (("&after=1-2", {}), ("&after=0-0", {"Last-Event-ID": "1-2"})):
         with Stream(running, f"?prefix=k&encoding=utf-8{query}", **headers) as stream:
             assert stream.events(3) == expected[1:]
+
+
+def test_an_event_with_a_long_value_is_whole(running: Running, client: Client):
+    text = "é\n" * 400_000
+    with Stream(running, "?encoding=utf-8") as stream:
+        client.ask(b"MSET", b"a", text.encode(), b"b", text.encode() + b"\xff")
+        (_, first), (_, second) = stream.events(2)
+    assert (first["encoding"], first["value"]) == ("utf-8", text)
+    assert base64.b64decode(second["value"]) == text.encode() + b"\xff"
 
 
 def test_a_feed_that_cannot_begin_has_its_status(running: Running, client: Client):

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import OK
+from tests.e2e.cluster import until
 from tests.server.serving import GatedEnv, Running, serving
 
 JSON = {"Content-Type": "application/json"}
@@ -176,6 +177,48 @@ def test_large_values_pass_and_may_be_chunked(quick: Web) -> None:
     )  # fmt: skip
     assert raw(quick.running, chunked).startswith(b"HTTP/1.1 200 ")
     assert quick.ask("GET", "/v1/kv/c").body["value"] == "eA=="
+
+
+@pytest.mark.parametrize("size_bytes", [0, 3 << 16, (3 << 16) + 1, 1 << 20])
+def test_a_long_value_is_the_same_json_by_every_route(quick: Web, size_bytes: int) -> None:
+    # Its characters have 1 to 4 bytes, so that some lie across the ends of pieces.
+    text = ('a"\né€😀' * (size_bytes // 12)).ljust(size_bytes // 2 + size_bytes % 12, "\\")
+    value = text.encode()
+    binary = value + b"\xf0\x9f"  # only its end shows that it is not UTF-8
+    assert quick.put("t", value).status == quick.put("u", binary).status == 200
+    as_text = {"key": "t", "value": text, "encoding": "utf-8"}
+    coded = {"key": "u", "value": base64.b64encode(binary).decode(), "encoding": "base64"}
+    check = {"command": ["GET", "t"], "reply": text}
+    checks = [check, {"command": ["GET", "u"], "reply": {"base64": coded["value"]}}]
+    for path, body, expected in (
+        ("kv/t?encoding=utf-8", None, as_text),
+        ("kv/u", None, coded),
+        ("kv?prefix=u", None, {"items": [coded], "cursor": None}),
+        ("command", {"command": ["MGET", "t", "u"]}, {"reply": [text, checks[1]["reply"]]}),
+        ("command", {"command": ["STRLEN", "t"], "checks": checks}, {"reply": len(value)}),
+    ):
+        answer = quick.ask("POST" if body else "GET", f"/v1/{path}", body)
+        assert answer.raw == json.dumps(expected).encode(), path
+        assert answer.headers["content-length"] == str(len(answer.raw))
+    assert quick.ask("HEAD", "/v1/kv/u").headers["content-length"] == str(len(json.dumps(coded)))
+    assert quick.ask("GET", "/v1/kv/u?encoding=utf-8").code == "bad_request"
+    wrong = {"command": ["PING"], "checks": [check | {"reply": text[:-1] + "?"}]}
+    assert quick.ask("POST", "/v1/command", wrong).code == "check_failed"
+
+
+def most_unsent(server: Any) -> int:
+    connections = server._request_listeners[0].server_state.connections
+    return max(each.transport.get_write_buffer_size() for each in connections)
+
+
+def test_a_long_response_is_never_handed_to_the_socket_whole(web: Web) -> None:
+    assert web.put("big", bytes(24 << 20)).status == 200
+    request = b"GET /v1/kv/big HTTP/1.1\r\nHost: localhost\r\n%b\r\n"
+    with web.running.connect("http") as client:
+        client.send(request % b"" + request % b"Connection: close\r\n")
+        until(lambda: web.running.call(most_unsent), "a full socket")
+        assert web.running.call(most_unsent) < 1 << 20
+        assert client.rest().count(b'"%b"' % base64.b64encode(bytes(24 << 20))) == 2
 
 
 # -- statuses --------------------------------------------------------------------------------------
@@ -410,9 +453,36 @@ def test_an_answer_that_is_not_taken_ends_its_connection(tmp_path: Path) -> None
         with running.connect("http") as idler:
             idler.send(b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n" * 3)
             assert idler.read(12) == b"HTTP/1.1 200"
-            for _ in range(8):
-                running.call(lambda server: server._request_listeners[0].tick())
+            until(lambda: running.call(is_cut_off), "the end of the connection")
             assert len(idler.rest()) < 20 << 20
+
+
+def is_cut_off(server: Any) -> bool:
+    """Let a second pass; return whether that has ended a connection with unsent output."""
+    listener = server._request_listeners[0]
+    full = [c for c in listener.server_state.connections if c.transport.get_write_buffer_size()]
+    for connection in full:
+        connection.tick()
+    return any(connection.transport.is_closing() for connection in full)
+
+
+def test_a_slow_reader_of_a_long_answer_is_not_cut_off(tmp_path: Path) -> None:
+    def goes_on(server: Any) -> bool:
+        """Let 9 seconds pass, in each of which it reads just as much as is then written."""
+        connections = server._request_listeners[0].server_state.connections
+        paused = [each for each in connections if each.flow.write_paused]
+        for connection in paused * 9:
+            connection.resume_writing()
+            connection.pause_writing()
+            assert not is_cut_off(server)
+        return bool(paused)
+
+    with serving(tmp_path, http_port=0, http_request_timeout_s=5) as running, Web(running) as web:
+        assert web.put("k", bytes(12 << 20)).status == 200
+        with running.connect("http") as reader:
+            reader.send(b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            until(lambda: running.call(goes_on), "a full socket")
+            assert len(reader.rest()) > 16 << 20
 
 
 def test_too_many_connections_get_a_503(tmp_path: Path) -> None:

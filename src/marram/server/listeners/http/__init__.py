@@ -1,23 +1,24 @@
 """The HTTP API and the web console. docs/protocols/http.md is the reference for clients.
 
-    route.py      how a route is declared; read this to add one
-    app.py        the starlette application: the checks before every handler, and error responses
+    route.py        how a route is declared; read this to add one
+    app.py          the starlette application: the checks before every handler, and error responses
 
 The routes, each declared above its handler:
 
-    keys.py       /v1/kv and /v1/batch
-    command.py    /v1/command: any Redis command
-    watch.py      /v1/watch: the change feed as server-sent events
-    admin.py      health checks, statistics, checkpoint, compaction, /openapi.json
-    console.py    the files of the web console
+    keys.py         /v1/kv and /v1/batch
+    command.py      /v1/command: any Redis command
+    watch.py        /v1/watch: the change feed as server-sent events
+    admin.py        health checks, statistics, checkpoint, compaction, /openapi.json
+    console.py      the files of the web console
 
 What they use:
 
-    query.py      parses the key in the path, and the query parameters
-    bodies.py     parses JSON request bodies; writes keys and values as JSON
-    json_steps.py parses a large body in short steps
-    replies.py    JSON responses, and command replies as JSON
-    access.py     checks Host and Origin, against attacks from web pages
-    openapi.py    derives the OpenAPI document from the routes
-    listener.py   uvicorn on our event loop, with limits on connections, headers and time
+    query.py        parses the key in the path, and the query parameters
+    bodies.py       parses JSON request bodies; writes keys and values as JSON
+    json_steps.py   parses a large body in short steps
+    json_pieces.py  encodes a long value in short steps
+    replies.py      JSON responses, and command replies as JSON
+    access.py       checks Host and Origin, against attacks from web pages
+    openapi.py      derives the OpenAPI document from the routes
+    listener.py     uvicorn on our event loop, with limits on connections, headers and time
 """

@@ -24,6 +24,7 @@ from typing import Any, Final
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_seconds, check_value
 from marram.foundation.native.elements import free_later
+from marram.server.listeners.http.json_pieces import as_base64, as_text
 from marram.server.listeners.http.json_steps import PIECE, Document, LongText, Steps, TooMany
 from marram.server.listeners.operations import OPS_MAX, Check, Delete, Operation, Put
 from marram.server.listeners.refused import Refused, bad_request
@@ -144,26 +145,18 @@ def key_members(key: bytes, name: str = "key") -> dict[str, str]:
         return {f"{name}_base64": base64.b64encode(key).decode()}
 
 
-def value_members(value: bytes, encoding: str, *, strict: bool = True) -> dict[str, str]:
-    """Return the members "value" and "encoding".
+def value_members(value: bytes, encoding: str, *, strict: bool = True) -> Steps[dict[str, Any]]:
+    """Return the members "value" and "encoding", for pieces_of().
 
     If utf-8 is asked for and the value is not UTF-8: raise Refused if `strict`, else use base64.
     """
     if encoding == "utf-8":
         try:
-            return {"value": text_of(value), "encoding": encoding}
-        except Refused:
+            return {"value": (yield from as_text(value)), "encoding": encoding}
+        except UnicodeDecodeError:
             if strict:
-                raise
-    return {"value": base64.b64encode(value).decode(), "encoding": "base64"}
-
-
-def text_of(value: bytes) -> str:
-    """Decode a value as UTF-8. Raises Refused."""
-    try:
-        return value.decode("utf-8")
-    except UnicodeDecodeError:
-        raise bad_request("a value is not UTF-8; ask for encoding=base64") from None
+                raise bad_request("a value is not UTF-8; ask for encoding=base64") from None
+    return {"value": as_base64(value), "encoding": "base64"}
 
 
 # -- private ---------------------------------------------------------------------------------------

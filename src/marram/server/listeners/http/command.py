@@ -19,6 +19,7 @@ from starlette.responses import Response
 from marram.foundation.protocol.replies import NULL_ARRAY
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.bodies import Commands, read_commands
+from marram.server.listeners.http.json_steps import in_turns
 from marram.server.listeners.http.listener import CLIENT_EOF
 from marram.server.listeners.http.replies import json_of, json_response
 from marram.server.listeners.http.route import CHECK_FAILED, Body, NamedSchema, Routes
@@ -92,7 +93,7 @@ async def _post_command(api: Api, request: Request) -> Response:
         work = _run_checked(calls, call, body) if body.checks else call.execute(*body.commands)
         replies = await _until_disconnect(request, work)
     await calls.wait_committed(call, replies[0] if body.is_one else None)
-    values = [json_of(reply, calls.refusal_of) for reply in replies]
+    values = await in_turns(json_of(replies, calls.refusal_of))
     members = {"reply": values[0]} if body.is_one else {"replies": values}
     return json_response(members, headers=api.position_header(call.position or api.store.committed))
 
@@ -114,7 +115,7 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Any]:
     calls.raise_for(watched)
     for at, (check, reply) in enumerate(zip(body.checks, found, strict=True)):
         calls.raise_for(reply)
-        if json_of(reply, calls.refusal_of) != check.reply:
+        if await in_turns(json_of(reply, calls.refusal_of)) != check.reply:
             await calls.wait_committed(call, reply)  # the error reveals something about the data
             message = f"checks[{at}] does not hold; nothing was changed"
             raise Refused(409, "check_failed", message, fields={"op": at})

@@ -8,9 +8,7 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
-import base64
-import json
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -20,9 +18,9 @@ from marram.server.listeners.http.bodies import (
     key_members,
     read_batch,
     read_put,
-    text_of,
     value_members,
 )
+from marram.server.listeners.http.json_steps import Steps, in_turns
 from marram.server.listeners.http.query import (
     DEFAULT_LIMIT,
     ENCODING_PARAMETER,
@@ -33,7 +31,7 @@ from marram.server.listeners.http.query import (
     read_key,
     read_range,
 )
-from marram.server.listeners.http.replies import JSON, SAFE_HEADERS, json_response
+from marram.server.listeners.http.replies import json_response
 from marram.server.listeners.http.route import (
     CHECK_FAILED,
     DONE,
@@ -80,14 +78,17 @@ async def _get_key(api: Api, request: Request) -> Response:
     value, _ = await api.run(request, b"GET", key)
     if value is None:
         raise Refused(404, "not_found", "the key is not in the store")
-    # The JSON is put together by hand: a value may be large, and base64 needs no escaping.
-    head = json.dumps(key_members(key)).encode()[:-1]
-    if encoding == "utf-8":
-        text = json.dumps(text_of(value)).encode()
-    else:
-        text = b'"' + base64.b64encode(value) + b'"'
-    body = head + b', "value": ' + text + b', "encoding": "' + encoding.encode() + b'"}'
-    return Response(body, media_type=JSON, headers=SAFE_HEADERS)
+    (item,) = await in_turns(_items([key, value], encoding))
+    return json_response(item)
+
+
+def _items(flat: list[bytes], encoding: str) -> Steps[list[dict[str, Any]]]:
+    """Return alternating keys and values as JSON objects. Raises Refused."""
+    items = []
+    for key, value in zip(flat[::2], flat[1::2], strict=True):
+        items.append({**key_members(key), **(yield from value_members(value, encoding))})
+        yield
+    return items
 
 
 @routes.add(
@@ -162,10 +163,7 @@ async def _get_range(api: Api, request: Request) -> Response:
             more = [] if rest.empty else await call.execute(_scanrange(rest, 1))
             cursor = rest.cursor() if more and more[0] else None
     await api.calls.wait_committed(call, flat)
-    items = [
-        {**key_members(key), **value_members(value, page.encoding)}
-        for key, value in zip(flat[::2], flat[1::2], strict=True)
-    ]
+    items = await in_turns(_items(flat, page.encoding))
     return json_response({"items": items, "cursor": cursor})
 
 

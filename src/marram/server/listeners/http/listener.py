@@ -148,6 +148,11 @@ class _Connection(HttpToolsProtocol):
         super().connection_lost(exc)
         self._unset_keepalive_if_required()  # uvicorn may leave the timer, which keeps us in memory
 
+    def resume_writing(self) -> None:
+        """The client has read some of a response, so it is not stuck; more will be written."""
+        self._unsent_before = 0
+        super().resume_writing()
+
     def on_message_begin(self) -> None:
         """A request begins."""
         self._headers_seen = self._header_bytes = 0

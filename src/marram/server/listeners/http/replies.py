@@ -9,18 +9,19 @@
 
 So every object has exactly one member, whose name is the reply's type.
 
-Threading: pure functions.
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
 
-import base64
-import json
+import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterable
+from itertools import chain
 from typing import Any, Final
 
 from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
 
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.protocol.replies import (
@@ -36,6 +37,8 @@ from marram.foundation.protocol.replies import (
     Verbatim,
     loose,
 )
+from marram.server.listeners.http.json_pieces import Piece, as_base64, as_text, pieces_of
+from marram.server.listeners.http.json_steps import Steps
 from marram.server.listeners.refused import Refused
 
 JSON: Final = "application/json"
@@ -43,13 +46,50 @@ POSITION_HEADER: Final = "X-Marram-Position"
 SAFE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 """Keep a response out of caches, and browsers from guessing its type."""
 
+_SEND_BYTES: Final = 256 << 10
+_STEP_REPLIES: Final = 8
+
 
 def json_response(
     body: dict[str, Any], status: int = 200, headers: dict[str, str] | None = None
 ) -> Response:
-    """Return a response with `body` as JSON."""
+    """Return a response with `body` as JSON. It may have what json_pieces.py makes."""
     headers = {**SAFE_HEADERS, **(headers or {})}
-    return Response(json.dumps(body).encode(), status, headers=headers, media_type=JSON)
+    pieces = list(pieces_of(body))
+    if len(pieces) == 1 and len(pieces[0]) <= _SEND_BYTES:
+        return Response(pieces[0], status, headers=headers, media_type=JSON)
+    return _LongResponse(pieces, status, headers)
+
+
+class _LongResponse(Response):
+    """Sent part by part. A StreamingResponse would read further requests meanwhile."""
+
+    def __init__(self, pieces: list[Piece], status: int, headers: dict[str, str]) -> None:
+        length = {"Content-Length": str(sum(map(len, pieces)))}
+        super().__init__(None, status, headers=headers | length, media_type=JSON)
+        self._pieces = pieces
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Send the response (ASGI)."""
+        head = {"status": self.status_code, "headers": self.raw_headers}
+        await send({"type": "http.response.start", **head})
+        async for part in parts_of(self._pieces):
+            await send({"type": "http.response.body", "body": part, "more_body": True})
+        await send({"type": "http.response.body"})
+
+
+async def parts_of(pieces: list[Piece]) -> AsyncIterator[bytes]:
+    """Yield the bytes of the pieces in parts, with a turn of the loop between them."""
+    part = bytearray()
+    for data in chain.from_iterable((p,) if isinstance(p, bytes) else p for p in pieces):
+        rest = memoryview(data)
+        while len(part) + len(rest) > _SEND_BYTES:
+            room = _SEND_BYTES - len(part)
+            yield b"".join((part, rest[:room]))
+            part, rest = bytearray(), rest[room:]
+            await asyncio.sleep(0)
+        part += rest
+    yield bytes(part)
 
 
 def error_response(error: Refused) -> Response:
@@ -57,40 +97,39 @@ def error_response(error: Refused) -> Response:
     return json_response(error_members(error), error.status, error.headers)
 
 
-def json_of(reply: Any, explain: Callable[[ErrorReply], Refused]) -> Any:
-    """Return a reply (protocol/replies.py) as values for json.dumps().
+def json_of(reply: Any, explain: Callable[[ErrorReply], Refused]) -> Steps[Any]:
+    """Return a reply (protocol/replies.py) as values for json_response().
 
     explain: translates a command's error into HTTP's code and message.
     """
-
-    def all_of(items: Any) -> list[Any]:
-        return [json_of(item, explain) for item in items]
-
     match reply:
         case bytes():
-            return _text(reply)
+            try:
+                return (yield from as_text(reply))
+            except UnicodeDecodeError:
+                return {"base64": as_base64(reply)}
         case None | bool() | int():
             return reply
         case float():
             return reply if math.isfinite(reply) else {"double": str(reply)}
         case DoubleText():
-            return json_of(float(reply.digits), explain)
+            return (yield from json_of(float(reply.digits), explain))
         case Simple():
             return reply.text
         case Verbatim():
-            return _text(reply.data)
+            return (yield from json_of(reply.data, explain))
         case list() | tuple():
-            return all_of(reply)
+            return (yield from _all_of(reply, explain))
         case Pairs() | Push():
-            return all_of(reply.items)
+            return (yield from _all_of(reply.items, explain))
         case SetReply():
-            return {"set": all_of(reply.items)}
+            return {"set": (yield from _all_of(reply.items, explain))}
         case dict():
-            return {"map": [all_of(pair) for pair in reply.items()]}
+            return {"map": (yield from _all_of(reply.items(), explain))}
         case Bulks():
-            return json_of(loose(reply), explain)
+            return (yield from json_of(loose(reply), explain))
         case ByKey():
-            return {"map": [all_of(pair) for pair in reply.items]}
+            return {"map": (yield from _all_of(reply.items, explain))}
         case ErrorReply():
             return error_members(explain(reply))
         case _:
@@ -103,8 +142,10 @@ def error_members(error: Refused) -> dict[str, Any]:
     return {"error": {"code": error.code, "message": error.message, **error.fields}}
 
 
-def _text(data: bytes) -> Any:
-    try:
-        return data.decode("utf-8")
-    except UnicodeDecodeError:
-        return {"base64": base64.b64encode(data).decode()}
+def _all_of(replies: Iterable[Any], explain: Callable[[ErrorReply], Refused]) -> Steps[list[Any]]:
+    values = []
+    for reply in replies:
+        values.append((yield from json_of(reply, explain)))
+        if not len(values) % _STEP_REPLIES:
+            yield
+    return values

@@ -24,8 +24,10 @@ from starlette.types import Receive, Scope, Send
 from marram.foundation.coding.event import Event, read_feed_position
 from marram.server.listeners.feed import Changes, read_changes
 from marram.server.listeners.http.bodies import key_members, value_members
+from marram.server.listeners.http.json_pieces import Piece, pieces_of
+from marram.server.listeners.http.json_steps import Steps, in_turns
 from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, read_watch_query
-from marram.server.listeners.http.replies import SAFE_HEADERS, error_members
+from marram.server.listeners.http.replies import SAFE_HEADERS, error_members, parts_of
 from marram.server.listeners.http.route import ERROR, Routes, header_parameter, query_parameter
 from marram.server.listeners.refused import Refused, bad_request
 
@@ -75,7 +77,7 @@ async def _get_watch(api: Api, request: Request) -> Response:
 class _Events(StreamingResponse):
     """A streaming response that closes its session when it ends, not at garbage collection."""
 
-    def __init__(self, first: str, stream: AsyncGenerator[str, None]) -> None:
+    def __init__(self, first: bytes, stream: AsyncGenerator[bytes, None]) -> None:
         super().__init__(_all(first, stream), media_type="text/event-stream", headers=_HEADERS)
         self._stream = stream
 
@@ -85,7 +87,7 @@ class _Events(StreamingResponse):
             await super().__call__(scope, receive, send)
 
 
-async def _all(first: str, stream: AsyncIterator[str]) -> AsyncIterator[str]:
+async def _all(first: bytes, stream: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     yield first
     async for text in stream:
         yield text
@@ -93,33 +95,38 @@ async def _all(first: str, stream: AsyncIterator[str]) -> AsyncIterator[str]:
 
 async def _stream(
     api: Api, request: Request, query: WatchQuery, after: str
-) -> AsyncGenerator[str, None]:
-    """Yield the response's text, one piece for each Changes. Raises Refused before the first."""
+) -> AsyncGenerator[bytes, None]:
+    """Yield the response's text, piece by piece. Raises Refused before the first."""
     has_begun = False
     with api.open(request) as call:
         feed = read_changes(api.calls, call, query.prefix, after, snapshot=query.snapshot)
         try:
             async for changes in feed:
-                text = _text_of(changes, query.encoding)
-                yield text if has_begun else f"retry: {_RETRY_MS}\n\n{text}"
-                has_begun = True
+                pieces = await in_turns(_text_of(changes, query.encoding))
+                if not has_begun:
+                    pieces.insert(0, b"retry: %d\n\n" % _RETRY_MS)
+                    has_begun = True
+                async for text in parts_of(pieces):
+                    yield text
         except Refused as error:
             if not has_begun:
                 raise
-            yield f"event: error\ndata: {json.dumps(error_members(error))}\n\n"
+            yield f"event: error\ndata: {json.dumps(error_members(error))}\n\n".encode()
 
 
-def _text_of(changes: Changes, encoding: str) -> str:
-    parts = []
+def _text_of(changes: Changes, encoding: str) -> Steps[list[Piece]]:
+    pieces: list[Piece] = []
     for event in changes.events:
         id_line = f"id: {event.position}\n" if event.position else ""
-        parts.append(f"{id_line}data: {json.dumps(_members(event, encoding))}\n\n")
+        members = yield from _members(event, encoding)
+        pieces += f"{id_line}data: ".encode(), *pieces_of(members), b"\n\n"
+        yield
     if changes.position and (not changes.events or changes.events[-1].position != changes.position):
-        parts.append(f"id: {changes.position}\n\n")
-    return "".join(parts) or ":\n\n"
+        pieces.append(f"id: {changes.position}\n\n".encode())
+    return pieces or [b":\n\n"]
 
 
-def _members(event: Event, encoding: str) -> dict[str, Any]:
+def _members(event: Event, encoding: str) -> Steps[dict[str, Any]]:
     """Return an event as a JSON object."""
     kind, key, value, number, _, type_ = event
     members: dict[str, Any] = {"kind": kind}
@@ -128,7 +135,7 @@ def _members(event: Event, encoding: str) -> dict[str, Any]:
         return members | ({"slots": type_} if type_ else {})
     members |= key_members(key)
     if value is not None:
-        members |= value_members(value, encoding, strict=False)
+        members |= yield from value_members(value, encoding, strict=False)
     if kind in ("put", "edit"):
         members["type"] = type_
     if kind in ("put", "expire"):
