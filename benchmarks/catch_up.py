@@ -44,10 +44,11 @@ _SILENCE_S = 120.0
 
 
 class Server(NamedTuple):
-    """A process that is ready."""
+    """A process that is ready. ca: with TLS, its authority's certificate."""
 
     pid: int
     ports: dict[str, int]
+    ca: str = ""
 
     @property
     def endpoint(self) -> Endpoint:
@@ -78,7 +79,7 @@ def serving(directory: Path, args: argparse.Namespace, *options: str) -> Iterato
             if words[:2] != ["marram", "ready"]:
                 raise SystemExit("a server did not start")
             found = dict(word.partition("=")[::2] for word in words[2:])
-            names = [name for name in ("resp", "frame", "http") if ":" in found.get(name, "")]
+            names = [n for n in ("resp", "frame", "http", "grpc") if ":" in found.get(n, "")]
             yield Server(process.pid, {n: int(found[n].rpartition(":")[2]) for n in names})
         finally:
             process.terminate()

@@ -22,6 +22,7 @@ import gc
 import http.client
 import multiprocessing
 import socket
+import ssl
 import sys
 import tempfile
 import time
@@ -60,6 +61,9 @@ class Client:
     def __init__(self, server: Server) -> None:
         self._socket = socket.create_connection((HOST, server.ports["resp"]))
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if server.ca:
+            context = ssl.create_default_context(cadata=server.ca)
+            self._socket = context.wrap_socket(self._socket, server_hostname=HOST)
         self._replies = self._socket.makefile("rb")
 
     def __call__(self, *words: Word) -> bytes:
