@@ -159,8 +159,10 @@ def test_a_mistake_that_will_not_pass_ends_the_start(tmp_path: Path, objects: Un
         ("a", "missing", "cannot read"),
     ]:  # fmt: skip
         options = {"backup_to": URL, "backup_key_file": key and str(tmp_path / key)}
+        before = set(threading.enumerate())
         with pytest.raises(InvalidArgument, match=why), serving(tmp_path / name, **options):
             pass
+        assert "marram-commit" not in {each.name for each in set(threading.enumerate()) - before}
     for options, why in [
         ({"backup_to": "/b/c", "backup_dir": "/b"}, "share a folder"),
         ({"backup_to": "data/backups"}, "share a folder"),

@@ -195,6 +195,9 @@ class Server:
                 sock.close()
             if hasattr(self, "node"):
                 self.node.replication.stop(lambda: None)
+                self.node.close()
+            if hasattr(self, "_committer"):
+                self._committer.close()
             self.store.close()
             raise
         served = dict(self.addresses)
