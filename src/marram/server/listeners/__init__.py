@@ -8,7 +8,7 @@ RESP and the framed protocol have clients that stay connected:
     local.py        RESP on a Unix socket, for the owner of a shared directory
     while_busy.py   answers other clients while a script blocks the event loop
     paced.py        sends long writes in pieces, where the transport is one of asyncio's
-    presence.py     asks the kernel whether a client is still connected
+    presence.py     a socket's options and addresses, and whether its client is still connected
 
 HTTP and gRPC have independent requests:
 

@@ -62,14 +62,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
-from marram.server.listeners.presence import is_connected, keep_alive
+from marram.server.listeners.presence import address_of, cork, is_connected, keep_alive
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
@@ -294,8 +293,8 @@ class Connection(PendingReplies):
         self.transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
         keep_alive(self.transport, self._node.settings.tcp_keepalive_s)
         self.session = self._node.open_session(
-            _address(self.transport, "peername"),
-            _address(self.transport, "sockname"),
+            address_of(self.transport, "peername"),
+            address_of(self.transport, "sockname"),
             self._push,
             self.close_when_sent,
         )
@@ -434,13 +433,13 @@ class Connection(PendingReplies):
             self._stop_draining()
         elif not self.stalled & CLOSING:
             self.stalled |= LAST
-            _cork(self.transport)
+            cork(self.transport)
             self._registry.loop.call_later(LAST_REQUEST_S, self.close_when_sent)
 
     def close_when_sent(self) -> None:
         """Run no more requests; close once the replies are out."""
         self._stop_requests()
-        _cork(self.transport)
+        cork(self.transport)
         if not self._flushing:  # the command that is running may still produce the last reply
             self._flushing = True
             self._registry.loop.call_soon(self._flush_pushes)
@@ -468,7 +467,7 @@ class Connection(PendingReplies):
         if not self.transport.is_closing():
             event(
                 _logger, logging.WARNING, "client cut off",
-                reason=reason, client=_address(self.transport, "peername"),
+                reason=reason, client=address_of(self.transport, "peername"),
             )  # fmt: skip
         self.abort_silently()
 
@@ -773,29 +772,6 @@ def _gathered(pieces: list[bytes]) -> list[bytes]:
     if start < len(pieces):
         parts.append(b"".join(pieces[start:] if start else pieces))
     return parts
-
-
-def _cork(transport: asyncio.Transport) -> None:
-    """Set TCP_CORK, so that the last reply and the FIN leave in one packet if they fit.
-
-    A client that got the reply earlier might send another request before it sees the FIN.
-    """
-    if transport.is_closing():
-        return
-    sock = transport.get_extra_info("socket")
-    is_tcp = sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6)
-    if sock is not None and is_tcp and hasattr(socket, "TCP_CORK"):
-        with suppress(OSError):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
-
-
-def _address(transport: asyncio.BaseTransport, which: str) -> str:
-    """Return "127.0.0.1:7379" or "[::1]:7379"; "?:0" if the peer has already disconnected."""
-    name = transport.get_extra_info(which)
-    if not isinstance(name, tuple):
-        return "?:0"
-    host, port = name[:2]
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 Factory = Callable[[], Connection]

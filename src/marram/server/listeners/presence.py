@@ -1,7 +1,8 @@
-"""Asks the kernel whether a client is still connected.
+"""The socket behind a transport: its options and addresses, and whether its peer is still there.
 
 The event loop reports a disconnect only in a later callback, or after other sockets that became
 ready in the same turn. Until then, a client that has left looks like one that waits for its reply.
+So is_connected() asks the kernel.
 
 Threading: the event loop's thread.
 """
@@ -40,3 +41,26 @@ def is_connected(transport: Any) -> bool:
     poll = select.poll()
     poll.register(sock, select.POLLIN | _HALF_CLOSED)
     return not any(events & _ENDED for _, events in poll.poll(0))
+
+
+def cork(transport: Any) -> None:
+    """Set TCP_CORK, so that the last reply and the FIN leave in one packet if they fit.
+
+    A client that got the reply earlier might send another request before it sees the FIN.
+    """
+    if transport.is_closing():
+        return
+    sock = transport.get_extra_info("socket")
+    is_tcp = sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6)
+    if sock is not None and is_tcp and hasattr(socket, "TCP_CORK"):
+        with suppress(OSError):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+
+
+def address_of(transport: Any, which: str) -> str:
+    """Return "127.0.0.1:7379" or "[::1]:7379"; "?:0" if the peer has already disconnected."""
+    name = transport.get_extra_info(which)
+    if not isinstance(name, tuple):
+        return "?:0"
+    host, port = name[:2]
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
