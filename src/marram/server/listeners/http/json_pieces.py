@@ -15,7 +15,7 @@ from codecs import getincrementaldecoder
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from marram.server.listeners.http.json_steps import LongText, Steps
+from marram.server.listeners.http.json_steps import Steps
 
 _PIECE_BYTES: Final = 3 << 16  # a multiple of 3, so that base64 pads only the last piece
 
@@ -40,10 +40,9 @@ class LongString:
         return self._size_bytes
 
     def __eq__(self, other: object) -> bool:
-        """Compare it with a string of a request, which is that long only as a LongText."""
-        if not isinstance(other, LongText):
-            return False
-        return b"".join(self) == b"".join(map(_escaped, other.pieces))
+        """Compare the whole string with one of a request, for a check."""
+        data = self._data if self._encode is _text_pieces else b64encode(self._data)
+        return bool(other == data.decode())
 
 
 Piece = bytes | LongString
