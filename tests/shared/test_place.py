@@ -184,3 +184,23 @@ def test_coroutines_share_it_too(tmp_path: Path) -> None:
 
     asyncio.run(main())
     wait_ended(tmp_path / "data")
+
+
+@pytest.mark.parametrize("step", ["peer_of", "owner_of", "stopped_owner", "_version_numbers"])
+def test_a_connection_is_closed_if_the_directory_goes_while_it_is_checked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    def gone(*_: Any) -> None:
+        raise FileNotFoundError
+
+    reached, reach = [], place.reach
+    with open_shared(tmp_path), monkeypatch.context() as patch:
+        connector = place.OwnerConnector(str(tmp_path / "data"), {}, 1.0, 0)
+        patch.setattr(place, "reach", lambda *at: reached.append(reach(*at)) or reached[-1])
+        patch.setattr(place, step, gone)
+        with pytest.raises(FileNotFoundError):
+            connector.connect()
+        left_open = [sock for sock in reached if sock.fileno() >= 0]
+        for sock in left_open:
+            sock.close()
+    assert reached and not left_open

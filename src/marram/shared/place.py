@@ -33,7 +33,8 @@ import os
 import re
 import select
 import socket
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final
 
@@ -135,12 +136,9 @@ class OwnerConnector:
                 if failed_starts == START_TRIES:
                     raise
                 continue
-            try:
+            with _closed_on_error(found):
                 if self._is_answered(found):
                     return found
-            except BaseException:
-                found.close()
-                raise
             found.close()
         raise ConnectionLost(f"the owner of {self.name} closes every connection; see {OWNER_LOG}")
 
@@ -148,16 +146,19 @@ class OwnerConnector:
         """Return a connection to owner.sock, which may not be served yet."""
         found = self._try_connect()
         if found is not None:
-            if not self._is_outdated():
-                return found
+            with _closed_on_error(found):
+                if not self._is_outdated():
+                    return found
             found.close()
         lock = self._open_lock()
         try:
             lock.wait()
             found = self._try_connect()  # another process may have started one meanwhile
-            if found is not None and self._is_outdated():
-                self.options = {**self.options, **self.running_options()}
-                found = None if _shut_down(found) else found
+            if found is not None:
+                with _closed_on_error(found):
+                    if self._is_outdated():
+                        self.options = {**self.options, **self.running_options()}
+                        found = None if _shut_down(found) else found
             if found is None:
                 self._start()
                 self._version = self._owner_version()  # the installed version may not be ours
@@ -270,13 +271,13 @@ class OwnerConnector:
                 raise
             uid = os.stat(f"{self.name}/{OWNER_SOCKET}").st_uid
             raise _owned_by_another_user(self.name, uid) from None
-        if sock is not None:
+        if sock is None:
+            return None
+        with _closed_on_error(sock):
             _, uid = peer_of(sock)
             if uid not in (0, os.geteuid(), owner_of(self.name)):
-                sock.close()
                 raise _owned_by_another_user(self.name, uid)
             if pid := stopped_owner(self.name):  # it would not answer before SIGCONT
-                sock.close()
                 raise stopped(self.name, pid)
         return sock
 
@@ -347,6 +348,15 @@ def wait_until_ready(directory: str, status: Descriptor) -> None:
 def encode_info(info: dict[str, Any]) -> bytes:
     """Return the text of owner.lock: an owner's options, and this version."""
     return json.dumps({**info, VERSION: __version__}).encode()
+
+
+@contextmanager
+def _closed_on_error(sock: socket.socket) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        sock.close()
+        raise
 
 
 def _shut_down(owner: socket.socket) -> bool:
