@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import socket
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
+from marram.server.cluster import sockets
 from marram.server.listeners.paced import LONG_WRITE_BYTES, Paced
 
 LONG = Random(1).randbytes(LONG_WRITE_BYTES + 1)
@@ -94,5 +96,25 @@ def test_the_backlog_is_dropped_when_the_peer_leaves(run, is_closed):
         await writer.lost.wait()
         assert writer.transport.is_closing()
         assert writer.transport.get_write_buffer_size() < LONG_WRITE_BYTES // 4
+
+    run(work)
+
+
+def test_a_closing_link_sends_all_of_a_long_write_and_nothing_later(run, monkeypatch):
+    monkeypatch.setattr(sockets, "CLOSE_GRACE_S", 600)
+
+    async def work(writer, _, theirs):
+        loop = asyncio.get_running_loop()
+        link = sockets.Link(SimpleNamespace(loop=loop, links=set()))
+        link.connection_made(writer.transport)
+        for data in (b"before", LONG, b"after"):
+            link.write(data)
+        assert link.unsent_bytes() > LONG_WRITE_BYTES
+        link.close()
+        link.write(b"too late")
+        received = bytearray()
+        while more := await loop.sock_recv(theirs, 1 << 20):
+            received += more
+        assert received == b"before" + LONG + b"after"
 
     run(work)

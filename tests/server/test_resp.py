@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import operator
 import random
+import select
 import socket
 import threading
 from collections.abc import Iterator
@@ -316,7 +317,8 @@ def test_a_client_that_does_not_read_is_not_run_and_then_gets_all(running: Runni
         sender.join()
 
 
-@pytest.mark.parametrize("count", [1, 256])  # a reply of short pieces is joined first
+@pytest.mark.skipif(not hasattr(select, "epoll"), reason="test_paced.py has asyncio's transports")
+@pytest.mark.parametrize("count", [1, 16, 256])  # a reply of short pieces is joined first
 def test_a_long_reply_is_sent_in_steps_and_whole(running: Running, count: int) -> None:
     value = bytes(range(256)) * (8 * MIB // 256 // count)
 
@@ -327,7 +329,7 @@ def test_a_long_reply_is_sent_in_steps_and_whole(running: Running, count: int) -
 
     with running.connect() as client:
         assert client.ask(b"SET", b"big", value) == OK
-        assert -MIB // 64 < running.call(sent_at_once) < 3 * MIB // 2
+        assert MIB // 64 < running.call(sent_at_once) < 3 * MIB // 2
         assert client.reply() == [value] * count
 
 

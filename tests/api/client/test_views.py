@@ -340,8 +340,9 @@ def test_the_watch_of_a_view_has_its_types(store, db):
     assert (deleted.kind, deleted.key, deleted.value) == ("delete", 1, None)
     with closing(sessions.watch(after=put.position, timeout=DEADLINE_S)) as events:
         again = next(events)
-    # Not the positions: they also say how far other shards had been read by then.
     assert (again.kind, again.key, again.value) == ("delete", 1, None)
+    if store[0] != APART:  # there a position also says how far the other shard had been read
+        assert again == deleted
 
 
 def test_an_asynchronous_watch_is_closed_with_or_without_await(tmp_path):
