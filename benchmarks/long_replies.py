@@ -3,7 +3,7 @@
     python -m benchmarks.long_replies [--mib 45] [--engine lsm] [--dir DIR]
 
 Measured as in large_values.py, by each protocol, without and with TLS.
-Exits with 1 if a wait is above the target by both measures, except where docs/limits.md says so.
+Exits with 1 if a wait is above the target by both measures, as it is for watches and gRPC.
 """
 
 from __future__ import annotations
@@ -88,8 +88,7 @@ def main() -> None:
             client("SET", "long", b"A" * (args.mib << 20))
             for name, read in reads(server, client, args.mib << 20):
                 wall, cpu, took = measured(server, read)
-                is_limit = "watch" in name or name == "gRPC"
-                is_missed |= min(wall, cpu) > TARGET_MS and not is_limit
+                is_missed |= min(wall, cpu) > TARGET_MS
                 figures = f"{wall:.1f} | {cpu:.1f} | {took:,.0f}"
                 print(f"| {'yes' if has_tls else 'no'} | {name} | {figures} |", flush=True)
     sys.exit(is_missed)
