@@ -46,14 +46,14 @@ POSITION_HEADER: Final = "X-Marram-Position"
 SAFE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 """Keep a response out of caches, and browsers from guessing its type."""
 
-_SEND_BYTES: Final = 256 << 10
-_STEP_REPLIES: Final = 8
+_SEND_BYTES: Final = 256 << 10  # of a response, in one turn of the loop
+_STEP_REPLIES: Final = 8  # elements of an array that are converted in one step
 
 
 def json_response(
     body: dict[str, Any], status: int = 200, headers: dict[str, str] | None = None
 ) -> Response:
-    """Return a response with `body` as JSON. It may have what json_pieces.py makes."""
+    """Return a response with `body` as JSON. A LongString in it is encoded while it is sent."""
     headers = {**SAFE_HEADERS, **(headers or {})}
     pieces = list(pieces_of(body))
     if len(pieces) == 1 and len(pieces[0]) <= _SEND_BYTES:
