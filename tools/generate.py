@@ -46,7 +46,6 @@ from faces import (
 MARK = "# -- generated from here on --"
 KEY_METHODS = "api/client/key_methods.py"
 EMBEDDED = "api/embedded/db.py"
-LIGHT = "marram.foundation.light"  # generated modules import its names from typing
 
 
 # -- a client's methods ----------------------------------------------------------------------------
@@ -216,7 +215,7 @@ def text_of(path: str) -> str:
     if imports_from is not None:
         # Add all of its imports. ruff merges the duplicates, then removes what is not used.
         found = [n for n in module(imports_from).body if isinstance(n, ast.Import | ast.ImportFrom)]
-        future, *others = (ast.unparse(n) for n in found if LIGHT not in ast.unparse(n))
+        future, *others = (ast.unparse(n) for n in found)
         text = text.replace(future, "\n".join([future, *others]), 1)
         text = ruff(path, text, "check", "--fix-only", "--select", "I")
     text = ruff(path, text, "check", "--fix-only", "--select", "I,F401")

@@ -38,6 +38,7 @@ The parts of the package, from top to bottom. A part imports only parts below it
 from __future__ import annotations
 
 import sys as _sys
+from typing import TYPE_CHECKING, Any
 
 from marram import compiled as _compiled  # noqa: F401 - first: it chooses compiled or interpreted
 from marram.errors import (
@@ -73,10 +74,7 @@ from marram.errors import (
 )
 from marram.version import __version__
 
-TYPE_CHECKING = False  # without importing typing, which is slow
 if TYPE_CHECKING:
-    from typing import Any
-
     from marram.api.client.ack_levels import Acks as Acks
     from marram.api.client.aio import AsyncRemoteDB as AsyncRemoteDB
     from marram.api.client.aio import connect_async as connect_async
@@ -227,10 +225,7 @@ if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any nam
         found = _LAZY.get(name)
         if found is None:
             raise AttributeError(f"module 'marram' has no attribute {name!r}")
-        from marram.foundation.light import Importing
-
-        with Importing():
-            value = getattr(__import__(found[0], fromlist=[found[1]]), found[1])
+        value = getattr(__import__(found[0], fromlist=[found[1]]), found[1])
         globals()[name] = value
         return value
 

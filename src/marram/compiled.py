@@ -23,13 +23,10 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Sequence
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, SourceFileLoader
-
-TYPE_CHECKING = False  # without importing typing, which is slow
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from types import ModuleType
-    from typing import Final
+from types import ModuleType
+from typing import Final
 
 MODULES: Final = (
     "marram.api.client.conditional",

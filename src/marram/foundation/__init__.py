@@ -1,6 +1,5 @@
 """What all other parts build on: bytes, the operating system, and compiled primitives.
 
-light.py        stand-ins for typing, dataclasses and logging, which are slow to import
 options.py      Options: the settings of a store
 thresholds.py   the sizes at which Redis changes a value's encoding, which some replies depend on
 arguments.py    checks of the keys, values and durations that callers pass
@@ -8,6 +7,5 @@ coding/         batches, entries, collections and checksums, as bytes and back
 protocol/       the codecs of RESP and of the framed protocol, without I/O
 env/            the only access to files, clocks, randomness, threads and processes
 native/         primitives written in Cython, each with a pure-Python fallback
-values.py       frozen value classes that are quick to define
 interpreted.py  what a module imports in place of `cython` when it is not compiled
 """

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from operator import index
+from typing import TYPE_CHECKING, Any
 
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.prefix import prefix_range
-from marram.foundation.light import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from datetime import timedelta

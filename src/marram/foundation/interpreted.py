@@ -19,8 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
-
-from marram.foundation.light import Final, TypeVar
+from typing import Final, TypeVar
 
 _Class = TypeVar("_Class", bound=type)
 

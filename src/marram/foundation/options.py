@@ -17,9 +17,10 @@ Threading: nothing here changes after it was created.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, fields
+from typing import Any, Final
 
 from marram.errors import InvalidArgument, UnsupportedFormat
-from marram.foundation.light import Any, Field, Final, frozen
 
 AUTO: Final = "auto"
 ENGINES = ("memory", "lsm")
@@ -93,33 +94,18 @@ class Declaration:
 
 def option(default: Any, help: str, **about: Any) -> Any:
     """Return a dataclass field that is an option. The arguments are those of Declaration."""
-    from dataclasses import field
-
-    return field(**vars(_field(Declaration(default, help, **about))))
-
-
-def _field(declared: Declaration) -> Field:
-    default = declared.to_field(declared.default)
-    return Field(default, repr=not declared.secret, metadata={"option": declared})
-
-
-def _option(default: Any, help: str, **about: Any) -> Any:
-    """Like option(), for Options, which does without `dataclasses` (light.py)."""
-    _in_order.append(Declaration(default, help, **about))
-    return _field(_in_order[-1])
-
-
-_in_order: list[Declaration] = []
+    declared = Declaration(default, help, **about)
+    return field(
+        default=declared.to_field(default), repr=not declared.secret, metadata={"option": declared}
+    )
 
 
 def declarations(cls: type[Any]) -> dict[str, Declaration]:
     """Return the options that a dataclass declares, by the name of their field."""
-    from dataclasses import fields
-
     return {each.name: each.metadata["option"] for each in fields(cls) if "option" in each.metadata}
 
 
-@frozen
+@dataclass(frozen=True)
 class Options:
     """How a store behaves. open() takes the same names as keyword arguments.
 
@@ -128,114 +114,114 @@ class Options:
     """
 
     # fmt: off
-    engine: str | None = _option(
+    engine: str | None = option(
         None, "where the data is kept: in memory (memory), or in sorted tables on disk (lsm). By "
         "default an existing store keeps its engine, and a new one gets memory", choices=ENGINES,
     )
-    durability: str = _option(
+    durability: str = option(
         "sync", "when a write is acknowledged. sync: once it is on disk. interval: once the "
         "operating system has it, and it is synced within `interval_ms`; writers wait if the disk "
         "is slower. none: once the operating system has it. All three survive a crash of the "
         "process", choices=DURABILITIES, redis="appendfsync",
     )
-    interval_ms: int = _option(
+    interval_ms: int = option(
         1000, "with `durability` interval: how long a write may stay unsynced",
         unit="ms", minimum=1, maximum=10**9,
     )
-    create: bool = _option(True, "create the store if the directory has none")
-    read_only: bool = _option(
+    create: bool = option(True, "create the store if the directory has none")
+    read_only: bool = option(
         False, "change nothing in the directory, which may be on a read-only file system. Writes "
         "raise ReadOnly. Any number of read-only handles can be open at once, but no other handle",
         has_flag=False,
     )
-    max_key_bytes: int = _option(
+    max_key_bytes: int = option(
         64 * KIB, "the longest key that can be written",
         unit="bytes", minimum=1, maximum=16 * MIB, redis="max-key-bytes",
     )
-    max_value_bytes: int = _option(
+    max_value_bytes: int = option(
         512 * MIB, "the longest value that can be written; below 4 GiB",
         unit="bytes", minimum=1, server_maximum=2**32 - 33 * MIB, redis="max-value-bytes",
     )
-    checkpoint_log_bytes: int = _option(
+    checkpoint_log_bytes: int = option(
         64 * MIB, "start a checkpoint when the log has reached both this size and "
         "`checkpoint_log_ratio`; 0 turns background checkpoints off",
         unit="bytes", redis="checkpoint-log-bytes",
     )
-    checkpoint_log_ratio: float = _option(
+    checkpoint_log_ratio: float = option(
         1.0, "start a checkpoint only when the log is this many times as large as the live data, "
         "with 16 bytes added for each key",
         server_maximum=10**6,
     )
-    replica_log_bytes: int = _option(
+    replica_log_bytes: int = option(
         0, "how much log from before the last checkpoint to keep, for replicas that are "
         "disconnected and for change feeds that start at an earlier position; 0 for none. A "
         "replica that needs more takes a full copy. What a connected replica or an open change "
         "feed still needs is kept as long as the disk has room",
         unit="bytes", server_default=256 * MIB,
     )
-    replica_log_age_s: int = _option(
+    replica_log_age_s: int = option(
         0, "how long at most to keep the log of `replica_log_bytes`; 0 for no limit",
         unit="seconds", server_default=86_400, server_maximum=10**9,
     )
-    compression: str = _option(
+    compression: str = option(
         AUTO, "how new checkpoints and tables are compressed. The store remembers it: with auto it "
         "keeps its method, and a new store has none. zstd needs Python 3.14 or the package "
         "backports.zstd, wherever the store is opened", choices=(AUTO, *COMPRESSIONS),
     )
-    mapped_log: bool = _option(
+    mapped_log: bool = option(
         True, "with `durability` interval or none: write the log through a memory mapping, if the "
         "file system is safe for that (ext4, xfs, tmpfs). Otherwise each commit is a system call",
     )
-    max_bytes: int = _option(
+    max_bytes: int = option(
         0, "how much data the store may hold, like Redis's maxmemory; 0 for no limit. The memory "
         "engine counts keys and values, plus 40 bytes a key (160 if interpreted). The lsm engine "
         "counts about what they take on disk, without what compactions have yet to remove",
         unit="bytes", redis="maxmemory", changeable=True, redis_bounds=(0, INT64_MAX),
     )
-    eviction: str = _option(
+    eviction: str = option(
         "none", "which keys are evicted when a write would exceed `max_bytes`. none: the write is "
         "refused (StoreFull). lru: the least recently used. lfu: the least frequently used. "
         "random: any. ttl: those that expire next. ttl and the volatile- policies never evict a "
         "key that has no expiry time", choices=EVICTIONS, redis="maxmemory-policy", changeable=True,
     )
-    eviction_samples: int = _option(
+    eviction_samples: int = option(
         5, "how many keys are sampled for each eviction; more give a better choice. Above about a "
         "thousand keys, the best of the sample is evicted, not the best of all",
         minimum=1, maximum=INT32_MAX, redis="maxmemory-samples", changeable=True,
     )
-    lfu_log_factor: int = _option(
+    lfu_log_factor: int = option(
         10, "with `eviction` lfu: the higher this is, the more uses it takes to raise a key's "
         "logarithmic counter", maximum=INT32_MAX, redis="lfu-log-factor", changeable=True,
     )
-    lfu_decay_minutes: int = _option(
+    lfu_decay_minutes: int = option(
         1, "with `eviction` lfu: the idle time after which a key's counter drops by one; 0 for "
         "never", unit="minutes", maximum=INT32_MAX, redis="lfu-decay-time", changeable=True,
     )
-    memory_limit: int = _option(
+    memory_limit: int = option(
         0, "with lsm: the memory that memtables, the block cache and open tables share; 0 for 512 "
         "MiB. With the memory engine it is the same as `max_bytes`", unit="bytes",
     )
-    memtable_bytes: int = _option(
+    memtable_bytes: int = option(
         0, "with lsm: flush the memtable to a table at this size; 0 for an eighth of "
         "`memory_limit`, but 64 MiB at most", unit="bytes",
     )
-    filter_bits_per_key: int = _option(
+    filter_bits_per_key: int = option(
         10, "with lsm: the size of a table's filter, which avoids reading the table for a key "
         "that it does not have; 0 for no filter, 64 at most", unit="bits", maximum=64,
     )
-    blob_bytes: int = _option(
+    blob_bytes: int = option(
         4 * KIB, "with lsm: values of this size or more are kept in blob files, which "
         "compactions need not rewrite; 0 for no blob files, otherwise at least 64", unit="bytes",
     )
-    compaction_rate: int = _option(
+    compaction_rate: int = option(
         0, "with lsm: how much compactions may read and write per second, together; 0 for no "
         "limit", unit="bytes",
     )
-    max_open_tables: int = _option(
+    max_open_tables: int = option(
         1000, "with lsm: how many table files may be open at once, and how many blob files",
         minimum=1, server_maximum=10**6,
     )
-    evict_together: bool = _option(
+    evict_together: bool = option(
         False, "evict the keys that are equal up to the end of their {tag} as one item, such as "
         "user:{7}:name and user:{7}:mail. Using one of them counts for all",
     )
@@ -255,13 +241,18 @@ class Options:
         if self.max_value_bytes >= 2**32 - 32 * MIB:
             raise InvalidArgument("max_value_bytes must be below 4 GiB")
 
+    def __setstate__(self, state: dict[str, Any] | list[Any]) -> None:
+        """Load a pickle. An older one lacks the newer options, and one of 0.2 has a list."""
+        given = zip(_DECLARED, state, strict=False) if isinstance(state, list) else state
+        vars(self).update(vars(Options()), **dict(given))
+
     @property
     def sync_within_ns(self) -> int:
         """How long a write may stay unsynced; 0 unless the durability is "interval"."""
         return self.interval_ms * 1_000_000 if self.durability == "interval" else 0
 
 
-_DECLARED: Final = dict(zip(Options.__annotations__, _in_order, strict=True))
+_DECLARED: Final = declarations(Options)
 
 
 def _described(name: str, declared: Declaration) -> str:

@@ -11,6 +11,7 @@ Threading: any thread.
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any, Literal, cast, overload
 
 from marram.api.embedded.db import BACKUP_ARGUMENTS, DB
 from marram.api.embedded.db import open_db as open_embedded
@@ -18,7 +19,6 @@ from marram.errors import InvalidArgument
 from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
-from marram.foundation.light import TYPE_CHECKING, Any, Literal, cast, overload
 from marram.foundation.options import AUTO, options_from
 
 if TYPE_CHECKING:

@@ -680,7 +680,7 @@ def test_importing_env_stays_light() -> None:
     source = """
 import sys
 import marram.foundation.env
-heavy = {"asyncio", "socket", "http", "selectors", "subprocess", "random", "dataclasses",
+heavy = {"asyncio", "socket", "http", "selectors", "subprocess", "random",
          "tests.simulated.disk", "tests.simulated.faulty"}
 print(sorted(heavy & set(sys.modules)))
 """

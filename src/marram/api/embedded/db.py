@@ -17,11 +17,15 @@ Threading: every method from any thread. After fork() the child's handle raises.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
+from typing import TYPE_CHECKING, Any, Self
 
+from marram.api.embedded import conditional
+from marram.api.embedded.handlers import Handlers
 from marram.api.embedded.key_methods import (
     KeyMethods,
     briefly,
@@ -31,9 +35,14 @@ from marram.api.embedded.key_methods import (
     no_replicas_error,
     signal_safe,
 )
+from marram.api.embedded.snapshot import Snapshot
+from marram.api.embedded.transaction import DBBatch, ExclusiveTransaction, Transaction, WriteBatch
 from marram.api.handles.collections import Elements
+from marram.api.handles.conditional import Outcome
+from marram.api.handles.element_methods import Run
 from marram.api.handles.mapping import WholeStore
 from marram.api.recipes.blocking import Recipes
+from marram.api.recipes.counting import added
 from marram.errors import Error, InvalidArgument, NotFound
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
@@ -59,34 +68,17 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
-from marram.foundation.light import TYPE_CHECKING, Any, Self, lazy_module, logger
 from marram.foundation.options import options_from
 from marram.storage.engines.contract import SLICE_KEYS, Progress
+from marram.storage.store import counting
+from marram.storage.store.counting import Counted
 from marram.storage.store.store import Store
 
-# What a program that only gets and puts does not need is imported on first use.
 if TYPE_CHECKING:
-    from marram.api.embedded import conditional, handlers
-    from marram.api.embedded import snapshot as snapshots
-    from marram.api.embedded import transaction as transactions
-    from marram.api.embedded.snapshot import Snapshot
-    from marram.api.embedded.transaction import Transaction, WriteBatch
-    from marram.api.handles.conditional import Outcome
-    from marram.api.handles.element_methods import Run
     from marram.api.handles.watch import Watch
-    from marram.api.recipes import counting as counters
-    from marram.storage.store import counting
-    from marram.storage.store.counting import Counted
     from marram.storage.tools.verify import Report
-else:
-    handlers = lazy_module("marram.api.embedded.handlers")
-    snapshots = lazy_module("marram.api.embedded.snapshot")
-    transactions = lazy_module("marram.api.embedded.transaction")
-    conditional = lazy_module("marram.api.embedded.conditional")
-    counters = lazy_module("marram.api.recipes.counting")
-    counting = lazy_module("marram.storage.store.counting")
 
-_logger = logger("marram.store")
+_logger = logging.getLogger("marram.store")
 
 # The types of entries that need no unwrapping: a plain value, or None for a missing key.
 _STRINGS = frozenset((bytes, type(None)))
@@ -206,7 +198,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         def change(entry: Stored | None) -> list[Change] | None:
             if entry is None and not create:
                 return None
-            sums.append(counters.added(None if entry is None else string_of(entry), by))
+            sums.append(added(None if entry is None else string_of(entry), by))
             deadline_ms = first_deadline_ms if entry is None else deadline_of(entry)
             return [put(self._keyspace, key, b"%d" % sums[0], deadline_ms)]
 
@@ -370,7 +362,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         The keys are counted where the data is, at one point in time. Writers are not blocked.
         """
         bounds = scan_bounds(prefix, start, stop)
-        counted = counting.Counted(self._keyspace, *bounds, counting.type_number(type))
+        counted = Counted(self._keyspace, *bounds, counting.type_number(type))
         found = self._count_at_once(counted)
         return self._count_slowly(counted) if found is None else found
 
@@ -398,7 +390,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         """
         if acks:
             raise no_replicas_error()
-        return transactions.DBBatch(self)
+        return DBBatch(self)
 
     def scan(
         self,
@@ -449,7 +441,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         """`with db.snapshot() as s`: a read-only view of the current state, until it is closed."""
         if at_least is not None:
             self._check_reached(at_least)
-        return snapshots.Snapshot(self._store, self._keyspace, self._wait)
+        return Snapshot(self._store, self._keyspace, self._wait)
 
     def watch(
         self,
@@ -500,8 +492,8 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
             raise no_replicas_error()
         if exclusive:
             timeout_s = lock_wait_ms(timeout) / 1000
-            return transactions.ExclusiveTransaction(self).begin(timeout_s)
-        return transactions.Transaction(self._store, self._keyspace, self.snapshot(), self._wait)
+            return ExclusiveTransaction(self).begin(timeout_s)
+        return Transaction(self._store, self._keyspace, self.snapshot(), self._wait)
 
     def keyspace(self, number: int) -> DB:
         """Return a handle on another keyspace, 0 to 15. Closing either handle closes both."""
@@ -670,7 +662,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         return 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
 
     def _runs(self, key: bytes) -> tuple[Run, bytes]:
-        run = handlers.Handlers(self._store, self._keyspace, self._wait).run
+        run = Handlers(self._store, self._keyspace, self._wait).run
         return run, check_key(key, self._max_key)
 
     @shielded_if_plain

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from marram.errors import Behind, InvalidArgument, Moved, Reentered, StoreFailed, StoreFull
 from marram.foundation.arguments import (
@@ -33,7 +34,6 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded
-from marram.foundation.light import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 from marram.storage.store.positions import LogPositions

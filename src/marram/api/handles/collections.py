@@ -6,14 +6,8 @@ Threading: as the handle.
 
 from __future__ import annotations
 
-from marram.foundation.light import TYPE_CHECKING, lazy_module
-
-if TYPE_CHECKING:
-    from marram.api.handles import elements
-    from marram.api.handles.element_methods import Run
-    from marram.api.handles.elements import Hash, List, Set, SortedSet
-else:
-    elements = lazy_module("marram.api.handles.elements")
+from marram.api.handles.element_methods import Run
+from marram.api.handles.elements import Hash, List, Set, SortedSet
 
 
 class Elements:
@@ -30,16 +24,16 @@ class Elements:
 
     def hash(self, key: bytes) -> Hash:
         """Return the hash at `key`, a MutableMapping; it is empty if the key is missing."""
-        return elements.Hash(*self._runs(key))
+        return Hash(*self._runs(key))
 
     def list(self, key: bytes) -> List:
         """Return the list at `key`, a Sequence that grows at both ends; empty if missing."""
-        return elements.List(*self._runs(key))
+        return List(*self._runs(key))
 
     def set(self, key: bytes) -> Set:
         """Return the set at `key`: a MutableSet, empty if the key is missing."""
-        return elements.Set(*self._runs(key))
+        return Set(*self._runs(key))
 
     def sorted_set(self, key: bytes) -> SortedSet:
         """Return the sorted set at `key`, a MutableMapping of members to scores."""
-        return elements.SortedSet(*self._runs(key))
+        return SortedSet(*self._runs(key))

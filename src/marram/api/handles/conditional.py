@@ -7,11 +7,11 @@ Threading: pure functions.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from marram.api.recipes.counting import check_step
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import check_key, check_value
-from marram.foundation.light import Any
 
 Values = Mapping[bytes, bytes | None]
 

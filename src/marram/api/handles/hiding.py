@@ -9,8 +9,7 @@ Threading: classes are changed only while they are created.
 from __future__ import annotations
 
 from abc import ABCMeta
-
-from marram.foundation.light import Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 FORMER_NAMES: Final = {
     "again": "_send_again",

@@ -9,10 +9,10 @@ Threading: each call by one thread or task.
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
 
 from marram.errors import InvalidType
 from marram.foundation.arguments import Columns, items_of, not_a_pair, to_bytes
-from marram.foundation.light import Final, NamedTuple
 
 Pair = tuple[bytes, bytes]
 Items = Mapping[bytes, bytes] | Iterable[Pair]

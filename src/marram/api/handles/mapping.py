@@ -9,6 +9,7 @@ Threading: as the class that they are mixed into.
 from __future__ import annotations
 
 from collections.abc import Iterator, MutableMapping
+from typing import TYPE_CHECKING, Any, Protocol
 
 from marram.api.handles.hiding import Hiding
 from marram.api.handles.loading import PORTION, Items, Portion, batches
@@ -16,7 +17,6 @@ from marram.api.recipes.pairs import ScannedItems, ScannedValues
 from marram.errors import InvalidArgument, NotFound
 from marram.foundation.arguments import to_bytes
 from marram.foundation.coding.entry import WrongType
-from marram.foundation.light import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from marram.foundation.arguments import Duration

@@ -10,29 +10,18 @@ Threading: Recipes as its handle; a queue from any thread; a lock or a job by on
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
+from marram.api.recipes import steps
 from marram.foundation.arguments import NOT_GIVEN, Duration
-from marram.foundation.light import (
-    TYPE_CHECKING,
-    Any,
-    Generic,
-    Literal,
-    Self,
-    TypeVar,
-    lazy_module,
-    overload,
-)
 
 if TYPE_CHECKING:
-    from marram.api.recipes import steps
     from marram.api.recipes.codecs import Codec
     from marram.api.recipes.jobs import AsyncJob
     from marram.api.recipes.lock import AsyncLock
     from marram.api.recipes.memo import Memoize
     from marram.api.recipes.queue import AsyncQueue, Counts, Entry
     from marram.api.recipes.typed import TypedDB
-else:
-    steps = lazy_module("marram.api.recipes.steps")
 
 K = TypeVar("K")
 V = TypeVar("V")

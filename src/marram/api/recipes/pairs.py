@@ -8,8 +8,7 @@ Threading: as the handle.
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, ValuesView
-
-from marram.foundation.light import Any, TypeVar
+from typing import Any, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -16,16 +16,16 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+from dataclasses import dataclass
 from typing import Final
 
 from marram.cluster.replication.messages import PROOF_BYTES
-from marram.foundation.values import value
 
 NO_PROOF: Final = bytes(PROOF_BYTES)
 """Sent in place of a proof if no password is asked for."""
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Secret:
     """What an upstream keeps of its password. parameters: see Challenge; digest: 1 byte or more."""
 
@@ -33,7 +33,7 @@ class Secret:
     digest: bytes
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Greeting:
     """The nonces and run ids that the two ends exchanged first, 16 bytes each."""
 

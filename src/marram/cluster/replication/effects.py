@@ -12,10 +12,10 @@ Threading: frozen values.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
 from marram.cluster.replication.messages import Batches, FromReplica, FromUpstream, Hello, Mark
-from marram.foundation.values import value
 
 Row = tuple[int, bytes, bytes, int, int]
 """(keyspace, key, value, deadline in ms or 0, type): one row of a store's snapshot."""
@@ -44,21 +44,21 @@ class LogFrame(Protocol):
 # -- of both ends ----------------------------------------------------------------------------------
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Send:
     """Send a message on the link."""
 
     message: FromReplica | FromUpstream | Hello
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Close:
     """Close the link once earlier messages are sent, and free its resources. why: for the log."""
 
     why: str
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class FindMarks:
     """Look up this node's marks at these sequences, which ascend; then found().
 
@@ -71,7 +71,7 @@ class FindMarks:
 # -- of the upstream -------------------------------------------------------------------------------
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Admit:
     """The replica has logged in: close any earlier link of the same replica."""
 
@@ -79,14 +79,14 @@ class Admit:
     address: str
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Hold:
     """Keep the log after this position on disk, for the replica (history.hold)."""
 
     after: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Acked:
     """The replica has acknowledged new positions: pass them to AckRules."""
 
@@ -94,21 +94,21 @@ class Acked:
     durable: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class OpenTail:
     """Open the log after this position, then tail_opened(), or log_gone()."""
 
     after: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class ReadTail:
     """Read about so many bytes of the log after `sent`, then frames(), log_gone() or failed()."""
 
     max_bytes: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class PinState:
     """Pin a snapshot and wait until its position is durable here, then pinned(), or failed().
 
@@ -116,19 +116,19 @@ class PinState:
     """
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class ReadRows:
     """Read about so many bytes of the snapshot, with expired rows, then rows(), or failed()."""
 
     max_bytes: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class ReleaseState:
     """Unpin the snapshot."""
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class HigherEpoch:
     """The replica knows of an epoch above ours. If this node is a primary, it has been deposed.
 
@@ -141,12 +141,12 @@ class HigherEpoch:
 # -- of the replica --------------------------------------------------------------------------------
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Connect:
     """Connect to the upstream, then connected(), or lost()."""
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Derive:
     """Derive the secret from the password and these parameters, then derived().
 
@@ -156,21 +156,21 @@ class Derive:
     parameters: bytes
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class RaiseEpoch:
     """Raise the store's epoch to this one, durably, then epoch_raised(), or failed()."""
 
     epoch: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class SaveDiverged:
     """Copy the batches after this position to a file, then diverged_saved(), or failed()."""
 
     after: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class RollBack:
     """Roll back the batches after this position, then rolled_back(), or failed().
 
@@ -180,21 +180,21 @@ class RollBack:
     after: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Append:
     """Append the batches to this node's log, then appended(), or failed()."""
 
     batches: Sequence[Batches]
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Committed:
     """The upstream has committed up to this sequence: readers here may see nothing newer."""
 
     sequence: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class FollowTime:
     """Advance the store's clock to the upstream's, `time_ms` since 1970, if it is behind that.
 
@@ -205,7 +205,7 @@ class FollowTime:
     ahead_ms: int = 0
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class BeginInstall:
     """Begin to write the store's next generation from a snapshot at `mark` (store/install.py)."""
 
@@ -215,19 +215,19 @@ class BeginInstall:
     time_ms: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class InstallRows:
     """Add rows to the new generation, then rows_added(), or failed()."""
 
     rows: Sequence[Row]
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class FinishInstall:
     """All rows have arrived: switch to the new generation, then installed(), or failed()."""
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class AbortInstall:
     """Discard the new generation; the old state stays."""
 

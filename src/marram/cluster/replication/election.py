@@ -51,12 +51,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
 from marram.cluster.replication.members import Members
 from marram.cluster.replication.quorum import reached
-from marram.foundation.values import value
 
 NO_NODE: Final = b""
 UNKNOWN_VOTE: Final = b"?"
@@ -70,7 +70,7 @@ _QUICK_TRIES: Final = 3  # enough to get past split votes
 _DOUBLINGS_MAX: Final = 3  # then a candidate waits for one to three election timeouts
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class ElectionOptions:
     """timeout_ns: the election timeout. lease_ns: see rule leader-lease; 0 for no lease."""
 
@@ -81,7 +81,7 @@ class ElectionOptions:
 # -- messages between members ----------------------------------------------------------------------
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class RequestVote:
     """A candidate asks for a vote.
 
@@ -95,7 +95,7 @@ class RequestVote:
     is_transfer: bool = False
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class VoteReply:
     """Answers RequestVote. epoch: the requested one if the vote is granted, else the voter's."""
 
@@ -104,7 +104,7 @@ class VoteReply:
     is_pre_vote: bool
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class LeaderHeartbeat:
     """The sender leads in this epoch. number: higher than that of its earlier heartbeats."""
 
@@ -112,7 +112,7 @@ class LeaderHeartbeat:
     number: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class HeartbeatReply:
     """Answers LeaderHeartbeat: the sender follows, or, if `epoch` is higher, it refuses to.
 
@@ -124,7 +124,7 @@ class HeartbeatReply:
     has_lease: bool = False
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class TimeoutNow:
     """The leader tells a member that has its whole log to campaign at once."""
 
@@ -137,7 +137,7 @@ ElectionMessage = RequestVote | VoteReply | LeaderHeartbeat | HeartbeatReply | T
 # -- effects: what the shell is asked to do --------------------------------------------------------
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class SendMessage:
     """Send a message; it may be lost."""
 
@@ -145,7 +145,7 @@ class SendMessage:
     message: ElectionMessage
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class PersistVote:
     """Make epoch and vote durable, atomically. Then call persisted(), which sends `then`."""
 
@@ -154,14 +154,14 @@ class PersistVote:
     then: tuple[SendMessage, ...]
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Lead:
     """Become the primary: accept writes, in this epoch."""
 
     epoch: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Follow:
     """Replicate the log of this leader."""
 
@@ -169,7 +169,7 @@ class Follow:
     epoch: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class StepDown:
     """Stop leading or following, at once: no leader is known."""
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from marram.cluster.replication.codec import (
@@ -34,7 +35,6 @@ from marram.cluster.replication.election import (
     VoteReply,
 )
 from marram.cluster.replication.messages import ID_BYTES, PROOF_BYTES, Challenge, Refusal
-from marram.foundation.values import value
 
 MEMBERS_VERSION: Final = 2
 """The newest version of this protocol. Version 1 closes the connection on an unknown message, so a
@@ -43,7 +43,7 @@ NO_SHARD: Final = bytes(ID_BYTES)
 """The shard id of a node that has not joined a shard yet."""
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Introduction:
     """Answers Challenge: the node that connected identifies itself.
 
@@ -59,7 +59,7 @@ class Introduction:
     address: str
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Reception:
     """Answers Introduction. proof: prove_upstream(). leader: the leader's frame port, or "".
 
@@ -73,12 +73,12 @@ class Reception:
     leader: str
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Removed:
     """Answers RequestVote: the candidate was removed from the shard while it was away."""
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Health:
     """Whether the sender could accept writes as a leader.
 
@@ -90,7 +90,7 @@ class Health:
     trouble: str
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Located:
     """The frame port of some node, "host:port". It is only a hint where to connect."""
 
@@ -98,7 +98,7 @@ class Located:
     address: str
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Published:
     """A pub/sub message, for the subscribers that are connected to the receiver.
 
@@ -112,7 +112,7 @@ class Published:
     is_sharded: bool = False
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Request:
     """A command, in RESP, for a member of another shard. number: its Response has the same."""
 
@@ -120,7 +120,7 @@ class Request:
     command: bytes
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Response:
     """The reply, in RESP."""
 

@@ -10,10 +10,9 @@ Threading: frozen values.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, NamedTuple
-
-from marram.foundation.values import value
 
 VERSION: Final = 1
 """The only version of the protocol that this module speaks."""
@@ -84,7 +83,7 @@ class Plan(IntEnum):
 # -- from the replica ------------------------------------------------------------------------------
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Hello:
     """The first message, sent as the value of the request. oldest, newest: the versions spoken.
 
@@ -97,7 +96,7 @@ class Hello:
     run_id: bytes
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Login:
     """The replica identifies itself, and says what its store has.
 
@@ -123,24 +122,24 @@ class Login:
     address: str
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Agreed:
     """Answers Compare: index of the last mark that is in the replica's history; None: none is."""
 
     index: int | None
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Preparing:
     """Keeps the link alive between Welcome and Ready, which may take a while."""
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Ready:
     """The replica did what Welcome asked of it: the stream may begin."""
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Ack:
     """The replica's progress. All three numbers only grow within a link.
 
@@ -156,7 +155,7 @@ class Ack:
 # -- from the upstream -----------------------------------------------------------------------------
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Challenge:
     """Answers Hello. parameters: how to derive the secret from the password; b"" for no password.
 
@@ -169,14 +168,14 @@ class Challenge:
     parameters: bytes
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Compare:
     """Marks of the upstream's history, ascending, 1 to MARKS_MAX: which are in the replica's?"""
 
     marks: tuple[Mark, ...]
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Welcome:
     """Accepts the login, and says how the replica catches up. The replica answers Ready.
 
@@ -202,7 +201,7 @@ class Welcome:
     route: tuple[bytes, ...] = ()
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Batches:
     """Batches as they are in the log: some small frames of it, or a part of a large one.
 
@@ -220,7 +219,7 @@ class Batches:
     payload: bytes
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Heartbeat:
     """Sent every heartbeat_ms, and whenever `committed` has moved and no Batches carry it.
 
@@ -239,7 +238,7 @@ class Heartbeat:
     ahead_ms: int = 0
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class SnapshotBegin:
     """A full sync begins: the state at `mark`. rows: about how many; time_ms: of the state."""
 
@@ -248,7 +247,7 @@ class SnapshotBegin:
     rows: int
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Rows:
     """Rows of a snapshot, in table order, as one batch of PUTs. number: 0, 1, 2, ..."""
 
@@ -256,7 +255,7 @@ class Rows:
     payload: bytes
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class SnapshotEnd:
     """All rows were sent. lists: how many Rows; checksum: CRC-32 over all their payloads."""
 
@@ -267,7 +266,7 @@ class SnapshotEnd:
 # -- from either end -------------------------------------------------------------------------------
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Refusal:
     """Why the sender ends the link; the last message. epoch: the sender's. text: for people."""
 

@@ -43,11 +43,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from typing import Any
 
 from marram.errors import LaterFormat
 from marram.foundation.coding.entry import TYPE_STRING, Stored, entry_of, stored
 from marram.foundation.coding.live import check_steps
-from marram.foundation.light import Any
 
 if False:  # seen by the compiler only
     import cython

@@ -16,9 +16,9 @@ Threading: pure functions.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from marram import compiled
-from marram.foundation.light import Final
 
 if False:  # seen by the compiler only
     import cython

@@ -28,11 +28,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
+from typing import Any, Final, Self
 
 from marram.errors import LaterFormat
 from marram.foundation.coding.entry import by_other_clock
 from marram.foundation.coding.fields import u64
-from marram.foundation.light import Any, Final, Self
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.native.elements import (
     NAMES,

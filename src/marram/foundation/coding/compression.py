@@ -12,16 +12,12 @@ Threading: pure functions.
 from __future__ import annotations
 
 import importlib
+import zlib
 from collections.abc import Callable
 from functools import cache, partial
+from typing import Any, NamedTuple
 
 from marram.errors import LaterFormat, UnsupportedFormat
-from marram.foundation.light import TYPE_CHECKING, Any, NamedTuple, lazy_module
-
-if TYPE_CHECKING:
-    import zlib
-else:
-    zlib = lazy_module("zlib")
 
 # Compressions. Never reuse a number.
 NONE = 0

@@ -13,9 +13,9 @@ Threading: entries are immutable. A live collection inside one is not (live.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple
 
 from marram.errors import Error
-from marram.foundation.light import Any, Final, NamedTuple
 from marram.foundation.native.elements import free_later
 
 if False:  # seen by the compiler only

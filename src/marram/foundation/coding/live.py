@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
+from typing import Any, Final
 
 from marram.compiled import state
 from marram.errors import LaterFormat
@@ -34,7 +35,6 @@ from marram.foundation.coding.collections import (
 )
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Entry, Pause, Stored
 from marram.foundation.coding.streams import Stream
-from marram.foundation.light import Any, Final
 from marram.foundation.native.elements import Collection, free_later, read_items, read_steps
 
 _CLASSES: Final = {kind.type: kind for kind in (Hash, List, Set, SortedSet, Stream)}

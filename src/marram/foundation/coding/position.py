@@ -7,7 +7,7 @@ Threading: immutable values.
 
 from __future__ import annotations
 
-from marram.foundation.light import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 
 class Position(NamedTuple):

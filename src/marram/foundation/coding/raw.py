@@ -17,8 +17,7 @@ from __future__ import annotations
 import sys
 from array import array
 from collections.abc import Sequence
-
-from marram.foundation.light import Any
+from typing import Any
 
 
 def first_of(data: bytes | memoryview) -> bytes | memoryview:

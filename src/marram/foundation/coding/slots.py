@@ -11,8 +11,7 @@ from binascii import crc_hqx
 from collections.abc import Iterable
 from functools import reduce
 from operator import or_
-
-from marram.foundation.light import Final
+from typing import Final
 
 SLOTS: Final = 16384
 

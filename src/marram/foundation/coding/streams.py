@@ -12,11 +12,11 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterator
 from itertools import islice
+from typing import Final, Self
 
 from marram.errors import LaterFormat
 from marram.foundation.coding.collections import ADD, REMOVE, cost, read_number, slices
 from marram.foundation.coding.collections import number as number_bytes
-from marram.foundation.light import Final, Self
 from marram.foundation.native.elements import step
 from marram.foundation.native.entries import Entries
 

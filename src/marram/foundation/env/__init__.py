@@ -29,9 +29,9 @@ tests/simulated/faulty.py, which injects errors.
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING, Any
 
 from marram.foundation.env.api import Env, File, LockedDirectory, Task
-from marram.foundation.light import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from marram.foundation.env import linux as system

@@ -20,8 +20,7 @@ Threading: every method may be called from any thread. Paths are str, separated 
 from __future__ import annotations
 
 from collections.abc import Callable
-
-from marram.foundation.light import Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 T = TypeVar("T")
 

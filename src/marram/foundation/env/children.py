@@ -16,10 +16,10 @@ import select
 import sys
 import threading
 from collections.abc import Callable
+from typing import IO
 
 from marram.foundation.env.api import ParentChannel
 from marram.foundation.env.file import NO_FD
-from marram.foundation.light import IO
 
 _NICE = 5
 # How often an idle child checks that its parent is alive. Nearly always its input ends first.

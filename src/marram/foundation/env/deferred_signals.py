@@ -33,10 +33,10 @@ from _thread import get_ident
 from collections.abc import Callable
 from functools import cache
 from types import FrameType
+from typing import Any, Final, TypeVar
 
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.uninterrupted import own_threads
-from marram.foundation.light import Any, Final, TypeVar
 
 T = TypeVar("T")
 

@@ -16,10 +16,10 @@ import mmap
 import os
 import time
 from threading import get_ident
+from typing import Final
 
 from marram.foundation.env.api import MappedRange
 from marram.foundation.env.uninterrupted import own_threads
-from marram.foundation.light import Final
 from marram.foundation.native.pages import cached, expect, write_back
 
 NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file fails with EBADF

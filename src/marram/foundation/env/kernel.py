@@ -17,9 +17,9 @@ import struct
 import sys
 import threading
 from contextlib import suppress
+from typing import Any, Final
 
 from marram.foundation.env.file import NO_FD
-from marram.foundation.light import Any, Final
 
 _SET_ROBUST_LIST: Final = {"x86_64": 273, "aarch64": 99, "riscv64": 99, "loongarch64": 99}
 """The number of the system call set_robust_list(2), by processor."""

@@ -32,6 +32,7 @@ import sys
 from array import array
 from contextlib import suppress
 from itertools import count
+from typing import TYPE_CHECKING, Final
 
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import system
@@ -40,7 +41,6 @@ from marram.foundation.env.file import NO_FD, writes_in_place
 from marram.foundation.env.kernel import mark_thread_end
 from marram.foundation.env.layout import OWNER_TOUCHES
 from marram.foundation.env.ownership import open_file
-from marram.foundation.light import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from marram.foundation.env.shared_values import SharedValues, SharedValueWriter

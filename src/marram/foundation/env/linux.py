@@ -12,10 +12,10 @@ import stat
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
 
 from marram.foundation.env.file import PosixFile as File
 from marram.foundation.env.file import place_of
-from marram.foundation.light import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     import socket

@@ -18,14 +18,16 @@ Threading: the callers serialize.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
+from weakref import ref
 
 from marram.errors import Locked
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.api import DirectoryBusy, Env, File, LockedDirectory, Task
 from marram.foundation.env.layout import LOCK, OWNER_SOCKET
-from marram.foundation.light import NamedTuple, ref
 
 _TEXT_MAX = 4096
 _SHARE = "to share it, let every process open it with shared=True"
@@ -87,9 +89,13 @@ class DirectoryLock:
     def write_owner(self, address: str | None = None) -> None:
         """Record in LOCK that this process owns the directory, and where it serves it."""
         self._started_ms = self._started_ms or self.env.wall_ms()
-        self._owner = b'{"pid": %d, "host": %b, "started_ms": %d, "address": %b}\n' % (
-            self.env.pid(), _json_text(self.env.hostname()), self._started_ms, _json_text(address),
-        )  # fmt: skip
+        owner = {
+            "pid": self.env.pid(),
+            "host": self.env.hostname(),
+            "started_ms": self._started_ms,
+            "address": address,
+        }
+        self._owner = json.dumps(owner).encode() + b"\n"
         self._write(self._owner)
 
     def write_note(self, note: CloseNote) -> None:
@@ -129,17 +135,6 @@ def _note_text(note: CloseNote) -> bytes:
     return b'{"closed": [%d, %d, %d]}\n' % (*note, crc32(b"%d %d" % note))
 
 
-def _json_text(text: str | None) -> bytes:
-    """Return json.dumps(text). The usual texts do without `json`, which is slow to import."""
-    if text is None:
-        return b"null"
-    if text.isascii() and text.isprintable() and not {*text} & {'"', "\\"}:
-        return b'"%b"' % text.encode()
-    import json
-
-    return json.dumps(text).encode()
-
-
 def _read_text(env: Env, directory: str) -> bytes:
     """The text of LOCK; empty if the file is missing. Raises OSError."""
     try:
@@ -154,8 +149,6 @@ def _read_text(env: Env, directory: str) -> bytes:
 
 def _read_fields(env: Env, directory: str) -> dict[str, object]:
     """The fields in LOCK; empty if the file is missing or damaged. Raises OSError."""
-    import json
-
     try:
         fields = json.loads(_read_text(env, directory))
     except (ValueError, RecursionError):  # never written, or damaged; the text is optional

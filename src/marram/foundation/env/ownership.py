@@ -14,10 +14,10 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import Final
 
 from marram.foundation.env import system
 from marram.foundation.env.layout import TABLES
-from marram.foundation.light import Final
 
 _FILE_MODE: Final = 0o600
 _DIRECTORY_MODE: Final = 0o700

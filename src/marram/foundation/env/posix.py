@@ -33,6 +33,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram import compiled
 from marram.errors import UnsupportedSystem
@@ -51,7 +52,6 @@ from marram.foundation.env.ownership import explain, make_directory, open_file
 from marram.foundation.env.ticks import BOOT_CLOCK, boot_ns
 from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.env.uninterrupted import run as run_uninterrupted
-from marram.foundation.light import TYPE_CHECKING, Any, TypeVar
 
 try:
     import fcntl

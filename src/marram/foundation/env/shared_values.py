@@ -26,9 +26,8 @@ import mmap
 import os
 from contextlib import suppress
 from struct import Struct
+from typing import Final
 from zlib import crc32
-
-from marram.foundation.light import Final
 
 RING_BYTES: Final = 64 << 20
 RECORD_MAX_BYTES: Final = 64 << 10

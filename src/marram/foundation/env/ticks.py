@@ -10,8 +10,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-
-from marram.foundation.light import Final
+from typing import Final
 
 if False:  # seen by the compiler only
     import cython

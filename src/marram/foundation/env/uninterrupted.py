@@ -22,9 +22,9 @@ from collections.abc import Callable
 from functools import partial, wraps
 from sys import is_finalizing
 from threading import main_thread
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from marram.compiled import state
-from marram.foundation.light import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 if TYPE_CHECKING:
     from marram.foundation.env.api import Env

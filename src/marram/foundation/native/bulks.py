@@ -9,8 +9,7 @@ Threading: pure functions. The list of items must not change during a call.
 from __future__ import annotations
 
 from itertools import chain
-
-from marram.foundation.light import Any, Final
+from typing import Any, Final
 
 BULK_BYTES: Final = 1024
 """write_bulks() stops at an item of this size or more, which is better not copied twice."""

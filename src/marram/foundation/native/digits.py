@@ -8,8 +8,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 from struct import Struct
-
-from marram.foundation.light import Final
+from typing import Final
 
 _ID: Final = Struct(">QQ")
 _LINES: Final = tuple(b":%d\r\n" % number for number in range(1024))

@@ -26,8 +26,8 @@ from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from math import inf, nextafter
+from typing import Final, Self
 
-from marram.foundation.light import Final, Self
 from marram.foundation.native.bulks import ARRAY, Bulks
 
 ORDERED: Final = 512

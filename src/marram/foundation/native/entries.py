@@ -15,8 +15,8 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 from bisect import bisect_left
+from typing import Final, Self
 
-from marram.foundation.light import Final, Self
 from marram.foundation.native.bulks import ARRAY, Bulks
 from marram.foundation.native.digits import id_text
 from marram.foundation.native.elements import Collection, step

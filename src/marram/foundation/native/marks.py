@@ -14,8 +14,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-
-from marram.foundation.light import Any
+from typing import Any
 
 _SIZES = struct.Struct("<II")
 _HAS_DEADLINE = 1 << 63

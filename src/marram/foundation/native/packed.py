@@ -24,8 +24,7 @@ import struct
 from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Sequence
 from itertools import pairwise
-
-from marram.foundation.light import Any, Final
+from typing import Any, Final
 
 KEY_BYTES: Final = 160
 """Roughly the memory that a key needs beyond its own bytes and its value's.

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import islice
+from typing import Final, Self
 
-from marram.foundation.light import Final, Self
 from marram.foundation.native.bulks import ARRAY, Bulks
 from marram.foundation.native.elements import Collection, step
 

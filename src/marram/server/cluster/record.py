@@ -38,7 +38,6 @@ from typing import Any, Final
 from marram.errors import Corruption
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import MEMBER, NEW_MEMBER, NEW_ROLE, ROLE, put_in_place, write_new
-from marram.foundation.values import value
 
 HOW_TO_REJOIN: Final = (
     "Delete the file `member` in its directory, then start it with --cluster HOST:PORT to join "
@@ -47,7 +46,7 @@ HOW_TO_REJOIN: Final = (
 _SIZE_MAX = 4096
 
 
-@value
+@dataclass(frozen=True, slots=True)
 class Record:
     """The content of the file `role`."""
 

@@ -37,6 +37,7 @@ import errno
 from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import AbstractContextManager
 from types import EllipsisType
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 from marram.errors import Error
 from marram.foundation.coding.batch import KEYSPACES, Batch
@@ -44,7 +45,6 @@ from marram.foundation.coding.collections import HASH, Hash, remaining
 from marram.foundation.coding.entry import Pause, Stored, flat_values
 from marram.foundation.coding.live import decoded, live_in
 from marram.foundation.env.api import Env
-from marram.foundation.light import Any, NamedTuple, NoReturn, Protocol
 from marram.foundation.options import Options
 from marram.storage.engines.sstable.block import Row
 

@@ -9,9 +9,9 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any, Final
 
 from marram.foundation.coding.batch import Batch
-from marram.foundation.light import Any, Final
 from marram.storage.engines.contract import COUNTED_KEYS, CountingStep, Lock, Range, Rows
 
 GROWTH_BYTES: Final = 40 * 1024 * 1024

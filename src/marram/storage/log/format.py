@@ -20,11 +20,11 @@ Threading: pure functions.
 from __future__ import annotations
 
 import struct
+from typing import Final, NamedTuple
 
 from marram.errors import LaterFormat
 from marram.foundation.coding.checksum import KIND_CRC32, crc32
 from marram.foundation.env.layout import is_later
-from marram.foundation.light import Final, NamedTuple
 
 # magic, format version u16, checksum kind u8, zero u8, store id, file number u64,
 # end of the previous log u64, last sequence number before this log u64, epoch u64,

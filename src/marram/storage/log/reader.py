@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import Batch, Change, Gatherer, batch_end, by_column, decode
@@ -35,7 +36,6 @@ from marram.foundation.coding.checksum import (
     place_start,
 )
 from marram.foundation.env.api import File
-from marram.foundation.light import NamedTuple
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_CHECKED,

@@ -12,10 +12,11 @@ Threading: one thread at a time; the file may grow meanwhile.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.api import File
-from marram.foundation.light import NamedTuple
 from marram.storage.log.format import FRAME_HEADER_SIZE, LOG, LogHeader
 from marram.storage.log.reader import FrameReader, end_of
 

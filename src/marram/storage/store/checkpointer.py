@@ -13,12 +13,13 @@ Threading: any thread. One checkpoint runs at a time, with Generations.held().
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from errno import EDQUOT, ENOSPC
+from typing import Any
 
 from marram.errors import Closed, ReadOnly, StoreFull
 from marram.foundation.env.api import Env, Task
-from marram.foundation.light import Any, logger
 from marram.foundation.options import Options
 from marram.storage.engines.contract import SPACE_ERRORS, Engine, EngineContext, Progress
 from marram.storage.store.expiry import Expiry
@@ -27,7 +28,7 @@ from marram.storage.store.group_commit import GroupCommit
 from marram.storage.store.log_files import LogFiles
 from marram.storage.store.retention import Retention
 
-_logger = logger("marram.store")
+_logger = logging.getLogger("marram.store")
 
 _FAR_BEHIND = 4  # times as long a log
 _LATE_WAIT_S = 0.001  # the most by which a write is slowed down before it is blocked

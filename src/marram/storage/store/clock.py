@@ -20,6 +20,7 @@ Threading: now_ms() from any thread; everything else by one thread at a time.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 
 from marram.errors import Corruption
@@ -27,7 +28,6 @@ from marram.foundation.coding.entry import by_other_clock
 from marram.foundation.env import ticks
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import CLOCK, NEW_CLOCK, put_in_place, read_number, write_number
-from marram.foundation.light import logger
 
 if False:  # seen by the compiler only
     import cython
@@ -37,7 +37,7 @@ else:
 if not cython.compiled:  # compiled, it is a C function
     from marram.foundation.env.ticks import boot_ns
 
-_logger = logger("marram.store")
+_logger = logging.getLogger("marram.store")
 
 _MS_NS = 1_000_000
 _BOOT_NS = ticks.boot_ns  # as a Python object: what the real Env has as monotonic_ns

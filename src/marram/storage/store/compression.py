@@ -9,10 +9,11 @@ Threading: one thread, which holds the directory's lock.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from marram.errors import Corruption
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.foundation.light import replace
 from marram.foundation.options import AUTO, COMPRESSIONS, Options
 
 

@@ -10,9 +10,9 @@ Threading: any thread; the Checkpointer sets the flags.
 from __future__ import annotations
 
 from errno import ENOSPC
+from typing import Final
 
 from marram.foundation.env.api import Env
-from marram.foundation.light import Final
 from marram.storage.engines.contract import Engine
 from marram.storage.log.writer import GROW_MAX, GROW_MIN, RESERVE, LogWriter
 

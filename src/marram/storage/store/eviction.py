@@ -26,6 +26,7 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.errors import StoreFull
 from marram.foundation.coding.batch import (
@@ -46,7 +47,7 @@ from marram.foundation.coding.batch import (
     delete,
 )
 from marram.foundation.coding.prefix import after_prefix
-from marram.foundation.light import TYPE_CHECKING, Any, Final, NamedTuple, lazy_module
+from marram.foundation.coding.slots import slot_of
 from marram.foundation.options import Options
 from marram.storage.engines.contract import ANY, VOLATILE, Engine
 from marram.storage.engines.memory.engine import MemoryEngine
@@ -55,8 +56,6 @@ from marram.storage.store.random_numbers import Random
 
 if TYPE_CHECKING:
     from marram.storage.store.writer import Writer
-
-_slots = lazy_module("marram.foundation.coding.slots")  # only a shard has slots
 
 KEYS_MAX: Final = 1000
 FEW: Final = 1000
@@ -489,7 +488,7 @@ class Eviction:
 
     def _may_evict(self, key: bytes) -> bool:
         served = self.served
-        return (served is None or bool(served[_slots.slot_of(key)])) and not key.startswith(_KEPT)
+        return (served is None or bool(served[slot_of(key)])) and not key.startswith(_KEPT)
 
 
 def _tagged(key: bytes) -> bytes:

@@ -16,11 +16,11 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import TYPE_CHECKING, Final
 
 from marram.foundation.coding.batch import Batch, Change, edit, expire_delete
 from marram.foundation.coding.collections import HASH, REMOVE
 from marram.foundation.coding.entry import NEVER_MS, Entry, is_expired
-from marram.foundation.light import TYPE_CHECKING, Final
 from marram.foundation.native.elements import step
 from marram.storage.engines.contract import DueFields, Space
 

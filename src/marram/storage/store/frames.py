@@ -7,6 +7,8 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+from typing import Final
+
 from marram.foundation.coding.batch import (
     EDIT,
     EXPIRE,
@@ -18,7 +20,6 @@ from marram.foundation.coding.batch import (
     changes_of,
     gathered,
 )
-from marram.foundation.light import Final
 from marram.storage.log.tail import Frame
 
 # No value is longer. Without this limit a patch of a few bytes could allocate any amount of memory.

@@ -21,13 +21,13 @@ disk.
 from __future__ import annotations
 
 import contextlib
+import logging
 import threading
 from collections.abc import Iterator
 
 from marram.errors import Closed
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.foundation.light import logger
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.group_commit import GroupCommit
@@ -36,7 +36,7 @@ from marram.storage.store.log_files import LogFiles
 from marram.storage.store.recovery import Recovered
 from marram.storage.store.retention import Retention
 
-_logger = logger("marram.store")
+_logger = logging.getLogger("marram.store")
 
 # A log up to this size may begin with batches that its checkpoint has too; recovery skips them.
 _SHORT_LOG_BYTES = 1024 * 1024

@@ -9,9 +9,10 @@ Threading: filled under the store's lock. `keys` and `everything` are read witho
 
 from __future__ import annotations
 
+from typing import Final
+
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Batch, FramedPuts, Puts
-from marram.foundation.light import Final
 from marram.foundation.native.marks import Marks
 from marram.storage.log.format import FRAME_HEADER_SIZE
 

@@ -24,15 +24,17 @@ LogTail belongs to one reader.
 from __future__ import annotations
 
 import contextlib
+import logging
 import threading
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+from weakref import WeakSet
 
 from marram.errors import Corruption, InvalidArgument, LogGone
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
-from marram.foundation.light import Any, NamedTuple, WeakSet, logger
 from marram.foundation.options import Options
 from marram.storage.log.format import LogHeader
 from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
@@ -40,7 +42,7 @@ from marram.storage.log.writer import LogWriter
 from marram.storage.store.group import Point
 from marram.storage.store.positions import LogPositions
 
-_logger = logger("marram.store")
+_logger = logging.getLogger("marram.store")
 
 _NO_END = 2**62
 _NOTED_EVERY = 64 * 1024  # bytes of log between two offsets that are remembered for seeking

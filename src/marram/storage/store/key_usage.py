@@ -18,7 +18,8 @@ Threading: any thread; two simultaneous uses may count as one.
 
 from __future__ import annotations
 
-from marram.foundation.light import Final
+from typing import Final
+
 from marram.storage.store.random_numbers import Random
 
 if False:  # seen by the compiler only

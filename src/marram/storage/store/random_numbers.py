@@ -7,7 +7,7 @@ Threading: any; two draws at once may give the same number.
 
 from __future__ import annotations
 
-from marram.foundation.light import Final
+from typing import Final
 
 _WORD: Final = 2**64 - 1
 _STEP, _FIRST_FACTOR, _SECOND_FACTOR = 0x9E3779B97F4A7C15, 0xBF58476D1CE4E5B9, 0x94D049BB133111EB

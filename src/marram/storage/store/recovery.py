@@ -19,13 +19,13 @@ Threading: runs alone, under the directory's lock.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
 
 from marram.errors import Corruption, NotAStore
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote
-from marram.foundation.light import Uncollected, logger
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Engine, Origin
@@ -36,7 +36,7 @@ from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import read_ahead
 from marram.storage.store.compression import with_compression, write_compression
 
-_logger = logger("marram.recovery")
+_logger = logging.getLogger("marram.recovery")
 
 
 class Recovered:
@@ -172,9 +172,8 @@ def recover(env: Env, directory: str, note: CloseNote | None, options: Options) 
         older = [number for number in found["logfile"] if number < generation]
         kept = kept_headers(env, directory, headers[0], older)
     ahead_ms = read_ahead(env, directory)
-    with Uncollected():
-        engine, origin = engines.load(env, directory, generation, headers[0].store_id, options)
-        state = replay_logs(env, directory, engine, origin, headers, note)
+    engine, origin = engines.load(env, directory, generation, headers[0].store_id, options)
+    state = replay_logs(env, directory, engine, origin, headers, note)
     removed: list[str] = []
     if options.read_only:
         file = env.open(layout.log_path(directory, headers[-1].number))

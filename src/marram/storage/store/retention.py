@@ -7,16 +7,16 @@ Threading: any thread, also under the store's lock: nothing waits for that lock 
 from __future__ import annotations
 
 import contextlib
+import logging
 import threading
 
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.foundation.light import logger
 from marram.storage.engines.contract import SPACE_ERRORS
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.history import History
 
-_logger = logger("marram.store")
+_logger = logging.getLogger("marram.store")
 
 
 class Retention:

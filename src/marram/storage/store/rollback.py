@@ -21,7 +21,6 @@ from __future__ import annotations
 
 from marram.errors import Corruption, InvalidArgument, LogGone, StoreFull
 from marram.foundation.env import layout
-from marram.foundation.light import Uncollected
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import SPACE_ERRORS
 from marram.storage.log.format import LogHeader
@@ -112,8 +111,7 @@ def _reload(store: Store, header: LogHeader, after: int, is_committed: bool) -> 
         earlier, origin = engines.load(env, directory, number, store_id, store.options)
         numbers = layout.numbered(env.list_dir(directory))["logfile"]
         headers, _ = log_headers(env, directory, [n for n in numbers if n >= number])
-        with Uncollected():
-            state = replay_logs(env, directory, earlier, origin, headers, None)
+        state = replay_logs(env, directory, earlier, origin, headers, None)
         if state.sequence != after:
             raise Corruption(f"the logs end at batch {state.sequence}, not {after}", directory)
         new = continue_log(env, directory, header, state)

@@ -17,11 +17,14 @@ lead() are called by one thread at a time, the one that follows the primary.
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Protocol
+from weakref import WeakSet
 
 from marram.errors import Closed, Forked, Moved, OutOfMemory, StoreFailed, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, expire_delete
@@ -32,7 +35,6 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.uninterrupted import shielded_if_plain
-from marram.foundation.light import TYPE_CHECKING, Any, Final, Protocol, WeakSet, logger
 from marram.foundation.native.guard import Guard
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Absent, Engine, Origin, Pin, Progress, Range, rows_of
@@ -69,7 +71,7 @@ ARRIVES_KEY: Final = b"arrives"
 _QUICKLY_FREED_BYTES: Final = 4 << 20
 _FREE_DELAY_S: Final = 0.02
 
-_logger = logger("marram.store")
+_logger = logging.getLogger("marram.store")
 
 
 class Arrival(Protocol):

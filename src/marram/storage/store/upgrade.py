@@ -16,25 +16,22 @@ Threading: runs alone, under the directory's lock.
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
+from dataclasses import replace
 from errno import ENOSPC
+from typing import Any, Final, cast
 
 from marram.errors import Corruption, LaterFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote, DirectoryLock
-from marram.foundation.light import TYPE_CHECKING, Any, Final, cast, lazy_module, logger, replace
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
 from marram.storage.log.format import FILE_HEADER_SIZE, LOG, unpack_header
-from marram.storage.store import recovery
+from marram.storage.store import formats_0_1, recovery
 
-if TYPE_CHECKING:
-    from marram.storage.store import formats_0_1
-else:
-    formats_0_1 = lazy_module("marram.storage.store.formats_0_1")
-
-_logger = logger("marram.recovery")
+_logger = logging.getLogger("marram.recovery")
 
 _READY: Final = "ready"
 _SPARE_BYTES: Final = 1024 * 1024  # for what a file system needs beside the files

@@ -26,9 +26,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Lock, get_ident, main_thread
+from typing import Protocol
 
 from marram.errors import Forked, OutcomeUnknown
-from marram.foundation.light import Protocol
 from marram.foundation.native.gate import Gate, open_all
 from marram.storage.log.figures import Figures
 from marram.storage.store.clock import ask

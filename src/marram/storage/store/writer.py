@@ -25,6 +25,7 @@ Threading: any thread. The methods take the store's lock themselves, unless they
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import TYPE_CHECKING, Protocol
 
 from marram.compiled import state
 from marram.errors import ReadOnly, Reentered, StoreFull
@@ -41,7 +42,6 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import KeyVersionWriter
-from marram.foundation.light import TYPE_CHECKING, Protocol
 from marram.foundation.native.guard import Guard
 from marram.storage.engines.contract import SLICE_KEYS, SPACE_ERRORS, Engine, Pin
 from marram.storage.engines.engine import LARGE_BYTES

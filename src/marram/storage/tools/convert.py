@@ -17,6 +17,7 @@ Threading: one thread, which holds the source's lock.
 from __future__ import annotations
 
 import contextlib
+from dataclasses import replace
 from typing import NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, NotAStore
@@ -25,7 +26,6 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import CloseNote, DirectoryLock
-from marram.foundation.light import Uncollected, replace
 from marram.foundation.options import AUTO, Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Engine, Origin, Progress, rows_of
@@ -92,13 +92,12 @@ def _read(env: Env, directory: str, note: CloseNote | None) -> tuple[Engine, Ori
         raise Corruption("the file is missing", layout.log_path(directory, generation))
     headers, _ = recovery.log_headers(env, directory, logs)
     store_id = headers[0].store_id
-    with Uncollected():
-        engine, origin = engines.load(env, directory, generation, store_id, Options())
-        try:
-            replay = recovery.replay_logs(env, directory, engine, origin, headers, note)
-        except BaseException:
-            engine.close()
-            raise
+    engine, origin = engines.load(env, directory, generation, store_id, Options())
+    try:
+        replay = recovery.replay_logs(env, directory, engine, origin, headers, note)
+    except BaseException:
+        engine.close()
+        raise
     now_ms = StoreClock(env, replay.time_ms, read_ahead(env, directory)).now_ms()
     origin = Origin(store_id, replay.batch_epoch, replay.sequence, now_ms, replay.chain)
     return engine, origin, replay.epoch

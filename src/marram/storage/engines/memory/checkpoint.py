@@ -16,6 +16,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
+from typing import Any
 
 from marram.compiled import state
 from marram.errors import Closed, Corruption, Error, UnsupportedFormat
@@ -23,7 +24,6 @@ from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import flat_values
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import checkpoint_path
-from marram.foundation.light import Any
 from marram.storage.engines.contract import SLICE_KEYS, EngineContext, Lock, Origin, Progress
 from marram.storage.engines.memory.keyspace import Link
 from marram.storage.engines.memory.pins import RowColumns, Snapshot

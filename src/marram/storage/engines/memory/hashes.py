@@ -13,9 +13,10 @@ Threading: under the store's lock.
 
 from __future__ import annotations
 
+from typing import Protocol
+
 from marram.foundation.coding.collections import first_due_of
 from marram.foundation.coding.entry import Entry, Stored, is_expired
-from marram.foundation.light import Protocol
 from marram.foundation.native.packed import Packed
 from marram.storage.engines.contract import DueFields
 

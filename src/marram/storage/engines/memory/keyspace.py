@@ -23,9 +23,9 @@ value or the link that leads to it.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from marram.foundation.coding.entry import Stored
-from marram.foundation.light import Any
 
 Link = tuple[int, Stored | None, "Link | None"]
 

@@ -22,6 +22,7 @@ from __future__ import annotations
 from bisect import insort
 from collections.abc import Callable, Iterator, Sequence
 from itertools import repeat
+from typing import Any
 
 from marram.foundation.coding.batch import FramedPuts, Puts
 from marram.foundation.coding.collections import first_due_of
@@ -37,7 +38,6 @@ from marram.foundation.coding.entry import (
     stored,
 )
 from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, edited
-from marram.foundation.light import Any
 from marram.foundation.native.packed import KEY_BYTES, Packed
 from marram.storage.engines.contract import SLICE_KEYS, VOLATILE, DueFields
 from marram.storage.engines.memory.hashes import Hashes

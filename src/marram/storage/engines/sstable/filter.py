@@ -33,9 +33,9 @@ import sys
 from array import array
 from collections.abc import Sequence
 from itertools import groupby, repeat
+from typing import Any
 
 from marram.foundation.coding.checksum import crc32
-from marram.foundation.light import Any
 
 if False:  # seen by the compiler only
     import cython

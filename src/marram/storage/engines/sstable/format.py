@@ -19,12 +19,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from marram.errors import LaterFormat
 from marram.foundation.coding.checksum import KIND_CRC32, crc32, place_seed
 from marram.foundation.coding.compression import NONE, Compressor, inflate
 from marram.foundation.env.layout import is_later
-from marram.foundation.light import NamedTuple
 
 if False:  # seen by the compiler only
     import cython

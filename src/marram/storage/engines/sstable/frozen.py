@@ -23,9 +23,9 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable
+from typing import Any
 
 from marram.foundation.coding.entry import TYPE_STRING, Entry, Stored, entry_of, stored
-from marram.foundation.light import Any
 from marram.storage.engines.sstable.block import NUMBERED_SIZE
 from marram.storage.engines.sstable.sorting import STARTS
 

@@ -14,8 +14,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable
 from itertools import groupby
+from typing import NamedTuple
 
-from marram.foundation.light import NamedTuple
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT
 
 _COUNT = struct.Struct("<I")

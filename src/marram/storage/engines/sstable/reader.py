@@ -15,11 +15,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
+from typing import NamedTuple, ParamSpec, TypeVar
 
 from marram.errors import Closed, Corruption, UnsupportedFormat
 from marram.foundation.coding.checksum import number_seed, place_start
 from marram.foundation.env.api import File
-from marram.foundation.light import NamedTuple, ParamSpec, TypeVar
 from marram.storage.engines.sstable.block import (
     ENDS_SIZE,
     TOMBSTONE,

@@ -16,14 +16,15 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import accumulate, islice, pairwise, repeat
 from operator import lt
+from typing import Any, NamedTuple
 
 from marram.errors import InvalidArgument, UnsupportedFormat
 from marram.foundation.coding.checksum import place_start
 from marram.foundation.coding.compression import COMPRESSION_LEVELS, Compressor, compressor
 from marram.foundation.env.api import File
-from marram.foundation.light import Any, NamedTuple, frozen
 from marram.storage.engines.sstable.block import (
     ENDS_SIZE,
     SEQUENCE_LIMIT,
@@ -73,7 +74,7 @@ _SLICE_ROWS = 1024
 _COMPRESSION_LEVEL = 1
 
 
-@frozen
+@dataclass(frozen=True)
 class TableOptions:
     """How a table is written. A reader needs none of these settings.
 
