@@ -140,11 +140,7 @@ def make(root: Path, engine: str) -> None:
 
 def aside() -> Any:
     """The module that writes files of diverged batches."""
-    for name in (
-        "marram.storage.store.diverged",
-        "marram.storage.store.diverged",
-        "marram.storage.aside",
-    ):
+    for name in ("marram.storage.store.diverged", "marram.storage.aside"):
         try:
             return importlib.import_module(name)
         except ImportError:

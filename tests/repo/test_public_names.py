@@ -17,7 +17,7 @@ from __future__ import annotations
 import inspect
 import os
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, MutableMapping
 from inspect import Parameter
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,8 @@ from typing import Any
 import click
 
 import marram
+import marram.diskcache
+import marram.testing.aioredis
 from marram.cli.app import marram as command_line
 from marram.cli.serve import _parser
 from marram.grpc import marram_pb2
@@ -48,7 +50,10 @@ LOST = {
 }
 """What is not as a release had it, by the beginning of its line, and why that was accepted."""
 
-MADE_BY_PROGRAMS = {"Acks", "Batch", "Codec", "PlainCodec", "Options", "Position"}
+MADE_BY_PROGRAMS = {
+    "Acks", "Batch", "Codec", "PlainCodec", "Options", "Position", "AsyncCache", "Averager",
+    "BoundedSemaphore", "Cache", "Deque", "Disk", "FanoutCache", "JSONDisk", "RLock", "FakeServer",
+}  # fmt: skip
 """Classes whose arguments are public; all others are made by functions and methods."""
 
 PROTOCOLS = re.compile(
@@ -58,8 +63,12 @@ PROTOCOLS = re.compile(
 
 def names(db: marram.DB) -> Iterator[tuple[str, Any]]:
     """Today's public names, and the functions among them."""
-    for name in marram.__all__:
+    for name in (*marram.__all__, "redis"):
         yield from members(f"marram.{name}", getattr(marram, name))
+    for module in (marram.diskcache, marram.testing, marram.testing.aioredis):
+        for name in module.__all__:
+            yield from members(f"{module.__name__}.{name}", getattr(module, name))
+    yield from members("marram.diskcache.AsyncCache", marram.diskcache.AsyncCache)
     for name in ("hash", "list", "set", "sorted_set"):
         yield from members(f"db.{name}", type(getattr(db, name)(b"k")))
     for path in (ROOT / "src" / "marram" / "adapters").glob("[a-z]*.py"):
@@ -91,6 +100,9 @@ def members(path: str, value: Any) -> Iterator[tuple[str, Any]]:
         member = getattr(value, name)
         if any(getattr(kind, name, ...) is member for kind in (Exception, tuple)):
             continue  # Python's own
+        definer = next(kind for kind in value.__mro__ if name in vars(kind))
+        if definer.__module__.startswith("redis") or member is MutableMapping.update:
+            continue  # redis-py's; and Python's own, whose argument has no name
         if PROTOCOLS.fullmatch(name) and member is not None:
             yield f"{path}.{name}", None
         elif name[0] != "_":

@@ -253,10 +253,15 @@ def test_a_process_of_an_earlier_release_starts_todays_owner(tmp_path: Path, rel
     listener = listening.detach()
     argument = {**about["argument"], "directory": directory, "listener": listener, "tells": tells}
     log = f"{directory}/owner.log"
-    start_detached(about["module"], json.dumps(argument), (listener, tells), log)
-    os.close(tells)
-    os.close(listener)
-    assert read_all(told) == READY, Path(log).read_text()
+    passed, expected = [listener, tells], READY
+    if "waits_for" in argument:  # from 0.3 on: the starter has the store, and hands it over
+        argument["waits_for"], handed_over = os.pipe()
+        os.close(handed_over)
+        passed, expected = [*passed, argument["waits_for"]], b"+" + READY
+    start_detached(about["module"], json.dumps(argument), tuple(passed), log)
+    for descriptor in passed:
+        os.close(descriptor)
+    assert read_all(told) == expected, Path(log).read_text()
     os.close(told)
     told_now = json.loads((tmp_path / "owner.lock").read_text())
     assert about["owner.lock"].keys() <= told_now.keys()
