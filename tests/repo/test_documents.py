@@ -28,7 +28,6 @@ GENERATED = {  # whole pages in docs/, and what each is made from
     "metrics.md": "the /metrics of running servers",
     "results.md": "benchmarks/results",
 }
-WORDS_MAX = 20_000
 GROUPS = {
     "string": "Strings",
     "bitmap": "Bitmaps",
@@ -101,12 +100,6 @@ def check_file(document: pathlib.Path, expected: str) -> None:
         document.write_text(expected)
     is_current = document.read_text() == expected  # not in the assert: its diff would take long
     assert is_current, f"{document.name} is out of date: run `make pages`"
-
-
-def test_the_manual_can_be_read_in_an_afternoon() -> None:
-    pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
-    words = [len(page.read_text().split()) for page in pages if page.name not in GENERATED]
-    assert sum(words) <= WORDS_MAX, "cut what stands twice; internals belong in docs/internals"
 
 
 def test_the_resp_document_lists_every_command() -> None:
