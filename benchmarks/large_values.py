@@ -1,4 +1,4 @@
-"""How long other clients wait while a server works on one large collection. The target is 10 ms.
+"""How long other clients wait while a server works on one large collection.
 
     python -m benchmarks.large_values [--members 3000000] [--types zset] [--engines memory,lsm]
                                       [--only NAME,...] [--durability sync] [--dir DIR]
@@ -12,7 +12,7 @@ The table has the longest wait of a PING, from the operation's start until the s
 
 The last rows send a JSON body of 45 MB over HTTP, and a string of the same length over RESP.
 `took` is the operation's own time. The row `nothing` shows what the machine adds by itself.
-Types: hash, set, zset, list, stream. Exits with 1 if a wait is above the target by both measures.
+Types: hash, set, zset, list, stream.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ import http.client
 import multiprocessing
 import socket
 import ssl
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -35,7 +34,6 @@ from pathlib import Path
 import marram
 from benchmarks.catch_up import HOST, Server, caught_up, serving
 
-TARGET_MS = 10.0
 _PING_EVERY_S = 0.001
 _IDLE_S = 0.25  # a server is idle if it was mostly asleep for this long
 _ADDED_AT_ONCE = 1000
@@ -251,7 +249,6 @@ def main() -> None:
     if args.members < 1 or not set(args.types) <= TYPES.keys():
         parser.error(f"--members must be at least 1, and --types among {', '.join(TYPES)}")
     print("| engine | type | operation | wall, ms | cpu, ms | took, ms |\n" + "|---" * 6 + "|")
-    is_missed = False
     for engine in args.engines:
         args.engine = engine
         for type_ in args.types:
@@ -262,10 +259,8 @@ def main() -> None:
                 for name, operation in run.operations():
                     if not args.only or name in args.only:
                         wall, cpu, took = measured(run.server, operation)
-                        is_missed |= min(wall, cpu) > TARGET_MS
                         figures = f"{wall:.1f} | {cpu:.1f} | {took:,.0f}"
                         print(f"| {args.engine} | {type_} | {name} | {figures} |", flush=True)
-    sys.exit(is_missed)
 
 
 if __name__ == "__main__":

@@ -34,6 +34,7 @@ from marram.commands.spec import Command
 from marram.errors import Error, InvalidArgument
 from marram.foundation.env import Env, posix_env
 from marram.foundation.env.layout import OWNER_SOCKET, TABLES
+from marram.foundation.native.elements import defer_freeing
 from marram.foundation.options import AUTO
 from marram.foundation.protocol.resp import RespLimits
 from marram.server import logs, screen, systemd
@@ -545,7 +546,7 @@ async def run_started(
 ) -> int:
     """Announce a started server, and call stop() when a stop is requested; return the exit code."""
     install_signals(server, options)
-    with collector_tuned():
+    with memory_tuned():
         print(ready_line(server), flush=True)
         systemd.notify(os.environ, "READY=1")
         if sys.stdout.isatty():
@@ -557,8 +558,8 @@ async def run_started(
 
 
 @contextlib.contextmanager
-def collector_tuned() -> Iterator[None]:
-    """Tune the garbage collector for a server with many objects, while the context lasts."""
+def memory_tuned() -> Iterator[None]:
+    """Tune how memory is freed, while the context lasts. Only for a server's own process."""
     # Most objects that exist now are there to stay, so full collections can skip them. With a
     # million keys, a collection then takes 20 ms instead of 150 ms (CPython 3.11).
     gc.collect()
@@ -568,9 +569,11 @@ def collector_tuned() -> Iterator[None]:
     # 65 ms. With these it takes 4 %, and 25 ms.
     before = gc.get_threshold()
     gc.set_threshold(*_GC_THRESHOLDS)
+    defer_freeing(True)  # the node's ticks free large collections in the background
     try:
         yield
     finally:
+        defer_freeing(False)
         gc.set_threshold(*before)
         gc.unfreeze()
 

@@ -45,7 +45,7 @@ from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
 from marram.foundation.env.lock import is_shared
 from marram.foundation.env.processes import LockFile, bound_log, read_all
 from marram.foundation.options import AUTO, Options
-from marram.server.app import EXIT_FAILED, Server, collector_tuned, install_signals, serve
+from marram.server.app import EXIT_FAILED, Server, install_signals, memory_tuned, serve
 from marram.server.config import OFF, ServerConfig
 from marram.server.listeners.local import LocalConnection
 from marram.shared.local_owner import needs_checkpoint
@@ -134,7 +134,7 @@ class Owner:
             raise
         install_signals(server)
         self._report(READY)
-        with collector_tuned():
+        with memory_tuned():
             has_lock = await self._wait_for_end(server)
             await server.stop()
             if has_lock:  # else the socket may be the next owner's already

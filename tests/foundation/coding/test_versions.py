@@ -14,7 +14,6 @@ from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, Entry, flat
 from marram.foundation.coding.live import decoded, read_slices
 from marram.foundation.native.elements import (
     defer_freeing,
-    free_later,
     free_some,
     read_steps,
     step,
@@ -152,18 +151,3 @@ def test_a_dropped_collection_is_freed_in_slices() -> None:
     while free_some():
         pass
     assert unfreed() == 0
-
-
-@only_compiled
-def test_long_bytes_are_freed_later_and_only_when_nothing_refers_to_them() -> None:
-    defer_freeing(True)
-    try:
-        while free_some():
-            pass
-        data = free_later(bytes(bytearray(b"x") * (8 << 20)))
-        assert (unfreed(), free_some()) == (0, False)
-        assert data.count(b"x") == 8 << 20
-        del data
-        assert (unfreed(), free_some(), unfreed()) == (1, True, 0)
-    finally:
-        defer_freeing(False)

@@ -12,7 +12,7 @@ from marram.foundation.coding import live
 from marram.foundation.coding.collections import List
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES
 from marram.foundation.coding.streams import Stream
-from marram.foundation.native.elements import unfreed
+from marram.foundation.native.elements import defer_freeing, unfreed
 from marram.foundation.protocol.replies import OK, ErrorReply, loose
 from marram.server.node.deferred import Deferred
 from tests.server.node.harness import Client, World
@@ -190,7 +190,24 @@ def test_a_blocked_client_is_served_from_a_collection_that_arrives_undecoded(
     assert popped.reply == [b"b", ELEMENTS[0]]
 
 
-@pytest.mark.skipif(compiled.state() != "compiled", reason="the fallback frees at once")
+@pytest.fixture
+def in_a_servers_process() -> Iterator[None]:
+    if compiled.state() != "compiled":
+        pytest.skip("the fallback frees at once")
+    defer_freeing(True)
+    yield
+    defer_freeing(False)
+
+
+def test_a_node_inside_a_program_frees_at_once(world: World, client: Client) -> None:
+    world.node.tick()
+    world.settle()
+    client("SADD", "s", *range(20_000))
+    client("DEL", "s")
+    assert unfreed() == 0
+
+
+@pytest.mark.usefixtures("in_a_servers_process")
 def test_a_deleted_collection_is_freed_in_the_background(world: World, client: Client) -> None:
     world.node.tick()
     world.settle()
@@ -200,10 +217,9 @@ def test_a_deleted_collection_is_freed_in_the_background(world: World, client: C
     world.node.tick()
     world.settle()
     assert unfreed() == 0
-    world.node.close()
 
 
-@pytest.mark.skipif(compiled.state() != "compiled", reason="the fallback frees at once")
+@pytest.mark.usefixtures("in_a_servers_process")
 @pytest.mark.parametrize("kind", [List, Stream])
 def test_a_list_or_stream_is_freed_in_the_background_but_not_what_a_copy_shares(
     world: World, kind: Any
@@ -231,7 +247,6 @@ def test_a_list_or_stream_is_freed_in_the_background_but_not_what_a_copy_shares(
     assert bytes(copy) == bytes(other).replace(b"b" * 5000, b"a" * 5000)
     del copy
     check_freed_later()
-    world.node.close()
 
 
 def test_a_long_string_gets_into_the_log_without_a_copy_and_is_recovered() -> None:

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 from marram.errors import Error
-from marram.foundation.native.elements import free_later
 
 if False:  # seen by the compiler only
     import cython
@@ -24,7 +23,7 @@ else:
     from marram.foundation import interpreted as cython
 
 if not cython.compiled:  # else it is inlined
-    from marram.foundation.coding.raw import blank, put_bytes, triple
+    from marram.foundation.coding.raw import triple
 
 MAX_MS: Final = 2**63 - 1
 """The latest deadline, ms since 1970."""
@@ -38,7 +37,6 @@ LARGE_COLLECTION_BYTES: Final = 128 * 1024
 
 _ZEROS = bytes(64 * 1024)
 _PAUSE_BYTES: Final = 16 * 1024
-_LONG_BYTES: Final = 1024 * 1024
 
 Pause = Callable[[], None]
 """Lets other threads run: Env.pause."""
@@ -108,11 +106,6 @@ def flat_values(values: Iterable[Any], pause: Pause | None) -> list[bytes]:
         if type(value) is bytes:
             found.append(value)
             continue
-        if cython.compiled and pause is not None and len(value) >= _LONG_BYTES:
-            written = _written(value, pause)
-            if written is not None:
-                found.append(written)
-                continue
         parts = []
         for part in value.parts():
             parts.append(part)
@@ -120,42 +113,8 @@ def flat_values(values: Iterable[Any], pause: Pause | None) -> list[bytes]:
             if pause is not None and unpaused >= _PAUSE_BYTES:
                 pause()
                 unpaused = 0
-        found.append(joined(parts, pause))
+        found.append(b"".join(parts))
     return found
-
-
-def _written(live: Any, pause: Pause) -> bytes | None:
-    """The bytes of a live collection, written in place. Only compiled code can do that.
-
-    Parts that were kept for a join() would go back to the kernel together, which takes 10 ms.
-    Returns None if len() was only an estimate, as for a hash with expired fields.
-    """
-    data: bytes = blank(len(live))
-    at = unpaused = 0
-    for part in live.parts():
-        if at + len(part) <= len(data):
-            put_bytes(data, at, part)
-        at += len(part)
-        unpaused += len(part) or _PAUSE_BYTES
-        if unpaused >= _PAUSE_BYTES:
-            pause()
-            unpaused = 0
-    return free_later(data) if at == len(data) else None
-
-
-def joined(parts: list[bytes], pause: Pause | None) -> bytes:
-    """Join parts, which the caller no longer needs. With `pause`, other threads run meanwhile.
-
-    A long join() releases the GIL, but freeing does not: that takes 10 ms for 60 MB.
-    """
-    data = b"".join(parts)
-    if pause is None or len(data) < LARGE_COLLECTION_BYTES:
-        return data
-    some = len(parts) * 8 * LARGE_COLLECTION_BYTES // len(data) + 1
-    while parts:
-        del parts[-some:]
-        pause()
-    return free_later(data)
 
 
 def is_large(entry: Stored | None) -> bool:

@@ -35,7 +35,7 @@ from marram.foundation.coding.collections import (
 )
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Entry, Pause, Stored
 from marram.foundation.coding.streams import Stream
-from marram.foundation.native.elements import Collection, free_later, read_items, read_steps
+from marram.foundation.native.elements import Collection, read_items, read_steps
 
 _CLASSES: Final = {kind.type: kind for kind in (Hash, List, Set, SortedSet, Stream)}
 
@@ -100,7 +100,7 @@ def decoded(entry: Stored | None, type_: int, since: int, pause: Pause | None = 
     # Growing a hash table in steps would take longer, and the last steps keep the GIL for long.
     kind, count = _STEP.unpack_from(value)
     expected = min(count, len(value) // 4) // (1 if type_ == Set.type else 2) if kind == ADD else 0
-    for steps in read_slices(type_, free_later(value)):
+    for steps in read_slices(type_, value):
         for kind, items in steps:
             made.take(kind, items)
         if expected and made.count() > SLICE_ELEMENTS:

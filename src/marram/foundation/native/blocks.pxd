@@ -12,6 +12,7 @@ from marram.foundation.native.pieces cimport byte, sized, u32_at, write_u32
 
 cdef enum:
     _SHARED_MIN = 256
+    FEW_BLOCKS = 256  # so many are freed in well under a millisecond
 
 
 cdef inline byte* resized_block(byte* block, size_t room) except NULL:

@@ -87,13 +87,9 @@ def defer_freeing(is_deferred: bool) -> None:
     """Promise to call free_some() whenever unfreed() is not 0, or take one such promise back.
 
     While there is a promise, a large collection that loses its last reference is quick to drop.
-    The fallback always frees at once.
+    This holds for the whole process, so only a server's own process may promise it. The fallback
+    always frees at once.
     """
-
-
-def free_later(data: bytes) -> bytes:
-    """Return `data`. If it is long, leave it to free_some() once its last reference is dropped."""
-    return data
 
 
 def discard_blocks(addresses: list[int]) -> None:

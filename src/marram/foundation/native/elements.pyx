@@ -26,7 +26,6 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memmove
 
 from marram.foundation.native.bulks cimport Bulks
-from marram.foundation.native.freeing cimport free_listed, free_unused, key_of_unused
 from marram.foundation.native.items cimport fetch_line
 from marram.foundation.native.many cimport (
     ORDER_KEPT, Large, Slot, add, drop, fetch_last, fetch_slot, free_elements,
@@ -57,7 +56,6 @@ cdef enum:
     _FREED_AT_ONCE = 8192  # elements
     _UNFREED_MAX = 1 << 24  # elements; beyond that, free_some() has fallen behind
     _BLOCK_LISTS_MAX = 16  # likewise, lists and streams
-    _LONG_BYTES = 8 << 20  # freeing so many takes a millisecond
     _AHEAD = 8  # how many elements a loop over all of them prefetches
 
 
@@ -717,33 +715,29 @@ cdef struct Unfreed:  # the memory of a collection that is no more
 cdef Unfreed* _unfreed = NULL  # a stack
 cdef size_t _unfreed_count = 0
 cdef int _freers = 0
-cdef dict _long = {}  # what free_later() was given, by id()
 cdef list _blocks = []  # what discard_blocks() was given
 
 
 def defer_freeing(bint is_deferred):
     global _freers
     _freers += 1 if is_deferred else -1
-    if not _freers:
-        _long.clear()
-
-
-def free_later(bytes data not None):
-    if _freers > 0 and PyBytes_GET_SIZE(data) >= _LONG_BYTES:
-        _long[id(data)] = data
-    return data
 
 
 def discard_blocks(list addresses not None):
     if _freers > 0 and len(_blocks) < _BLOCK_LISTS_MAX:
         _blocks.append(addresses)
     else:
-        for address in addresses:
-            free(<void*><size_t>address)
+        _free_blocks(addresses)
+
+
+cdef bint _free_blocks(list addresses) except -1:
+    for address in addresses:
+        free(<void*><size_t>address)
+    return True
 
 
 def unfreed():
-    return _unfreed_count + len(_blocks) + (key_of_unused(_long) is not NULL)
+    return _unfreed_count + len(_blocks)
 
 
 def free_some():
@@ -751,7 +745,7 @@ def free_some():
     cdef Unfreed* top = _unfreed
     cdef uint32_t some
     if top is NULL:
-        return free_listed(_blocks.pop()) if _blocks else free_unused(_long)
+        return bool(_blocks) and _free_blocks(_blocks.pop())
     some = min(top.count, <uint32_t>_FREED_AT_ONCE)
     top.count -= some
     _unfreed_count -= some

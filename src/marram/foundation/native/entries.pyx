@@ -6,7 +6,7 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memmove
 
-from marram.foundation.native.blocks cimport (
+from marram.foundation.native.blocks cimport FEW_BLOCKS, (
     given_up, is_shared, own_block, release_block, resized_block, share_block,
 )
 from marram.foundation.native.bulks cimport Bulks, bulks_of
@@ -14,7 +14,6 @@ from marram.foundation.native.entry cimport (
     STEP_BYTES, Entry, Id, Piece, Text, entries_of, get_number, has_names, id_bytes, is_less,
     most_bytes, put_item, put_number, read_entry, read_id, show_entry, weight_of, write_step,
 )
-from marram.foundation.native.freeing cimport FEW_BLOCKS
 from marram.foundation.native.pieces cimport byte, sized
 
 from marram.foundation.native.elements import discard_blocks

@@ -12,7 +12,6 @@ from libc.stdint cimport uint32_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memmove
 
-from marram.foundation.native.freeing cimport drop_pages
 from marram.foundation.native.items cimport fetch_line
 from marram.foundation.native.pieces cimport Seen, byte, needs, see, sized, write
 from marram.foundation.native.table cimport hash_of_text
@@ -146,8 +145,6 @@ cdef inline void free_elements(Large* large, uint32_t start, uint32_t stop) noex
 
 cdef inline void free_large(Large* large) noexcept nogil:
     """Free what is left after free_elements()."""
-    drop_pages(large.elements, large.room * sizeof(byte*))
-    drop_pages(large.slots, 0 if large.slots is NULL else (<size_t>large.mask + 1) * sizeof(Slot))
     free(large.elements)
     free(large.slots)
     free(large)

@@ -9,7 +9,6 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memmove
 
-from marram.foundation.native.freeing cimport free_blocks
 from marram.foundation.native.pieces cimport Seen, byte, see, sized
 
 cdef enum:
@@ -179,10 +178,8 @@ cdef inline void free_order(Order* order) noexcept nogil:
     cdef size_t at
     if order is NULL:
         return
-    for at in range(order.count):  # the array of runs becomes one of their addresses
-        memcpy(<size_t*>order.runs + at, &order.runs[at].members, sizeof(size_t))
-    if order.count:
-        free_blocks(<size_t*>order.runs, order.count)
+    for at in range(order.count):
+        free(order.runs[at].members)
     free(order.runs)
     free(order)
 

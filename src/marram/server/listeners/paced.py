@@ -21,8 +21,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from marram.foundation.native.elements import free_later
-
 LONG_WRITE_BYTES: Final = 4 << 20
 """Above this, a write is sent in pieces."""
 
@@ -131,7 +129,7 @@ class Paced(asyncio.Protocol):
 
     def _queue(self, pieces: list[bytes]) -> None:
         if not self.is_closing():
-            self._backlog += (memoryview(free_later(piece)) for piece in pieces)
+            self._backlog += map(memoryview, pieces)
             self._backlog_bytes += sum(map(len, pieces))
             self._go_on()
 

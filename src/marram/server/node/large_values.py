@@ -11,7 +11,7 @@ thread does the work a slice at a time, and the command runs again from the star
   command waits _TRIES times for the same work, and then does it itself. So does, at once, a command
   inside EXEC or a script.
 
-Large collections and their bytes are freed in the background, too (native/elements.py).
+In a server's own process, large collections are freed in the background, too (native/elements.py).
 
 Not here: checkpoints, flushes and copies for replicas, which have threads of their own.
 Threading: the node's thread; the work in the threads of its Works.
@@ -24,7 +24,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.foundation.coding.batch import Batch
-from marram.foundation.native.elements import defer_freeing, free_some, unfreed
+from marram.foundation.native.elements import free_some, unfreed
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
 from marram.server.node.watches import KeyId
@@ -81,7 +81,6 @@ class LargeValues:
         self._replies = Work(node.env, node.loop, "marram-encode")
         self._frees = Work(node.env, node.loop, "marram-free")
         self._is_freeing = False
-        self._defers_freeing = False
 
     def postpone(self, session: Session, row: Row, args: list[bytes], found: Postponed) -> Any:
         """Return a Deferred for a command; or the reply or batch that was made for it; or AT_ONCE.
@@ -140,19 +139,9 @@ class LargeValues:
 
     def tick(self) -> None:
         """Start freeing the collections that were dropped since the last tick."""
-        if not self._defers_freeing and not self._node.closed:
-            self._defers_freeing = True
-            defer_freeing(True)
         if unfreed() and not self._is_freeing:
             self._is_freeing = True
             self._frees.do(self._free, self._freed)
-
-    def close(self) -> None:
-        """Have collections freed at once from now on, because the ticks end. Idempotent."""
-        if self._defers_freeing:
-            self._defers_freeing = False
-            defer_freeing(False)
-            self.tick()
 
     # -- private -----------------------------------------------------------------------------------
 

@@ -226,7 +226,6 @@ class Node(Pipeline):
         """Refuse new commands. Deferred replies are still completed."""
         self.closed = True
         self.upkeep.stalls.end()
-        self.large_values.close()
         self.clients.unpause()
         self.clients.lock_writes(None)
         self._update_needs_checks()

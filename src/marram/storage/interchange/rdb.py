@@ -33,7 +33,7 @@ from marram.foundation.coding.collections import (
     read_number,
     slices,
 )
-from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Pause, joined
+from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Pause
 from marram.foundation.coding.live import read_slices
 from marram.foundation.coding.streams import CONSUMER, GROUP, NO_ID, PENDING, SET_LAST, STREAM
 from marram.foundation.native.elements import Table
@@ -86,7 +86,7 @@ def _with_footer(
         if pause is not None:
             pause()
     parts.append(struct.pack("<Q", checksum))
-    return joined(parts, pause)
+    return b"".join(parts)
 
 
 def _items(type_: int, value: bytes, kind: int) -> Iterator[list[bytes]]:

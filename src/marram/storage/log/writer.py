@@ -38,7 +38,6 @@ from marram.foundation.coding.checksum import (
 )
 from marram.foundation.env.api import Env, File, MappedRange
 from marram.foundation.env.layout import log_path
-from marram.foundation.native.elements import free_later
 from marram.foundation.native.gate import Mutex
 from marram.storage.log.figures import Figures
 from marram.storage.log.format import (
@@ -180,7 +179,7 @@ class FrameWriter:
             for piece in pieces:
                 chain = crc32(piece, chain)
         head = self._head(size, kind, count, first, epoch, time_ms, chain)
-        self.file.write_pieces([head, *map(free_later, pieces)], self.end)
+        self.file.write_pieces([head, *pieces], self.end)
         self.end += _FRAME_SIZE + size
         self.chain = chain
 

@@ -23,7 +23,6 @@ from typing import Any, Final
 
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_seconds, check_value
-from marram.foundation.native.elements import free_later
 from marram.server.listeners.http.json_pieces import as_base64, as_text
 from marram.server.listeners.http.json_steps import PIECE, Document, LongText, Steps, TooMany
 from marram.server.listeners.operations import OPS_MAX, Check, Delete, Operation, Put
@@ -313,7 +312,7 @@ def _in_pieces(
     while pieces:
         joined.write(pieces.pop())
         yield
-    return free_later(joined.getvalue())
+    return joined.getvalue()
 
 
 def _text(value: Any, what: str) -> str | LongText:

@@ -24,10 +24,9 @@ from typing import NamedTuple
 
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.checksum import KIND_CRC32, crc32
-from marram.foundation.coding.entry import Stored, joined
+from marram.foundation.coding.entry import Stored
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import blob_path
-from marram.foundation.native.elements import free_later
 from marram.storage.engines.lsm.version import BLOB_FOOTER_SIZE as FOOTER_SIZE
 from marram.storage.engines.lsm.version import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE
@@ -229,15 +228,12 @@ class Blob:
     def long_value(self, pointer: Pointer, pause: Callable[[], None]) -> bytes:
         """Like value(), but let other threads run while it is copied out of its record."""
         self._check_bounds(pointer)
-        record = self._read(pointer.offset, pointer.stored_bytes)
-        if type(record.obj) is bytes:
-            free_later(record.obj)
-        data = self._checked(pointer, record)
+        data = self._checked(pointer, self._read(pointer.offset, pointer.stored_bytes))
         parts = []
         for at in range(0, len(data), _COPY_BYTES):
             parts.append(bytes(data[at : at + _COPY_BYTES]))
             pause()
-        return joined(parts, pause)
+        return b"".join(parts)
 
     def values(self, pointers: Sequence[Pointer]) -> list[bytes]:
         """Return the values of adjacent records, with a single read."""
