@@ -10,10 +10,14 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client.watch import BlockingSource
 from marram.cli import sink, transfer
+from marram.foundation.protocol.replies import OK
+from marram.server.node import info
+from marram.server.node.feeds import Feeds
 from marram.storage.interchange.dump import dump_lines
 from tests.cli.running import Cli
-from tests.server.serving import serving
+from tests.server.serving import serving, wire
 
 
 @pytest.fixture
@@ -87,6 +91,62 @@ def test_one_keyspace_can_be_dumped_alone(cli, store, tmp_path):
         cli.ok("load", "--connect", address, stdin=cli("dump", "--dir", store).out)
         assert cli.ok("dump", "--connect", address, "-n", "9").splitlines() == [line]
         assert cli.ok("dump", "--connect", address, "-n", "10") == ""
+
+
+@pytest.mark.slow
+def test_a_copy_has_the_keyspaces_that_the_server_does_not_list(cli, store, tmp_path, monkeypatch):
+    whole = cli("dump", "--dir", store).out
+    with serving(tmp_path) as running:
+        address = ":".join(map(str, running.address()))
+        cli.ok("load", "--connect", address, stdin=whole)
+        monkeypatch.setitem(info._SECTIONS, "Keyspace", (lambda node: {}, True))
+        with running.connect() as client:
+            assert b"db" not in client.ask(b"INFO", b"keyspace")
+        dumped = cli("dump", "--connect", address).out
+        cli.ok("import", f"redis://{address}", "--dir", tmp_path / "imported")
+        migrated = cli("migrate", f"marram://{address}", "--dir", tmp_path / "migrated")
+
+    def keys(lines: bytes) -> list[tuple[int, str | None]]:
+        return [
+            (row.get("keyspace", 0), row.get("key")) for row in map(json.loads, lines.splitlines())
+        ]
+
+    assert keys(dumped) == keys(cli("dump", "--dir", tmp_path / "imported").out) == keys(whole)
+    assert migrated.code == 1
+    assert "2 in another keyspace" in migrated.error
+
+
+def test_a_dump_waits_for_a_write_that_is_not_committed_yet(cli, tmp_path, monkeypatch):
+    with serving(tmp_path) as running, running.connect() as client:
+        levels, on_read = running.server.node.replication.levels, Feeds._on_read
+
+        def commit_after_the_first_read(*arguments: Any) -> None:
+            on_read(*arguments)
+            levels.release()
+
+        assert client.ask(b"SET", b"old", b"v") == OK
+        monkeypatch.setattr(Feeds, "_on_read", commit_after_the_first_read)
+        running.call(lambda server: levels.hold_after(server.store.last))
+        running.in_one_turn([(client, wire(b"SET", b"new", b"v"))])
+        lines = cli.ok("dump", "--connect", ":".join(map(str, running.address()))).splitlines()
+    assert [json.loads(line)["key"] for line in lines] == ["new", "old"]
+
+
+def test_a_dump_of_a_cluster_asks_for_no_other_keyspace(cli, tmp_path):
+    with serving(tmp_path, cluster="new", frame_port=0) as running:
+        address = ":".join(map(str, running.address()))
+        with marram.connect(f"marram://{address}") as db:
+            db.put(b"k", b"v")
+        assert json.loads(cli.ok("dump", "--connect", address)) == {"key": "k", "value": "v"}
+        assert "1 key copied" in cli.ok("import", f"redis://{address}", "--dir", tmp_path / "copy")
+
+
+def test_a_dump_whose_feed_ends_early_fails(cli, tmp_path, monkeypatch):
+    with serving(tmp_path) as running:
+        monkeypatch.setattr(BlockingSource, "more", lambda self, wait_s: [])
+        done = cli("dump", "--connect", ":".join(map(str, running.address())), tmp_path / "file")
+    assert "sent nothing of keyspace 0" in done.error
+    assert not (tmp_path / "file").exists()
 
 
 def test_a_dump_replaces_no_file(cli, store, tmp_path):

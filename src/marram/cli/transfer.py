@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 Rows = Generator[list[Row], None, None]
 
 _PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
+_COMMIT_WAIT_S = 60  # a server sends a snapshot only once all writes in it are committed
 _GC_THRESHOLD = 50_000
 _JOINED_BYTES = 4 << 20  # rows that are larger in all are converted to lines one by one
 
@@ -157,14 +158,15 @@ def _by_wall_clock(row: Row, ahead_ms: int) -> Row:
 def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
     from marram.api.client import calls
 
+    # The figures are estimates, which are good for the progress bar only.
     stats = [each["keyspaces"] for each in server._send_everywhere(calls.stats())]
-    keyspaces = stats[0] if len(stats) == 1 else {"0": _sum([each.get("0", {}) for each in stats])}
-    numbers = sorted(map(int, keyspaces)) if only is None else [only]
-    total = sum(keyspaces.get(str(number), {}).get("keys", 0) for number in numbers)
+    has_keyspaces = not any(server._send_everywhere(calls.is_clustered()))
+    numbers = range(KEYSPACES if has_keyspaces else 1) if only is None else (only,)
+    total = sum(each.get(str(number), {}).get("keys", 0) for each in stats for number in numbers)
     done = 0
     for number in numbers:
         begun = set()  # the shards whose snapshot has begun, each named by its slots
-        for event in server.keyspace(number).watch(snapshot=True, timeout_s=0):
+        for event in server.keyspace(number).watch(snapshot=True, timeout=_COMMIT_WAIT_S):
             if event.kind == "delete_range":
                 if event.type in begun:
                     raise ConnectionLost("the connection broke within the dump; run it again")
@@ -177,11 +179,11 @@ def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | Non
                     on_progress(done, max(done, total))
             if event.position:  # the snapshot is complete; further events are newer changes
                 break
-
-
-def _sum(figures: list[dict[str, int]]) -> dict[str, int]:
-    """Add up the figures of several shards."""
-    return {name: sum(each[name] for each in figures) for name in figures[0]}
+        else:
+            raise ConnectionLost(
+                f"the server sent nothing of keyspace {number} for {_COMMIT_WAIT_S} s, perhaps "
+                "because its last write is not committed; run the command again"
+            )
 
 
 def _write(target: BinaryIO, slices: Iterable[list[Row]]) -> None:

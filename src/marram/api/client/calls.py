@@ -297,6 +297,18 @@ def sync() -> Call[None]:
     return Call([(b"WAITAOF", b"1", b"0", b"0")], read, patient=True)
 
 
+def is_clustered() -> Call[bool]:
+    """INFO cluster: whether the server is a node of a cluster, which has only keyspace 0."""
+
+    def read(replies: list[Reply]) -> bool:
+        reply = replies[0]
+        return b"cluster_enabled:1" in (
+            reply.data if isinstance(reply, Verbatim) else _bytes(reply)
+        )
+
+    return Call([(b"INFO", b"cluster")], read)
+
+
 def stats() -> Call[dict[str, Any]]:
     """INFO: the figures of DB.stats(), as far as a server reports them."""
 

@@ -225,17 +225,22 @@ def _databases(
             f"{source.address} does not let this user list its databases (INFO): "
             "choose one with --db"
         )
-    found = sorted(
-        (int(name[2:]), _keys(value))
+    found = {
+        int(name[2:]): _keys(value)
         for name, value in info.items()
         if name[:2] == "db" and name[2:].isdigit() and value.startswith("keys=")
-    )
-    for each, _ in found:
+    }
+    for each in sorted(found):
         if each >= KEYSPACES:
             raise InvalidArgument(
                 f"{_no_keyspace(each)}; copy it alone with --db {each} --keyspace N"
             )
-    return [(each, each, size) for each, size in found]
+    # Redis's counts are exact. marram's are estimates, so all its keyspaces are scanned.
+    if "marram_version" in info:
+        found = (
+            dict.fromkeys(range(1 if info.get("cluster_enabled") == "1" else KEYSPACES), 0) | found
+        )
+    return [(each, each, size) for each, size in sorted(found.items())]
 
 
 def _keys(value: str) -> int:

@@ -6,12 +6,15 @@ is `cleared` hides everything older.
 
 A write can't afford to look its key up in the tables. So a key that enters a memtable is counted as
 new, and is *unsure*. When the count is asked for, the unsure keys are looked up and the tallies are
-corrected. A flush looks them up too, if they are few or the count was asked for since the last
-flush. Otherwise the count becomes unknown, and the next request counts all keys, once. resolve()
-does all of this at once, and census.py does it in pieces.
+corrected. A flush looks them up too, if the keyspace has few or the count was asked for
+since the last flush. Otherwise the count becomes unknown, and the next request counts all keys,
+once. resolve() does all of this at once, and census.py does it in pieces.
 
 `table_counts` and each tally have to be right by themselves, not only in their sum. A flush writes
 `table_counts` to the manifest, and recovery replays the log on top of that.
+
+estimate() reads nothing from disk. It may find keys in a keyspace that has none, but never the
+reverse.
 
 Not here: the numbers themselves, which the engine and its memtables own.
 
@@ -20,11 +23,13 @@ Threading: under the store's lock, or on the one thread that writes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from math import ceil
 
+from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Stored, deadline_of
-from marram.storage.engines.lsm.memtable import DELETED, Memtable
-from marram.storage.engines.lsm.version import Counts
+from marram.storage.engines.lsm.memtable import DELETED, Memtable, Tree
+from marram.storage.engines.lsm.version import Counts, TableMeta, Version
 
 GetOlder = Callable[[int, bytes], Stored | None]
 """get_older(n, key): a key's entry in what is older than memtable n; DELETED or None for none."""
@@ -86,6 +91,46 @@ def provisional(
             return (keys, volatile), unsure
     known = table_counts[keyspace]
     return (None if known is None else (keys + known[0], volatile + known[1])), unsure
+
+
+def estimate(tree: Tree, table_counts: Sequence[Counts], keyspace: int) -> tuple[int, int]:
+    """Estimate (keys, keys with a deadline). The first is 0 only if the keyspace has no keys."""
+    found, _ = provisional(tree.memtables, table_counts, keyspace)
+    if found is not None:
+        return max(0, found[0]), max(0, found[1])
+    keys = volatile = 0
+    for memtable in tree.memtables:
+        space, tally = memtable.spaces[keyspace], memtable.tallies[keyspace]
+        keys += len(space.map) - tally.tombstones
+        volatile += space.volatile
+        if tally.cleared:
+            return keys, volatile
+    for table, share in shares(tree.version, table_counts, keyspace):
+        keys += ceil(share * (table.rows - table.tombstones))
+        volatile += ceil(share * table.expirable_rows)
+    return keys, volatile
+
+
+def shares(
+    version: Version, table_counts: Sequence[Counts], keyspace: int
+) -> Iterator[tuple[TableMeta, float]]:
+    """Yield the tables that may have rows of a keyspace, each with its estimated share of them.
+
+    A table can span keyspaces, and only the file says how many rows each of them has. So they
+    weigh as much as their known counts, and those with unknown counts divide the rest evenly.
+    """
+    for level in version.occupied:
+        for table in level.overlapping(bytes([keyspace]), bytes([keyspace + 1])):
+            first, last = table.start[0], min(table.stop[0], KEYSPACES - 1)
+            if first == last:
+                yield table, 1.0
+                continue
+            spanned = [table_counts[number] for number in range(first, last + 1)]
+            rest = max(1, table.rows - sum(max(0, known[0]) for known in spanned if known))
+            weights = [
+                max(0, known[0]) if known else rest / spanned.count(None) for known in spanned
+            ]
+            yield table, weights[keyspace - first] / (sum(weights) or 1)
 
 
 def exact_or_none(

@@ -443,21 +443,8 @@ class LsmEngine(EngineBase):
             )
 
     def about(self, physical: int) -> tuple[int, int]:
-        """Estimate count() without reading from disk."""
-        tree = self.tree
-        found, _ = counts.provisional(tree.memtables, self.table_counts, physical)
-        if found is not None:
-            return max(0, found[0]), max(0, found[1])
-        rows = expirable = 0
-        for level in tree.version.levels:
-            for table in level.tables:
-                if table.start[0] == physical:
-                    rows += table.rows - table.tombstones
-                    expirable += table.expirable_rows
-        for memtable in tree.memtables:
-            rows += max(0, memtable.tallies[physical].keys)
-            expirable += memtable.spaces[physical].volatile
-        return rows, expirable
+        """Estimate count() without reading from disk. It has 0 keys only if there are none."""
+        return counts.estimate(self.tree, self.table_counts, physical)
 
     # -- generations -------------------------------------------------------------------------------
 

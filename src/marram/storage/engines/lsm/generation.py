@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.lsm")
 
 _RESOLVE_ALWAYS = 10_000
-"""Up to this many unsure keys are looked up even if the count was not asked for."""
+"""Up to this many unsure keys of a keyspace are looked up even if the count was not asked for."""
 
 
 class LsmGeneration:
@@ -152,14 +152,14 @@ class LsmGeneration:
     def _resolve_unsure(self, check: Callable[[], None]) -> None:
         """Look up the unsure keys, if they are few or the count is in use (counts.py)."""
         engine = self._engine
-        unsure = sum(t.unsure_count for memtable in self._memtables for t in memtable.tallies)
-        if not (self._count_asked or engine.count_asked or unsure <= _RESOLVE_ALWAYS):
-            return
+        is_in_use = self._count_asked or engine.count_asked
 
         def pause() -> None:
             check()
             self._context.env.pause()
 
         for keyspace in range(KEYSPACES):
-            for memtable in self._memtables:
-                look_up_unsure(engine, memtable, keyspace, self._context.lock, pause)
+            unsure = sum(memtable.tallies[keyspace].unsure_count for memtable in self._memtables)
+            if is_in_use or unsure <= _RESOLVE_ALWAYS:
+                for memtable in self._memtables:
+                    look_up_unsure(engine, memtable, keyspace, self._context.lock, pause)

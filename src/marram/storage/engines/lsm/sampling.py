@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 _DRAWS = 8  # how many rows are tried for each key that is wanted
 
+_Place = tuple[range, MemtableSpace | TableMeta]  # the numbers of a keyspace's rows, and where
+
 
 def live_bytes(engine: LsmEngine) -> int:
     """Estimate the size of the keys and values that are neither overwritten nor deleted."""
@@ -75,8 +77,8 @@ def sample(
 ) -> list[tuple[bytes, int]]:
     """See contract.Space.sample(). If few keys have a deadline, it may find none of them."""
     tree = engine.tree
-    places = _places(tree, physical)
-    total = sum([size for size, _ in places])
+    places = _places(tree, engine.tables, physical)
+    total = sum([len(rows) for rows, _ in places])
     found: dict[bytes, int] = {}
     for at in range(total) if total <= count else _drawn(total, count, random_below):
         key = _key_at(places, engine.tables, at)
@@ -91,8 +93,8 @@ def sample(
 
 def pick_key(tree: Tree, tables: Tables, physical: int, index: int) -> bytes:
     """Return the key of row `index`, counting through one memtable or table after the other."""
-    places = _places(tree, physical)
-    total = sum([size for size, _ in places])
+    places = _places(tree, tables, physical)
+    total = sum([len(rows) for rows, _ in places])
     return _key_at(places, tables, index % total) if total else b""
 
 
@@ -100,24 +102,27 @@ def _drawn(total: int, count: int, random_below: Callable[[int], int]) -> Sequen
     return [random_below(total) for _ in range(_DRAWS * count)]
 
 
-def _places(tree: Tree, physical: int) -> list[tuple[int, MemtableSpace | TableMeta]]:
-    """Return the memtables' and tables' parts of a keyspace, each with its number of rows."""
-    places: list[tuple[int, MemtableSpace | TableMeta]] = []
+def _places(tree: Tree, tables: Tables, physical: int) -> list[_Place]:
+    """Return the memtables' and tables' parts of a keyspace."""
+    places: list[_Place] = []
     for memtable in tree.memtables:
         space: MemtableSpace = memtable.spaces[physical]
-        places.append((len(space.order), space))
+        places.append((range(len(space.order)), space))
     for level in tree.version.occupied:
-        places += [(meta.rows, meta) for meta in level.tables if meta.start[0] == physical]
+        for meta in level.overlapping(bytes([physical]), bytes([physical + 1])):
+            is_shared = meta.start[0] != meta.stop[0]  # with other keyspaces
+            rows = tables.get(meta).rows_of(physical) if is_shared else range(meta.rows)
+            places.append((rows, meta))
     return places
 
 
-def _key_at(places: list[tuple[int, MemtableSpace | TableMeta]], tables: Tables, at: int) -> bytes:
-    for size, place in places:
-        if at < size:
+def _key_at(places: list[_Place], tables: Tables, at: int) -> bytes:
+    for rows, place in places:
+        if at < len(rows):
             if isinstance(place, TableMeta):
-                return tables.get(place).key_at(at)[1:]
+                return tables.get(place).key_at(rows[at])[1:]
             return place.order.at(at)
-        at -= size
+        at -= len(rows)
     raise IndexError(at)
 
 

@@ -10,11 +10,13 @@ Threading: get() any thread; the others under the store's lock, or on the one th
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import ceil
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any
 
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import DueFields, Rows
+from marram.storage.engines.lsm.counts import shares
 from marram.storage.engines.lsm.memtable import DELETED
 from marram.storage.engines.lsm.pin import fill_from_older, newest_rows
 from marram.storage.engines.lsm.sampling import pick_key, sample, weigh
@@ -58,11 +60,9 @@ class LsmSpace:
     def data_bytes(self) -> int:
         """About the size of the keys and values. Tables count with their garbage."""
         tree = self._engine.tree
+        tables = shares(tree.version, self._engine.table_counts, self.number)
         return sum(memtable.spaces[self.number].data_bytes for memtable in tree.memtables) + sum(
-            table.size_bytes + table.blob_bytes
-            for level in tree.version.levels
-            for table in level.tables
-            if table.start[0] == self.number
+            ceil(share * (table.size_bytes + table.blob_bytes)) for table, share in tables
         )
 
     def get(self, key: bytes) -> Stored | None:

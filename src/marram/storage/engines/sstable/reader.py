@@ -341,6 +341,13 @@ class Table(CacheEntry):
             cache.put(self._first_id + number, self._read_block(number))
         return start + count
 
+    def rows_of(self, keyspace: int) -> range:
+        """Return the numbers of a keyspace's rows. No block is read: each is of one keyspace."""
+        index = self._index
+        low, high = index.find(bytes([keyspace])), index.find(bytes([keyspace + 1]))
+        rows = index.rows
+        return range(sum(rows[:low]), sum(rows[:high]))
+
     def key_at(self, row: int) -> bytes:
         """The stored key of a row by its number, in [0, row_count); for samples. One block read."""
         self._check_open()
