@@ -9,7 +9,7 @@ OUTER := $(PYTHON) -m pip --python $(BIN)/python
 PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/python -m pip) \
 	 install --quiet --disable-pip-version-check --no-compile
 
-.PHONY: serve test test-slow test-adapters test-benchmarks test-bucket test-upgrade \
+.PHONY: serve test test-slow test-adapters test-benchmarks test-bucket test-upgrade test-wear \
 	test-interpreted test-macos lint install build check-c bench peers wheels pages docs clean
 .DEFAULT_GOAL := install
 
@@ -60,8 +60,8 @@ serve: $(VENV)/.has-server,scripts
 
 # Tests start hundreds of processes, which must not compile Python's modules anew each time, also if
 # the environment forbids Python to keep them.
-test test-slow test-benchmarks test-bucket test-interpreted test-macos test-upgrade: export PYTHONDONTWRITEBYTECODE =
-test test-slow test-benchmarks test-bucket test-interpreted test-macos test-upgrade: export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
+test test-slow test-benchmarks test-bucket test-interpreted test-macos test-upgrade test-wear: export PYTHONDONTWRITEBYTECODE =
+test test-slow test-benchmarks test-bucket test-interpreted test-macos test-upgrade test-wear: export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
 
 # One test more runs at a time than there are processors, for tests wait for disks and processes.
 SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
@@ -71,7 +71,7 @@ test: MARKS := not slow
 test-slow: MARKS := slow
 test test-slow:
 	@$(MAKE) --no-print-directory --jobs=2 install
-	$(BIN)/python -m pytest $(SPREAD) $(patsubst %,--ignore=tests/%,adapters benchmarks bucket upgrade) \
+	$(BIN)/python -m pytest $(SPREAD) $(patsubst %,--ignore=tests/%,adapters benchmarks bucket upgrade wear) \
 	    $(or $(ARGS),-m '$(MARKS)')
 
 # What other projects ask of what plugs into them, asked of marram.adapters. These projects and their
@@ -91,6 +91,10 @@ test-adapters: $(ADAPTERS)/.made
 # Upgrades from the last release under load, and back: in some minutes. UPGRADE_FROM: a commit, or a checkout.
 test-upgrade: install
 	$(BIN)/python -m pytest -s tests/upgrade $(ARGS)
+
+# Months of use in fast motion: nothing grows, and nothing slows down. TEST_DEPTH=0.2 is the short form.
+test-wear: install
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python -m pytest -n 2 $(or $(ARGS),tests/wear)
 
 # Backups against SeaweedFS: docs/bucket.md done literally, and KILLS=200 kills. It takes 20 minutes.
 test-bucket: install $(VENV)/seaweedfs/bin/weed

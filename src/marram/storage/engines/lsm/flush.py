@@ -23,6 +23,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Sequence, Set
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from marram.compiled import state
@@ -180,18 +181,13 @@ class TableFile:
         self._references = BlobReferences()
         try:
             if blob is not None:
-                self._values = BlobWriter(env, directory, self._allocate_blob, store_id, options)
+                # A method would be a cycle, which keeps the memtables that the policy refers to.
+                allocate = partial(_allocate_blob, env, directory, blob)
+                self._values = BlobWriter(env, directory, allocate, store_id, options)
             self._writer = TableWriter(self._file, number, store_id, options)
         except BaseException:
             self._file.close()
             raise
-
-    def _allocate_blob(self) -> int:
-        """Allocate the blob's number, and remove any leftover file that has it."""
-        assert self._blob is not None
-        number = self._blob.allocate()
-        remove_tables(self.env, self._directory, [number])
-        return number
 
     def add(self, window: RowWindow) -> RowWindow:
         """Write the next rows; return them as the table has them, with pointers into the blob.
@@ -235,6 +231,13 @@ class TableFile:
         self._file.close()
         if self._values is not None:
             self._values.close()
+
+
+def _allocate_blob(env: Env, directory: str, blob: BlobPolicy) -> int:
+    """Allocate a blob's number, and remove any leftover file that has it."""
+    number = blob.allocate()
+    remove_tables(env, directory, [number])
+    return number
 
 
 def _separated(
