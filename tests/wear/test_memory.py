@@ -1,4 +1,4 @@
-"""Large buffers are freed when they are no longer needed, and never wait for the cycle collector."""
+"""Large buffers are freed with their last use, and never wait for the cycle collector."""
 
 from __future__ import annotations
 
