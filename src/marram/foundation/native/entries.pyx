@@ -6,8 +6,8 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memmove
 
-from marram.foundation.native.blocks cimport FEW_BLOCKS, (
-    given_up, is_shared, own_block, release_block, resized_block, share_block,
+from marram.foundation.native.blocks cimport (
+    FEW_BLOCKS, given_up, is_shared, own_block, release_block, resized_block, share_block,
 )
 from marram.foundation.native.bulks cimport Bulks, bulks_of
 from marram.foundation.native.entry cimport (

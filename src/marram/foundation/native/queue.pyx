@@ -9,8 +9,8 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset
 
-from marram.foundation.native.blocks cimport FEW_BLOCKS, (
-    given_up, own_block, release_block, resized_block, share_block,
+from marram.foundation.native.blocks cimport (
+    FEW_BLOCKS, given_up, own_block, release_block, resized_block, share_block,
 )
 from marram.foundation.native.bulks cimport Bulks, bulk_size, bulks_of, put_bulk
 from marram.foundation.native.pieces cimport byte, sized, write_u32
