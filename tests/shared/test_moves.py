@@ -33,15 +33,6 @@ ROOT = Path(__file__).parents[2]
 ENGINES = ("memory", "lsm")
 
 
-@pytest.fixture
-def data(tmp_path, monkeypatch):
-    """A directory whose owners hand the store back as soon as they may."""
-    monkeypatch.setattr(sharing, "HAND_BACK_S", 0.01)
-    monkeypatch.setattr(sharing, "_RARE_S", 0.0)
-    yield tmp_path / "data"
-    until(lambda: not owners(str(tmp_path / "data")))
-
-
 def shared(data, **options):
     return marram.open(data, shared=True, linger_s=LINGER_S, **options)
 
@@ -394,7 +385,7 @@ def test_a_child_that_is_forked_while_the_owner_starts_does_not_hold_the_move_up
 def test_visits_that_come_often_keep_the_store_at_the_owner(monkeypatch):
     now_s = iter([0, 60, 200, 5000])
     monkeypatch.setattr(type(posix_env()), "monotonic_ns", lambda _: next(now_s) * 10**9)
-    directory = sharing._Directory()
+    directory = sharing._Directory("data")
     waits_s = [directory.hand_back_s() for _ in range(4)]
     monkeypatch.undo()
     assert waits_s == [place.HAND_BACK_S, 120, 280, place.HAND_BACK_S]

@@ -100,7 +100,7 @@ def test_starting_an_owner_closes_no_descriptor_of_another_thread(
 
     monkeypatch.setattr(place, "start_detached", lambda *about: None)
     monkeypatch.setattr(place, "read_all", read_all)
-    place.OwnerConnector(str(tmp_path), {}, 1.0, 0)._start()
+    place.OwnerConnector(str(tmp_path), {}, 1.0, 0)._start({})
     for other in others:
         assert other.take()  # else: bad file descriptor
         other.close()

@@ -112,7 +112,7 @@ def _owner_target(directory: str, engine: str | None) -> Target:
     from marram.shared.place import OwnerConnector
 
     connector = OwnerConnector(directory, {}, _LINGER_S, 0)
-    connector.options = connector.running_options()  # in case it has to start the next owner
+    connector.options = connector.held_options()  # in case it has to start the next owner
     target = Target(directory, connector=connector)
     if engine is not None:
         with connect_to_owner(target) as owner:

@@ -464,7 +464,7 @@ def describe(sharing: Sharing, keyspace: int) -> str:
     if sharing.is_closed:
         state = "closed"
     else:
-        state = "with other processes" if sharing.store() is None else "alone"
+        state = "alone" if sharing.is_alone else "with other processes"
     return f"{sharing.name!r} keyspace {keyspace} {state}"
 
 

@@ -55,7 +55,7 @@ def keep(path: str, options: dict[str, Any], linger_s: float) -> None:
     with _lock, ExitStack() as unless_started:
         unless_started.callback(keeper.release)
         connection = unless_started.enter_context(keeper.connect())
-        keeper.adopt_options(options)
+        keeper.adopt_options()
         if path not in _keepers:
             keeper.start(_IdleConnection(connection))
             _keepers[path] = keeper
@@ -127,7 +127,7 @@ class Keeper(OwnerConnector):
             with closing(self._open_lock()) as lock:
                 # A process that has the lock is about to replace the socket.
                 if lock.take() and self._socket_inode() == self._inode:
-                    self._start_on(listener)
+                    self._start_on(listener, self._next_options())
                     return
         self.release()
         if not self._has_files():  # `rm -r` may be at work, and new files would make it fail
@@ -152,19 +152,19 @@ class Keeper(OwnerConnector):
         # An owner on the kept socket has reported READY. If it has ended since, a PING would hang.
         return self._listener is not None or super()._is_answered(sock)
 
-    def _start(self) -> None:
+    def _start(self, options: dict[str, Any]) -> None:
         self.release()
         self._listener = self._listen()
         self._inode = self._socket_inode()
-        self._start_on(self._listener)
+        self._start_on(self._listener, options)
 
-    def _start_on(self, listener: Descriptor) -> None:
+    def _start_on(self, listener: Descriptor, options: dict[str, Any]) -> None:
         """Start an owner on the kept socket, or release that. Needs owner.lock."""
         try:
             self._pipe.close()
             self._owner_ended, alive = self._pipe.enter_context(pipe())
             with alive, pipe() as (status, tells):
-                launch_owner(self.name, listener, tells, self.linger_s, self.options, {}, alive)
+                launch_owner(self.name, listener, tells, self.linger_s, options, {}, alive)
                 tells.close()
                 wait_until_ready(self.name, status)
         except BaseException:

@@ -40,6 +40,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.kernel import FileWatch
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import Descriptor, LockFile, pipe
 from marram.shared.place import (
     ALONE,
@@ -76,6 +77,8 @@ def needs_checkpoint(store: Store) -> bool:
 class Users(Protocol):
     """The handles of this process on the directory."""
 
+    presence: Presence
+
     def is_used(self) -> bool:
         """Whether there is one left."""
         ...
@@ -100,7 +103,7 @@ class LocalOwner:
         self._directory = store.directory
         # Resolved now, because a symbolic link in the path may point elsewhere by the end.
         self._socket_path = f"{os.path.realpath(store.directory)}/{OWNER_SOCKET}"
-        self._options = {**asdict(store.options), "engine": store.engine.name}
+        self.options = {**asdict(store.options), "engine": store.engine.name}
         self._listener = listener
         self._linger_s = linger_s
         self._users = users
@@ -109,7 +112,7 @@ class LocalOwner:
         store.set_address(f"resp=unix:{store.directory}/{OWNER_SOCKET}")
         with ExitStack() as opened:
             self._info = opened.enter_context(closing(LockFile(f"{store.directory}/{OWNER_LOCK}")))
-            self._info.write(encode_info({**self._options, ALONE: posix_env().pid()}))
+            self._info.write(encode_info({**self.options, ALONE: posix_env().pid()}))
             self._ended, self._end_pipe = opened.enter_context(pipe())
             posix_env().start("marram-share", self._watch)
             self._opened = opened.pop_all()
@@ -130,7 +133,7 @@ class LocalOwner:
             if store.failure is not None or not (
                 self._users.is_used() and self._info.is_as_written()
             ):
-                self._hand_over()
+                self.give_up()
 
     def at_exit(self) -> None:
         """The process is ending with the store open: sync it, and leave no socket behind."""
@@ -139,7 +142,11 @@ class LocalOwner:
                 self._remove_socket()
                 self.store.sync()
 
-    def _hand_over(self) -> None:
+    def give_up(self) -> None:
+        """Unlock the directory. Calls of the handles raise Moved, and find the store again."""
+        with self._lock, suppress(OSError):  # rule options-hold; check_options() is the fallback
+            if self.store is not None and self._users.is_used() and self._info.is_as_written():
+                self._users.presence.show()
         try:
             self._end(Store.hand_over)
         except (Error, OSError) as error:  # the directory is unlocked all the same
@@ -183,7 +190,7 @@ class LocalOwner:
                         return
                     ready = dict(poll.poll(_CHECK_MS))
         finally:
-            self._hand_over()  # after a bug here: no visitor would be let in any more
+            self.give_up()  # after a bug here: no visitor would be let in any more
             self._opened.close()
 
     def _let_visitors_in(self) -> None:
@@ -208,7 +215,7 @@ class LocalOwner:
                     return
                 arguments = {"waits_for": waits_for.fd, "hand_back_s": hand_back_s}
                 launch_owner(
-                    self._directory, self._listener, tells, self._linger_s, self._options,
+                    self._directory, self._listener, tells, self._linger_s, self.options,
                     arguments, waits_for,
                 )  # fmt: skip
                 self._has_successor = True
@@ -226,7 +233,7 @@ class LocalOwner:
             try:
                 with suppress(Locked):
                     lock.acquire(ticket, _CHECK_MS / 1000)
-                    self._hand_over()
+                    self.give_up()
             finally:
                 lock.give_back(ticket)
             self.check()

@@ -4,7 +4,7 @@ The process that has the store has three files in the directory:
 
     owner.sock   where it listens
     owner.lock   locked while an owner starts or exits; its text has the owner's options and version
-    owner.log    the log of a background owner
+    owner.log    the log of a background owner. Its clients hold a shared lock on it (presence.py)
 
 connect() first tries the socket. If no owner is there, it waits for owner.lock and tries again. If
 there is still none, it listens on a new owner.sock, starts an owner that inherits this socket, and
@@ -19,6 +19,10 @@ waits until that one is ready. The new socket replaces a dead one that a killed 
 * The newest version of marram owns the directory. A process that finds an older owner shuts it down
   and starts the next one, which the other clients do not notice. So an upgrade reaches the owner
   even if some process is always connected.
+* Rule options-hold: the options stay while any handle is open, also while no process has the store.
+  A process that finds no owner takes those in owner.lock if another process is present. A handle
+  may still meet other options: an earlier release has opened the store, or the directory was
+  replaced. It then logs a warning, and refuses a weaker durability than it was opened with.
 
 Not here: what the owner does (owner.py), and opening the store in this process (sharing.py).
 Threading: any thread; `options` is replaced, never changed in place.
@@ -46,6 +50,7 @@ from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.lock import stopped
 from marram.foundation.env.ownership import explain
 from marram.foundation.env.posix import stopped_owner
+from marram.foundation.env.presence import Presence, is_anyone_present
 from marram.foundation.env.processes import (
     Descriptor,
     LockFile,
@@ -57,7 +62,7 @@ from marram.foundation.env.processes import (
     read_all,
     start_detached,
 )
-from marram.foundation.options import Options
+from marram.foundation.options import DURABILITIES, Options
 from marram.storage.store.eviction import POLICIES
 from marram.version import __version__
 
@@ -78,6 +83,9 @@ VERSION: Final = "marram_version"
 ALONE: Final = "alone_pid"
 """The key in owner.lock of the pid of a program that has the store itself."""
 
+PROGRAMS: Final = "programs"
+"""The key in owner.lock that only `marram serve` writes: the options for the owner after it."""
+
 CANNOT_SHARE: Final = b"CANNOTSHARE"
 """The code of the error that such a program replies with if it cannot start an owner."""
 
@@ -96,6 +104,7 @@ LIMIT_S: Final = 60.0
 
 _LOOK_S: Final = 0.5  # how often a visitor that waits checks why
 _TRIES: Final = 50
+_GUARANTEES: Final = ("durability", "max_bytes", "eviction")
 _HOLDS_THE_GIL: Final = "it may be in C code that holds the GIL"
 _PING: Final = b"*1\r\n$4\r\nPING\r\n"
 _SHUTDOWN: Final = b"*1\r\n$8\r\nSHUTDOWN\r\n"
@@ -120,7 +129,10 @@ class OwnerConnector:
         self.options: dict[str, Any] = options
         self.linger_s = linger_s
         self.near_bytes = near_bytes
+        self.presence = Presence(f"{directory}/{OWNER_LOG}")
         self._version = _version_numbers(__version__)
+        self._given = options
+        self._agreed: dict[str, Any] | None = None  # the store's options; None before adopt_options
 
     def connect(self) -> socket.socket:
         """Return a connection to the owner; start one if there is none.
@@ -138,6 +150,9 @@ class OwnerConnector:
                 continue
             with _closed_on_error(found):
                 if self._is_answered(found):
+                    if self._agreed is not None:
+                        self.check_options(self._owner_info())
+                        self.presence.show()
                     return found
             found.close()
         raise ConnectionLost(f"the owner of {self.name} closes every connection; see {OWNER_LOG}")
@@ -153,14 +168,15 @@ class OwnerConnector:
         lock = self._open_lock()
         try:
             lock.wait()
+            options = self._next_options()
             found = self._try_connect()  # another process may have started one meanwhile
             if found is not None:
                 with _closed_on_error(found):
                     if self._is_outdated():
-                        self.options = {**self.options, **self.running_options()}
+                        options = {**options, **self.running_options()}
                         found = None if _shut_down(found) else found
             if found is None:
-                self._start()
+                self._start(options)
                 self._version = self._owner_version()  # the installed version may not be ours
                 found = self._try_connect()
         finally:
@@ -219,23 +235,68 @@ class OwnerConnector:
 
     def running_options(self) -> dict[str, Any]:
         """Return the running owner's options, without those that this version doesn't know."""
-        known = {field.name for field in fields(Options)}
-        return {name: value for name, value in self._owner_info().items() if name in known}
+        return _options_in(self._owner_info())
 
-    def adopt_options(self, given: dict[str, Any]) -> None:
-        """Take the running store's options, so that the next owner gets them too.
+    def adopt_options(self) -> None:
+        """After the first connect(): take the store's options, and keep them for the next owner.
 
-        Raises InvalidArgument if one of `given` differs.
+        Raises InvalidArgument if one that was given differs.
         """
-        running = self.running_options()
-        for name, value in given.items():
+        self._adopt(self._owner_info())
+        self.presence.show()
+
+    def check_options(self, info: dict[str, Any]) -> None:
+        """Compare a store's options with the adopted ones. info: as in owner.lock.
+
+        Raises InvalidArgument for a weaker durability than was given, unless an operator chose it.
+        """
+        agreed, running = self._agreed, _options_in(info)
+        if agreed is None or not running:
+            return
+        if self.refuses(info):
+            raise InvalidArgument(
+                f"{self.name} was opened again with durability={running['durability']!r}, and this "
+                f"handle needs {self._given['durability']!r}: close the other handles, or open "
+                "this one again without `durability`"
+            )
+        changes = [
+            f"{name}={running[name]!r} instead of {agreed[name]!r}"
+            for name in sorted({*self._given, *_GUARANTEES} & agreed.keys() & running.keys())
+            if running[name] != agreed[name]
+        ]
+        if changes:
+            _logger.warning("%s is now shared with %s", self.name, ", ".join(changes))
+        self._agreed = running
+
+    def refuses(self, info: dict[str, Any]) -> bool:
+        """Whether check_options() raises."""
+        wanted = self._given.get("durability")
+        weaker = DURABILITIES[DURABILITIES.index(wanted) + 1 :] if wanted else ()
+        return info.get("durability") in weaker and PROGRAMS not in info
+
+    def _adopt(self, info: dict[str, Any]) -> None:
+        running = _options_in(info)
+        for name, value in self._given.items():
             present = running.get(name)
             if present is not None and present != value:
                 raise InvalidArgument(
                     f"{self.name} is shared with {name}={present!r} now, not {value!r}: "
                     "leave it out, or open the store after all other processes have closed it"
                 )
-        self.options = {**given, **running}
+        self.options = {**_options_in(info.get(PROGRAMS, info)), **self._given}
+        self._agreed = running
+
+    def held_options(self) -> dict[str, Any]:
+        """Return the options that the programs have agreed on, as far as owner.lock has them."""
+        info = self._owner_info()
+        return _options_in(info.get(PROGRAMS, info))
+
+    def _next_options(self) -> dict[str, Any]:
+        """Return the options to open the store with (rule options-hold). Needs owner.lock."""
+        is_member = self._agreed is not None and self.presence.is_shown
+        if is_member or not is_anyone_present(f"{self.name}/{OWNER_LOG}"):
+            return self.options
+        return {**self.options, **self.held_options()}
 
     def _is_outdated(self) -> bool:
         """Whether the owner is older than one that this process would start."""
@@ -297,10 +358,10 @@ class OwnerConnector:
                 "read_only=True instead, which needs no owner"
             ) from error
 
-    def _start(self) -> None:
+    def _start(self, options: dict[str, Any]) -> None:
         """Start an owner, and return when it is ready or raise its error. Needs owner.lock."""
         with self._listen() as listener, pipe() as (read_end, write_end):
-            launch_owner(self.name, listener, write_end, self.linger_s, self.options, {})
+            launch_owner(self.name, listener, write_end, self.linger_s, options, {})
             # Close our copies, so that the pipe and the socket are closed if the owner dies.
             write_end.close()
             listener.close()
@@ -348,6 +409,11 @@ def wait_until_ready(directory: str, status: Descriptor) -> None:
 def encode_info(info: dict[str, Any]) -> bytes:
     """Return the text of owner.lock: an owner's options, and this version."""
     return json.dumps({**info, VERSION: __version__}).encode()
+
+
+def _options_in(info: dict[str, Any]) -> dict[str, Any]:
+    known = {field.name for field in fields(Options)}
+    return {name: value for name, value in info.items() if name in known}
 
 
 @contextmanager

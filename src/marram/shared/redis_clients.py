@@ -35,20 +35,16 @@ _RETRIES: Final = 3
 class _Connector(OwnerConnector):
     """Connects the connections of one pool. It can be pickled with the pool's arguments."""
 
-    _has_adopted = False
-
     def connect(self) -> socket.socket:
         """See OwnerConnector. Raises only OSError, which redis-py turns into its own error."""
-        given = self.options
         try:
             sock = super().connect()
-            if not self._has_adopted:
+            if self._agreed is None:
                 try:
-                    self.adopt_options(given)
+                    self.adopt_options()
                 except Error:
                     sock.close()
                     raise
-                self._has_adopted = True
         except Error as error:
             raise ConnectionError(str(error)) from error
         return sock
@@ -101,6 +97,7 @@ class _OnDirectory:
     _connection_class: ClassVar[type]
     _retry_class: ClassVar[type]
     _arguments: tuple[Any, ...] = ()  # of create()
+    _connector: _Connector | None = None  # None if the client only borrows a pool
 
     @classmethod
     def create(
@@ -118,13 +115,18 @@ class _OnDirectory:
         client: Any = cls(**chosen)
         pool = client.connection_pool
         pool.connection_class = cls._connection_class
-        pool.connection_kwargs["connector"] = _Connector(path, store, linger_s, 0)
+        connector = pool.connection_kwargs["connector"] = _Connector(path, store, linger_s, 0)
         if options.get("single_connection_client"):
             client.auto_close_connection_pool = False
             client = client.client()
             client.auto_close_connection_pool = True
-        client._arguments = path, store, linger_s, options
+        client._arguments, client._connector = (path, store, linger_s, options), connector
         return client  # type: ignore[no-any-return]
+
+    def _leave(self) -> None:
+        """Stop holding the store's options, until the next connection."""
+        if self._connector is not None:
+            self._connector.presence.end()
 
     def __reduce__(self) -> str | tuple[Any, ...]:
         if not self._arguments:
@@ -138,9 +140,19 @@ class DirectoryRedis(_OnDirectory, redis.Redis):
     _connection_class = DirectoryConnection
     _retry_class = redis.retry.Retry
 
+    def close(self) -> None:
+        """See redis-py."""
+        self._leave()
+        super().close()
+
 
 class AsyncDirectoryRedis(_OnDirectory, redis.asyncio.Redis):  # type: ignore[misc]
     """What marram.redis_async() returns."""
 
     _connection_class = AsyncDirectoryConnection
     _retry_class = redis.asyncio.retry.Retry
+
+    async def aclose(self, close_connection_pool: bool | None = None) -> None:
+        """See redis-py."""
+        self._leave()
+        await super().aclose(close_connection_pool)

@@ -25,12 +25,13 @@ import socket
 import threading
 from contextlib import suppress
 from typing import Any, Final, Protocol
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary, ref
 
 from marram.api.embedded.db import open_db
 from marram.errors import Closed, Locked, Moved, Unsupported
 from marram.foundation.env import posix_env
-from marram.foundation.env.layout import OWNER_SOCKET
+from marram.foundation.env.layout import OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.presence import Presence
 from marram.foundation.options import Options, options_from
 from marram.shared.local_owner import LocalOwner
 from marram.shared.place import HAND_BACK_S, SHARING_LIBRARY, OwnerConnector
@@ -43,10 +44,11 @@ _RARE_S: Final = 600.0  # visits that are further apart than this are worth thei
 class _Directory:
     """What the handles of this process on one directory have in common."""
 
-    def __init__(self) -> None:
+    def __init__(self, path: str) -> None:
         self.lock = threading.RLock()  # held while the store is looked for, opened or closed
         self.owner: LocalOwner | None = None  # the last one that this process was
         self.sharings: WeakSet[Sharing] = WeakSet()  # the open ones
+        self.presence = Presence(f"{path}/{OWNER_LOG}")  # shown unless this process has the store
         self.opened_ns = 0  # when it became that
         self._handed_over_ns: int | None = None
 
@@ -59,6 +61,19 @@ class _Directory:
     def is_used(self) -> bool:
         """Whether a handle is left that was neither closed nor garbage collected."""
         return bool(self.sharings)
+
+    def close_if_unused(self) -> None:
+        """Close the store unless a handle is left that can use it. Needs the lock."""
+        owner = self.owner
+        try:
+            if not self.is_used():
+                if owner is not None:
+                    owner.close()
+            elif owner is not None and all(each.refuses(owner.options) for each in self.sharings):
+                owner.give_up()  # their next call opens it with their own options
+        finally:
+            if not self.is_used():
+                self.presence.end()
 
 
 _directories: WeakValueDictionary[str, _Directory] = WeakValueDictionary()  # by real path
@@ -87,7 +102,11 @@ class Sharing(OwnerConnector):
         self.limits: Options = options_from(options)
         self.is_closed = False
         self._was_client = False
-        self._directory = _directories.setdefault(os.path.realpath(directory), _Directory())
+        self._directory = _directories.setdefault(
+            os.path.realpath(directory), _Directory(directory)
+        )
+        self._checked: ref[LocalOwner] | None = None  # the last one whose options were checked
+        self.presence = self._directory.presence
         with self._directory.lock:
             self._directory.sharings.add(self)
 
@@ -96,18 +115,31 @@ class Sharing(OwnerConnector):
 
         Raises InvalidArgument if an option that was given differs from the store's.
         """
-        given = self.options
-        with suppress(Moved):
+        try:
             self.connect().close()
-        self.adopt_options(given)
+        except Moved:
+            self._adopt(self._owner_info())
+        else:
+            self.adopt_options()
         self.limits = options_from(self.options)
 
     def store(self) -> Store | None:
-        """Return the store if this process has it. Raises Closed."""
+        """Return the store if this process has it. Raises Closed, and as check_options() does."""
         if self.is_closed:
             raise Closed("the store is closed")
         owner = self._directory.owner
-        return None if owner is None else owner.store
+        if owner is None or (store := owner.store) is None:
+            return None
+        if self._checked is None or self._checked() is not owner:
+            self.check_options(owner.options)
+            self._checked = ref(owner)
+        return store
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether this process has the store."""
+        owner = self._directory.owner
+        return owner is not None and owner.store is not None
 
     def check_moved(self, error: Closed, used: Store | None) -> None:
         """Return if a call that raised `error` can be repeated on the other side; else raise.
@@ -131,8 +163,7 @@ class Sharing(OwnerConnector):
                 for handle in list(self.handles):
                     handle._forget_store()
                 directory.sharings.discard(self)
-                if directory.owner is not None and not directory.is_used():
-                    directory.owner.close()
+                directory.close_if_unused()
 
     def local_stats(self, store: Store) -> dict[str, Any]:
         """Return the statistics of this process's store, with the sections that an owner's have."""
@@ -152,7 +183,8 @@ class Sharing(OwnerConnector):
         }  # fmt: skip
 
     def __reduce__(self) -> Any:
-        return Sharing, (self.name, self.options, self.linger_s, self.near_bytes)
+        arguments = self.name, self.options, self.linger_s, self.near_bytes
+        return Sharing, arguments, {"_given": self._given, "_agreed": self._agreed}
 
     # -- as a connector --------------------------------------------------------------------------
 
@@ -167,27 +199,28 @@ class Sharing(OwnerConnector):
             self._was_client = True
             return found
 
-    def _start(self) -> None:
+    def _start(self, options: dict[str, Any]) -> None:
         """Open the store here and raise Moved; or start a background owner, if that is better."""
         if self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}"):
             # The owner was killed. Its other clients are about to come, and opening the store here
             # would only make them wait for two recoveries.
             with suppress(Unsupported):
-                return super()._start()
+                return super()._start(options)
         try:
-            self._open_here()
+            self._open_here(options)
         except Locked:
             # A holder that cannot be reached, or one that does not share. An owner waits for the
             # first kind to end, and reports the second.
-            return super()._start()
+            return super()._start(options)
         raise Moved("the store is in this process")
 
-    def _open_here(self) -> None:
+    def _open_here(self, options: dict[str, Any]) -> None:
         listener = self._listen()  # first: other processes wait in its queue during the recovery
         try:
-            db = open_db(self.name, **self.options)
+            db = open_db(self.name, **options)
             try:
                 directory = self._directory
+                directory.presence.end()
                 directory.opened_ns = posix_env().monotonic_ns()
                 directory.owner = LocalOwner(db.store, listener, self.linger_s, directory)
             except BaseException:

@@ -32,8 +32,9 @@ from typing import Any, Final
 
 from marram.errors import ConnectionLost, Locked
 from marram.foundation.env import posix_env
-from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
+from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.lock import DirectoryLock, is_shared
+from marram.foundation.env.presence import is_anyone_present
 from marram.foundation.env.processes import LockFile, listen, reach
 from marram.foundation.options import Options
 from marram.foundation.protocol.resp_client import encode_command
@@ -43,7 +44,7 @@ from marram.server.config import OPTIONS, ServerConfig
 from marram.server.logs import event
 from marram.server.reload import Reloader
 from marram.shared.owner import is_unreachable, watching_lock
-from marram.shared.place import OwnerConnector
+from marram.shared.place import PROGRAMS, OwnerConnector
 
 _logger = logging.getLogger("marram.server")
 
@@ -90,6 +91,7 @@ class _Start:
         self._given = systemd.listeners(posix_env(), os.environ)
         self._refusal = ""  # set if the owner would not shut down
         self._has_waited = False
+        self._programs: dict[str, Any] = {}  # their options, once it has shut their owner down
 
     async def run(self) -> int:
         """Start the server, and run it until it is asked to stop; return the exit code."""
@@ -114,7 +116,7 @@ class _Start:
                 config = self._shut_owner_down(lock)
                 successor = None if config is None else _Successor(config, self._given)
                 if successor is not None:
-                    await successor.start()
+                    await successor.start(self._programs)
             finally:
                 lock.close()
             if successor is not None:
@@ -144,7 +146,7 @@ class _Start:
         Returns None if the owner has changed meanwhile, or refuses.
         """
         connector = OwnerConnector(self._directory, {}, _LINGER_S, 0)
-        connector.options = connector.running_options()
+        connector.options = connector.held_options()
         try:
             owner = connector.connect()
         except ConnectionLost:
@@ -158,7 +160,8 @@ class _Start:
             if not _ask(owner, b"PING"):
                 return None
             _raise_if_server(self._directory, _holder(self._directory))
-            config = self._with_options_of_programs(connector.running_options())
+            self._programs = connector.running_options()
+            config = self._with_options_of_programs(self._programs)
             if _ask(owner, b"SHUTDOWN"):
                 self._refusal = "their owner refuses SHUTDOWN"
                 return None
@@ -191,7 +194,7 @@ class _Successor:
         self._server: Server
         self._lock: LockFile
 
-    async def start(self) -> None:
+    async def start(self, programs: dict[str, Any]) -> None:
         """Listen, open the store, and write its options for the programs. Needs owner.lock."""
         with listen(self._directory, OWNER_SOCKET) as descriptor:
             listener = socket.fromfd(descriptor.fd, socket.AF_UNIX, socket.SOCK_STREAM)
@@ -199,7 +202,7 @@ class _Successor:
             await self._start(listener)
         options = {**asdict(self._server.store.options), "engine": self._server.store.engine.name}
         self._lock = LockFile(f"{self._directory}/{OWNER_LOCK}")
-        self._lock.write(json.dumps(options).encode())
+        self._lock.write(json.dumps({**options, PROGRAMS: programs or options}).encode())
 
     async def run(self, options: Reloader) -> int:
         """Serve until a stop is requested, then stop; return the exit code."""
@@ -278,6 +281,8 @@ def _is_shared_now(directory: str) -> bool:
         _raise_if_server(directory, holder)
         if holder is not None and holder.owner_address:
             return is_shared(holder.owner_address)
+        if holder is None and is_anyone_present(f"{directory}/{OWNER_LOG}"):
+            return True  # their handles are idle, and their owner has exited
         # Last, because a connection makes a program that is alone start an owner.
         listener = reach(directory, OWNER_SOCKET)
         if listener is not None:

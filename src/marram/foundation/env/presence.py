@@ -1,0 +1,84 @@
+"""Shows whether any process is still present: each one holds a shared flock() on the same file.
+
+The kernel drops the lock however a process ends, so nothing has to be cleaned up.
+
+Threading: any thread. A forked child shares its parent's lock until the parent releases it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from contextlib import suppress
+
+from marram.foundation.env.ownership import open_file
+
+_FLAGS = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
+
+
+class _Hold:
+    """A shared lock, which ends with this object."""
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._pid = os.getpid()
+        self._status = os.fstat(fd)
+        fcntl.flock(fd, fcntl.LOCK_SH)  # is_anyone_present() delays this by two system calls
+
+    def is_on(self, path: str) -> bool:
+        """Whether this process has taken it, on the file that is at `path` now."""
+        with suppress(OSError):
+            return self._pid == os.getpid() and os.path.samestat(os.stat(path), self._status)
+        return False
+
+    def __del__(self) -> None:
+        # A daemon may have closed all descriptors. At the interpreter's exit, modules may be gone.
+        try:
+            if os.path.samestat(os.fstat(self._fd), self._status):
+                if self._pid == os.getpid():
+                    fcntl.flock(self._fd, fcntl.LOCK_UN)
+                os.close(self._fd)
+        except (OSError, AttributeError):
+            pass
+
+
+class Presence:
+    """This process's presence. It ends when it is garbage collected; a copy is not present."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._hold: _Hold | None = None
+
+    @property
+    def is_shown(self) -> bool:
+        """Whether other processes see it."""
+        hold = self._hold
+        return hold is not None and hold.is_on(self._path)
+
+    def show(self) -> None:
+        """Be present; idempotent. The file is created if it is missing. Raises OSError."""
+        if not self.is_shown:
+            self._hold = _Hold(open_file(self._path, _FLAGS | os.O_CREAT))
+
+    def end(self) -> None:
+        """Be present no longer; idempotent."""
+        self._hold = None
+
+    def __reduce__(self) -> tuple[type[Presence], tuple[str]]:
+        return Presence, (self._path,)
+
+
+def is_anyone_present(path: str) -> bool:
+    """Whether any process is present, this one included. Two calls must not overlap."""
+    try:
+        fd = os.open(path, _FLAGS)
+    except OSError:
+        return False
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_UN)  # a child that was forked just now has a copy
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(fd)
+    return False
