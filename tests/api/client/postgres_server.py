@@ -6,11 +6,14 @@ Its programs are those in $POSTGRES_BIN, or on the PATH, or the newest that Debi
 from __future__ import annotations
 
 import itertools
+import os
+import shutil
 import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +21,7 @@ import psycopg
 
 from marram.cli.prove.others import create_postgres, postgres_programs
 from marram.errors import Unsupported
+from tests.ports import free_port
 
 _DEADLINE_S = 60
 
@@ -62,13 +66,41 @@ class Postgres:
             command += ["-c", setting]
         with (self._directory / "log").open("ab") as log:
             self._process = subprocess.Popen(command, stdout=log, stderr=log, **self._how)
+        self._wait_until_open(self._process, self.session)
+
+    @contextmanager
+    def pooler(self, mode: str) -> Iterator[str]:
+        """Run PgBouncer in front of it, in this pool mode. Yields its URL."""
+        program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+        if program is None:
+            import pytest
+
+            pytest.skip("there is no pgbouncer on this machine")
+        port, settings = free_port(), self._directory / f"pooler-{mode}.ini"
+        settings.write_text(
+            f"[databases]\npostgres = host={self._directory} port={self._port} user=marram\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
+            f"auth_type = any\npool_mode = {mode}\n"
+            f"default_pool_size = {2 if mode == 'transaction' else 50}\n"
+        )
+        url = f"postgresql://marram@127.0.0.1:{port}/postgres"
+        with (self._directory / "log").open("ab") as log:
+            process = subprocess.Popen([program, settings], stdout=log, stderr=log, **self._how)
+        try:
+            self._wait_until_open(process, partial(psycopg.connect, url))
+            yield url
+        finally:
+            process.kill()
+            process.wait()
+
+    def _wait_until_open(self, process: subprocess.Popen[bytes], connect: Any) -> None:
         for _ in range(_DEADLINE_S * 50):
-            with suppress(psycopg.OperationalError), self.session():
+            with suppress(psycopg.OperationalError), connect():
                 return
             with suppress(subprocess.TimeoutExpired):
-                self._process.wait(0.02)
+                process.wait(0.02)
                 break
-        raise RuntimeError(f"PostgreSQL does not start: {(self._directory / 'log').read_text()}")
+        raise RuntimeError(f"the server does not start: {(self._directory / 'log').read_text()}")
 
     def kill(self) -> None:
         """End all its processes at once, without a checkpoint: the next start is crash recovery."""

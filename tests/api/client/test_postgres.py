@@ -194,7 +194,9 @@ def test_a_feed_misses_nothing_of_concurrent_writers(url, sql, monkeypatch, way)
     monkeypatch.setattr(postgres_group, "_SMALL_BYTES", 0)  # each writer has its own transaction
     if "read" in way:  # as on YugabyteDB, which has either level
         monkeypatch.setattr(postgres_sql, "VERSION", "SELECT 'PostgreSQL 15-YB-2'::text")
-        monkeypatch.setitem(postgres_connection._SETTINGS, "default_transaction_isolation", way)
+        monkeypatch.setitem(
+            postgres_connection._SESSION_SETTINGS, "default_transaction_isolation", way
+        )
         sql.execute(postgres_sql.LOCK.replace("_xact", ""))  # no commit may wait for this
     listen = "off" if way == "poll" else "on"
     db = marram.connect(f"{url}&listen={listen}", timeout=DEADLINE_S, max_connections=3)

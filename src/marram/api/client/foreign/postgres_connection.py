@@ -4,6 +4,10 @@ psycopg connects; statements then go through its wrapper of libpq, which never b
 serves threads and event loops. The statements of one run() are sent together, and are one
 transaction: it takes one round trip, and no lock is held while the server waits for the client.
 
+Behind a pooler each transaction may run in another session, which other programs use too. So a
+connection that is not known to have a session of its own leaves nothing there: it prepares no
+statement, and makes its settings for each transaction. Every statement names the store's schema.
+
 Not here: which connection a call gets, and retries (postgres_pool.py).
 Threading: a connection is used by one thread or task at a time.
 """
@@ -44,8 +48,6 @@ DECODED_ROWS: Final = 256
 _HAS_CHUNKS: Final = psycopg.capabilities.has_stream_chunked()  # from libpq 17 on
 
 _SETTINGS: Final = {
-    # Stricter levels are correct too, but a commit that waited for the lock must start again.
-    "default_transaction_isolation": "read committed",
     # Every statement is written for an index. A plan is kept, and must still fit when a table that
     # was empty has grown.
     "plan_cache_mode": "force_generic_plan",
@@ -55,12 +57,17 @@ _SETTINGS: Final = {
     "enable_mergejoin": "off",
     "max_parallel_workers_per_gather": "0",
     "jit": "off",
+}
+"""Settings for PostgreSQL, and for YugabyteDB, which has its planner."""
+_SESSION_SETTINGS: Final = {
+    # At a stricter level a commit would not see the commits that it has waited for.
+    "default_transaction_isolation": "read committed",
     # A client whose machine fails while it sends a large commit holds the lock until then.
     "tcp_keepalives_idle": "10",
     "tcp_keepalives_interval": "2",
     "tcp_keepalives_count": "3",
 }
-"""Settings of the session, for PostgreSQL and for YugabyteDB, which has its planner."""
+"""Further settings for those two, where the connection has a session of its own."""
 _COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}
 """A commit both puts and deletes in marram_keys. That is safe there, as no row is changed twice."""
 
@@ -69,7 +76,7 @@ _CREATE_TRIES: Final = 10
 _EPOCHS: Final = 2**31
 
 _RETRIED: Final = ("40001", "40P01")  # serialization failure, deadlock
-_CREATED_MEANWHILE: Final = ("23505", "42P06", "42P07", "42710", *_RETRIED)
+_CREATED_MEANWHILE: Final = ("23502", "23505", "42P06", "42P07", "42710", *_RETRIED)
 _IN_DOUBT: Final = ("08", "40003", "57P", "58", "XX")
 _REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba", "permission")
 
@@ -119,7 +126,7 @@ _decoder: Final = _Decoder()
 
 
 class Connection:
-    """A session whose search path is the store's schema."""
+    """A connection to the server, or to a pooler, for the store in one schema."""
 
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
         """Connect, and create or migrate the tables. This blocks.
@@ -131,12 +138,16 @@ class Connection:
         self._libpq = self._session.pgconn
         self._socket = Readiness(self._libpq.socket)
         self._prepared: dict[str, bytes] = {}
+        self._schema = target.schema
+        self._begin: list[Statement] = [(sql.BEGIN, ())]  # of a transaction without a session
+        self.has_session: bool = False
+        """Whether the server's session is this connection's alone: no pooler is in between."""
         self.version: str = ""
         self.is_distributed: bool = True
         """Whether this is CockroachDB or YugabyteDB: without LISTEN and advisory locks."""
         try:
             self._libpq.enter_pipeline_mode()
-            block_on(self._set_up(target, timeout_s))
+            block_on(self._set_up(timeout_s))
         except BaseException as error:
             self.close()
             if isinstance(error, Refused):
@@ -151,6 +162,9 @@ class Connection:
         """
         libpq, prepared = self._libpq, self._prepared
         try:
+            if not self.has_session:
+                results = await self._run_without_session(statements)
+                return results if make is None else rows_of(results[0], make)
             for text, _ in statements:
                 if text not in prepared:
                     await self._prepare(text)
@@ -182,12 +196,27 @@ class Connection:
         """Close the connection; idempotent."""
         self._session.close()
 
+    async def _run_without_session(self, statements: Sequence[Statement]) -> list[Any]:
+        libpq = self._libpq
+        for text, parameters in (*self._begin, *statements, ("COMMIT", ())):
+            libpq.send_query_params(self._sent(text), parameters, None, [1] * len(parameters), 1)
+        try:
+            return (await self._results())[len(self._begin) : -1]
+        except Refused:
+            if libpq.transaction_status != pq.TransactionStatus.IDLE:
+                libpq.send_query_params(b"ROLLBACK", ())
+                await self._results()
+            raise
+
     async def _prepare(self, text: str) -> None:
         name = b"marram%d" % len(self._prepared)
-        sent = sql.ROW_LOCK if self.is_distributed and text == sql.LOCK else text
-        self._libpq.send_prepare(name, sent.encode())
+        self._libpq.send_prepare(name, self._sent(text))
         await self._results()
         self._prepared[text] = name
+
+    def _sent(self, text: str) -> bytes:
+        is_row_lock = self.is_distributed and text == sql.LOCK
+        return sql.in_schema(sql.ROW_LOCK if is_row_lock else text, self._schema)
 
     async def _results(self, make: Make | None = None) -> list[Any]:
         """End the transaction, and wait for the results of what was sent."""
@@ -226,29 +255,32 @@ class Connection:
     async def _rows(self, text: str, *parameters: bytes) -> list[Any]:
         return rows_of((await self.run([(text, parameters)]))[0])
 
-    async def _set_up(self, target: PostgresTarget, timeout_s: float | None) -> None:
+    async def _set_up(self, timeout_s: float | None) -> None:
         ((self.version,),) = await self._rows(sql.VERSION)
         is_yugabyte, is_cockroach = "-YB-" in self.version, "CockroachDB" in self.version
         self.is_distributed = is_yugabyte or is_cockroach
         timeout_ms = min(ceil(1000 * (timeout_s or 0)), 2**31 - 1)
-        settings = {"search_path": f'"{target.schema}"', "statement_timeout": str(timeout_ms)}
+        settings = {"search_path": f'"{self._schema}"', "statement_timeout": str(timeout_ms)}
         settings |= _COCKROACH_SETTINGS if is_cockroach else _SETTINGS
-        await self.run([(sql.SET, (k.encode(), v.encode())) for k, v in settings.items()])
+        self._begin.append(sql.setting(settings, is_local=True))
         for left in reversed(range(_CREATE_TRIES)):
             try:
-                await self._migrate(target.schema, " ASC" if is_yugabyte else "")
-                return
+                await self._migrate(" ASC" if is_yugabyte else "")
+                break
             except Refused as refused:
                 # IF NOT EXISTS does not wait for another session that creates the same.
                 if not left or refused.state not in _CREATED_MEANWHILE:
                     raise
-                if self._libpq.transaction_status != pq.TransactionStatus.IDLE:
-                    await self._rows("ROLLBACK")
+        # A pooler answers the login itself, with a process id that it has made up.
+        if await self._rows(sql.PROCESS_ID) == [(self._libpq.backend_pid,)]:
+            settings |= {} if is_cockroach else _SESSION_SETTINGS
+            await self.run([sql.setting(settings, is_local=False)])
+            self.has_session = True
 
-    async def _migrate(self, schema: str, ascending: str) -> None:
+    async def _migrate(self, ascending: str) -> None:
         """Bring the tables to this release's layout. If they have it, this only reads."""
-        newest = len(sql.MIGRATIONS)
-        if not await self._rows(sql.HAS_HEAD, schema.encode()):
+        schema, newest = self._schema, len(sql.MIGRATIONS)
+        if not await self._rows(sql.HAS_HEAD, schema.encode(), b"marram_head"):
             if not await self._rows(sql.HAS_SCHEMA, schema.encode()):
                 await self._rows(f'CREATE SCHEMA IF NOT EXISTS "{schema}"')
             await self._rows(sql.CREATE_HEAD)
@@ -256,18 +288,15 @@ class Connection:
             return
         epoch = 1 + int.from_bytes(posix_env().random_bytes(4), "big") % (_EPOCHS - 1)
         await self._rows(sql.INSERT_HEAD, sql.bigint(epoch))
-        await self._rows("BEGIN")
-        ((layout,),) = await self._rows(f"{sql.LAYOUT} FOR UPDATE")
-        if layout > newest:
+        ((found,),) = await self._rows(sql.LAYOUT)
+        if found > newest:
             raise UnsupportedFormat(
-                f"the schema {schema} has layout {layout}, and this release knows only {newest}; "
+                f"the schema {schema} has layout {found}, and this release knows only {newest}; "
                 "upgrade marram"
             )
-        for migration in sql.MIGRATIONS[layout:]:
-            for text in migration:
-                await self._rows(text.format(ascending=ascending))
-        await self._rows(sql.SET_LAYOUT, sql.bigint(newest))
-        await self._rows("COMMIT")
+        for layout in range(found, newest):
+            steps = [(text.format(ascending=ascending), ()) for text in sql.MIGRATIONS[layout]]
+            await self.run([(sql.RAISE_LAYOUT, [sql.bigint(layout)]), *steps])
 
 
 def rows_of(result: PGresult, make: Make = tuple) -> list[Any]:

@@ -53,8 +53,9 @@ class Listener:
 
     @property
     def is_possible(self) -> bool:
-        """Whether the server has LISTEN, and the URL allows it."""
-        return self._pool.target.listens and not self._pool.is_distributed
+        """Whether the server has LISTEN, no pooler is in between, and the URL allows it."""
+        pool = self._pool
+        return pool.target.listens and pool.has_sessions and not pool.is_distributed
 
     @contextmanager
     def alarm(self) -> Iterator[Future[None]]:
@@ -83,6 +84,8 @@ class Listener:
         listen = f'LISTEN "{pool.target.schema}"'
         try:
             with suppress(Error, Refused), closing(pool.connect()) as connection:
+                if not connection.has_session:  # the URL's host leads to a pooler now
+                    return
                 block_on(connection.run([(sql.LISTENING, ()), (listen, ())]))
                 self._wake()  # for the commits before LISTEN
                 while not pool.is_closed and now_ns() - self._used_ns < _LINGER_NS:

@@ -42,7 +42,8 @@ class Pool:
         self.version: str = ""
         """The server's version(), once a connection has been opened."""
         self.is_distributed: bool = True
-        """As Connection has it, once a connection has been opened."""
+        self.has_sessions: bool = False
+        """These two are as Connection has them, once a connection has been opened."""
         self._timeout_s = timeout_s
         self._current_pid = posix_env().pid
         self._start_empty()
@@ -82,6 +83,7 @@ class Pool:
         """Open a connection that the caller owns. This blocks."""
         connection = Connection(self.target, self._timeout_s)
         self.version, self.is_distributed = connection.version, connection.is_distributed
+        self.has_sessions = connection.has_session
         return connection
 
     def check_open(self) -> None:

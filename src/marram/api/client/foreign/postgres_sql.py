@@ -19,8 +19,9 @@ Threading: constants and pure functions.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from functools import cache
+import re
+from collections.abc import Collection, Mapping, Sequence
+from functools import cache, lru_cache
 from struct import Struct
 from typing import Final
 
@@ -74,12 +75,31 @@ CREATE INDEX IF NOT EXISTS marram_history_sequence ON marram_history (sequence A
 
 VERSION: Final = "SELECT version()"
 HAS_SCHEMA: Final = "SELECT 1 FROM pg_namespace WHERE nspname = $1::text"
-HAS_HEAD: Final = (
-    "SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = 'marram_head'"
-)
+HAS_HEAD: Final = "SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $2::text"
 LAYOUT: Final = "SELECT layout FROM marram_head WHERE id = 1"
-SET_LAYOUT: Final = "UPDATE marram_head SET layout = $1::bigint WHERE id = 1"
-SET: Final = "SELECT set_config($1::text, $2::text, false)"
+RAISE_LAYOUT: Final = (
+    "UPDATE marram_head SET layout = CASE WHEN layout = $1::bigint THEN layout + 1 END WHERE id = 1"
+)
+"""Go from the layout $1 to the next. It fails with 23502 if another session has done so."""
+
+# -- sessions --------------------------------------------------------------------------------------
+
+PROCESS_ID: Final = "SELECT pg_backend_pid()"
+BEGIN: Final = "BEGIN ISOLATION LEVEL READ COMMITTED"
+_TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history)\b')  # not a quoted schema's name
+
+
+@lru_cache(1024)
+def in_schema(text: str, schema: str) -> bytes:
+    """Return a statement as it is sent: for the tables of this schema, whatever the search path."""
+    return _TABLE.sub(rf'"{schema}".\g<0>', text).encode()
+
+
+def setting(settings: Mapping[str, str], *, is_local: bool) -> tuple[str, Sequence[bytes]]:
+    """Return the statement that makes these settings, for the transaction or for the session."""
+    calls = [f"set_config('{name}', '{value}', {is_local})" for name, value in settings.items()]
+    return f"SELECT {', '.join(calls)}", ()
+
 
 # -- parts -----------------------------------------------------------------------------------------
 
