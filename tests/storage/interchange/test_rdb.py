@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import struct
 
 import pytest
@@ -64,6 +65,14 @@ def test_a_value_comes_back(type_: int) -> None:
     for damaged in (payload[:-1], payload[:5], payload[:-8] + bytes(8), b"\xff" + payload[1:]):
         with pytest.raises(BadFooter):
             value_of(damaged)
+
+
+def test_a_stream_comes_back_however_far_apart_its_ids_are() -> None:
+    halves = [half.to_bytes(8, "big") for half in (0, 1, 2**63 - 1, 2**63, 2**64 - 1)]
+    ids = [ms + sequence for ms in halves for sequence in halves][1:]
+    for pair in itertools.combinations(ids, 2):
+        stream = made_by(STREAM, b"".join(step(ADD, [id_, b"f", b"v"]) for id_ in pair))
+        assert value_of(payload_of(STREAM, stream)) == (STREAM, stream)
 
 
 def test_deadlines_of_fields_come_back_in_a_version_that_knows_them() -> None:

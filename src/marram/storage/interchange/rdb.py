@@ -204,7 +204,12 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
         values: list[int | bytes] = [len(node), 0, 0, 0]
         for id_, *fields in node:
             its_ms, its_sequence = _ID.unpack(id_)
-            values += (0, its_ms - ms, its_sequence - sequence, len(fields) // 2)
+            values += (
+                0,
+                _wrapped(its_ms - ms),
+                _wrapped(its_sequence - sequence),
+                len(fields) // 2,
+            )
             values += (*fields, len(fields) + 4)
         yield _string_as_is(node[0][0]) + _string_as_is(_listpack(values))
     yield length_of(count) + _id_lengths(last) + _id_lengths(first)
@@ -212,6 +217,11 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
     yield length_of(len(groups))
     for group in groups.values():
         yield from group.pieces()
+
+
+def _wrapped(difference: int) -> int:
+    """The difference of two halves of ids as C has it: modulo 2**64, as a signed number."""
+    return (difference + 2**63) % 2**64 - 2**63
 
 
 def _string_as_is(data: bytes) -> bytes:

@@ -265,7 +265,8 @@ def _entries(node: bytes, packed: bytes) -> Iterator[list[bytes]]:
     read()
     for _ in range(left):
         flags = read()
-        id_ = (ms + read()).to_bytes(8, "big") + (sequence + read()).to_bytes(8, "big")
+        # Redis stores the differences from the node's id modulo 2**64.
+        id_ = b"".join([((half + read()) % 2**64).to_bytes(8, "big") for half in (ms, sequence)])
         if flags & _SAME_FIELDS:
             fields = [half for name in common for half in (name, next(values))]
         else:
