@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import random
+from array import array
 
 import pytest
 
+from marram.storage.engines.sstable import sorting
 from marram.storage.engines.sstable.sorting import sort_keys
 
 
@@ -47,6 +49,18 @@ def test_many_keys_of_a_kind_are_sorted(make: object) -> None:
     sort_keys(keys)
 
     assert keys == expected
+
+
+def test_keys_that_extend_each_other_take_a_bounded_number_of_passes(monkeypatch) -> None:
+    passes = []
+    monkeypatch.setattr(sorting, "array", lambda *args: passes.append(1) or array(*args))
+    expected = [b"/replies" * count for count in range(1, 600)]
+    keys = random.Random(1).sample(expected, len(expected))
+
+    sort_keys(keys)
+
+    assert keys == expected
+    assert len(passes) <= 5 * 12  # each pass makes five arrays
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 255, 256, 257])

@@ -4,6 +4,7 @@ from marram.foundation.coding.fields cimport chars
 
 cdef bint _COMPILED
 cdef Py_ssize_t _FEW
+cdef Py_ssize_t _DEPTH
 cdef Py_ssize_t _WORD
 cdef Py_ssize_t _STARTS
 
@@ -12,7 +13,7 @@ cdef Py_ssize_t _STARTS
     places="unsigned int[::1]", place=Py_ssize_t, other_words="unsigned long long[::1]",
     other_places="unsigned int[::1]", starts="unsigned long long[::1]",
 )
-cpdef sort_keys(list keys)
+cpdef sort_keys(list keys, Py_ssize_t depth=*)
 
 @cython.locals(first=bytes, key=bytes, size=Py_ssize_t, at=Py_ssize_t, where=chars, other=chars)
 cdef Py_ssize_t _common_prefix(list keys) except -1
@@ -40,4 +41,4 @@ cdef void _scatter(
 @cython.locals(
     count=Py_ssize_t, start=Py_ssize_t, stop=Py_ssize_t, word=cython.ulonglong, same=list,
 )
-cdef _sort_equals(list keys, unsigned long long[::1] words)
+cdef _sort_equals(list keys, unsigned long long[::1] words, Py_ssize_t depth)

@@ -20,6 +20,9 @@ _COMPILED = state() == "compiled"
 # Below this many keys list.sort() is as good.
 _FEW = 256
 
+# Keys that extend each other would take a pass for each word, and so cubic time.
+_DEPTH = 12
+
 _WORD = 8  # bytes
 
 STARTS = 256 * _WORD
@@ -27,13 +30,14 @@ STARTS = 256 * _WORD
 _STARTS = STARTS
 
 
-def sort_keys(keys: list[bytes]) -> None:
+def sort_keys(keys: list[bytes], depth: int = 0) -> None:
     """Sort the keys in place, like keys.sort().
 
+    depth: how many words have failed to tell these keys apart.
     Hot: a million random keys of 16 bytes in 0.13 s, where list.sort() takes 0.55.
     """
     count = len(keys)
-    if not _COMPILED or count < _FEW or count >= 2**32:
+    if not _COMPILED or count < _FEW or depth == _DEPTH or count >= 2**32:
         keys.sort()
         return
     skip = _common_prefix(keys)
@@ -47,7 +51,7 @@ def sort_keys(keys: list[bytes]) -> None:
     starts = memoryview(array("Q", bytes(8 * STARTS)))
     sort_words(words, places, other_words, other_places, starts, 0, count)
     keys[:] = [keys[place] for place in places]
-    _sort_equals(keys, words)
+    _sort_equals(keys, words, depth + 1)
 
 
 def _common_prefix(keys: list[bytes]) -> int:
@@ -139,7 +143,7 @@ def _scatter(
         other_places[target] = places[at]
 
 
-def _sort_equals(keys: list[bytes], words: memoryview) -> None:
+def _sort_equals(keys: list[bytes], words: memoryview, depth: int) -> None:
     """Sort each run of keys that have equal words."""
     count = len(keys)
     start = 0
@@ -153,6 +157,6 @@ def _sort_equals(keys: list[bytes], words: memoryview) -> None:
             if stop - start == count:
                 same.sort()  # short keys that end in zeros: no word tells them apart
             else:
-                sort_keys(same)
+                sort_keys(same, depth)
             keys[start:stop] = same
         start = stop
