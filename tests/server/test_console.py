@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import subprocess
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
@@ -16,10 +17,12 @@ from typing import Any
 import pytest
 
 import marram.server
+from marram.foundation.protocol.replies import Simple
 from tests.server.serving import DEADLINE_S, Client, Running, serving
 
 CHROMIUM = shutil.which("chromium")
 FOLDER = Path(marram.server.__file__).parent / "console"
+DOCS = Path(__file__).parents[2] / "docs"
 MARKUP = "<script>window.ran = 1</script><img src=x onerror='window.ran = 1'>"
 
 
@@ -39,6 +42,23 @@ def test_only_files_of_the_folder_are_served(tmp_path: Path) -> None:
             with running.connect("http") as web:
                 web.send(f"GET /page/{name} HTTP/1.0\r\n\r\n".encode())
                 assert web.socket.recv(100).startswith(b"HTTP/1.1 404 "), name
+
+
+@pytest.mark.redis
+@pytest.mark.skipif(not shutil.which("redis-cli"), reason="needs redis-tools")
+def test_the_pages_read_only_user_cannot_change_permissions(tmp_path: Path) -> None:
+    (line,) = re.findall(r"^\$ (.*SETUSER.*)", (DOCS / "console.md").read_text(), re.MULTILINE)
+    with serving(tmp_path) as running, running.connect() as client:
+        line = line.replace("7379", str(running.address("resp")[1]))
+        assert subprocess.check_output(["bash", "-c", line]) == b"OK\n"
+        assert client.ask(b"ACL", b"DRYRUN", b"support", b"ACL", b"WHOAMI") == Simple("OK")
+        assert b"no permissions" in client.ask(*b"ACL DRYRUN support ACL SETUSER support".split())
+
+
+def test_no_page_gives_a_shell_an_acl_rule_without_quotes() -> None:
+    for path in DOCS.rglob("*.md"):
+        for line in re.findall(r"^(?:\$ | {4}).*", path.read_text(), re.MULTILINE):
+            assert not re.search(r" [+-]\w+\|\w", re.sub(r"'.*?'|\".*?\"", "", line)), path
 
 
 # -- in the browser --------------------------------------------------------------------------------
@@ -217,10 +237,36 @@ def test_the_console_runs_commands_and_writes_what_they_reply(page: Any, server:
         ("ZRANGE z 0 -1 WITHSCORES", "1) 1) a\n   2) 1\n2) 1) b\n   2) inf"),
         ("GET h", "Operation against a key holding the wrong kind of value"),
     ):
-        page.get_by_label("Command").fill(command)
-        page.keyboard.press("Enter")
-        turn = page.locator(".turn").filter(has_text=command)
-        assert turn.locator("pre").inner_text() == written
+        assert typed(page, command) == written
+
+
+def typed(page: Any, command: str) -> str:
+    page.get_by_label("Command").fill(command)
+    page.keyboard.press("Enter")
+    return page.locator(".turn").filter(has_text=command).locator("pre").inner_text()
+
+
+def test_select_in_the_console_holds_for_later_lines_and_views(page: Any, server: Client) -> None:
+    server.ask(b"SET", b"victim", b"of 0")
+    page.goto("/#/console")
+    assert typed(page, "select 3") == "OK"
+    assert "out of range" in typed(page, "SELECT 99")
+    assert page.locator(".prompt").inner_text() == "db 3 ›"
+    assert typed(page, "DEL victim") == "0"
+    typed(page, "SET other x")
+    page.get_by_role("link", name="Keys").click()
+    page.locator("#keys >> text=other").wait_for()
+    page.get_by_role("link", name="Console").click()
+    assert typed(page, "GET other") == "x"
+    assert typed(page, "SELECT 0") == "OK"
+    assert typed(page, "GET victim") == "of 0"
+
+
+def test_the_console_refuses_what_only_a_lasting_session_can_do(page: Any) -> None:
+    page.goto("/#/console")
+    for command in ("multi", "WATCH k", "AUTH a b", "Client SetName n", "ACKS 1", "READONLY"):
+        assert "needs a connection that lasts" in typed(page, command)
+    assert typed(page, "CLIENT ID").isdigit()
 
 
 def test_a_long_list_of_keys_keeps_few_in_the_document(page: Any, server: Client) -> None:

@@ -2,19 +2,29 @@
 //
 // Owns splitting a line as redis-cli does, and how replies are written. What was typed stays in
 // this tab until it is closed.
+//
+// Each line is an HTTP request, and so a session that ends at once. SELECT therefore sets the
+// database in the page's URL, and other commands that only change the session are refused.
 
 import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
 import { ask, askAll } from "./api.js";
 import { shown, wireOf } from "./bytes.js";
 import { span } from "./format.js";
+import { go } from "./route.js";
 
 const KEPT = "marram-console";
 const LINES_MAX = 100;
 const TRY = ["INFO", "SCAN 0 COUNT 20", "COMMAND DOCS SET", "CONFIG GET *"];
+const OF_A_SESSION = new Set([
+  "MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH", "AUTH", "HELLO", "RESET", "QUIT", "ACKS", "ASKING",
+  "READONLY", "READWRITE", "SNAPSHOT OPEN", "SNAPSHOT LOCK", "CLIENT SETNAME", "CLIENT SETINFO",
+  "CLIENT REPLY", "CLIENT TRACKING", "CLIENT CACHING", "CLIENT NO-EVICT", "CLIENT NO-TOUCH",
+]);
 
 const session = { turns: [], docs: null };  // while the page is open
 
-export function Console() {
+export function Console({ params }) {
+  const prompt = params.database ? `db ${params.database} ›` : "›";
   const [turns, setTurns] = useState(session.turns);
   const [line, setLine] = useState("");
   const [docs, setDocs] = useState(session.docs);
@@ -39,12 +49,12 @@ export function Console() {
     const begun = performance.now();
     let turn;
     try {
-      const [reply] = await askAll([words]);
+      const reply = await send(words);
       turn = reply?.error ? { text, error: reply.error.message } : { text, reply: write(reply) };
     } catch (error) {
       turn = { text, error: error.message };
     }
-    session.turns = [...session.turns, { ...turn, ms: performance.now() - begun }].slice(-LINES_MAX);
+    session.turns = [...session.turns, { ...turn, prompt, ms: performance.now() - begun }].slice(-LINES_MAX);
     setTurns(session.turns);
   }
   const found = docs ? suggest(docs, line) : { names: [] };
@@ -63,11 +73,11 @@ export function Console() {
       ${!turns.length && html`<p class="empty">Any command, with your permissions; each line is a session of its own.</p>
         <p class="tries">${TRY.map((text) => html`<button key=${text} onClick=${() => run(text)}>${text}</button>`)}</p>`}
       ${turns.map((turn, index) => html`<div class="turn" key=${index}>
-        <p><b>›</b> ${turn.text} <small class="faint">${span(turn.ms)}</small></p>
+        <p><b>${turn.prompt}</b> ${turn.text} <small class="faint">${span(turn.ms)}</small></p>
         ${turn.error === undefined ? html`<pre>${turn.reply}</pre>`
           : html`<pre class="wrong">${turn.error}</pre>`}</div>`)}
       <div ref=${end}></div></div>
-    <div class="ask"><label><b aria-hidden="true">›</b>
+    <div class="ask"><label><b class="prompt">${prompt}</b>
       <input ref=${input} value=${line} aria-label="Command" autocomplete="off" autocapitalize="off"
         spellcheck="false" onInput=${(event) => setLine(event.target.value)} onKeyDown=${press} /></label>
       <p class="hint" role="status">${isOpen ? "A quote is not closed." : found.syntax
@@ -75,6 +85,19 @@ export function Console() {
         : found.names.length ? html`<kbd>Tab</kbd> ${found.names.join("  ")}`
         : html`<kbd>↑</kbd> what you typed before, <kbd>Tab</kbd> completes, <kbd>Ctrl+L</kbd> clears`}</p></div>
   </div>`;
+}
+
+/** A command's reply. Throws if the command would be acknowledged, and then have no effect. */
+async function send(words) {
+  const [first, second] = words.slice(0, 2).map((word) => shown(word).toUpperCase());
+  const name = [first, `${first} ${second}`].find((each) => OF_A_SESSION.has(each));
+  if (name) {
+    throw new Error(`${name} needs a connection that lasts, and here each line runs by itself. ` +
+      "Use `marram shell` or redis-cli.");
+  }
+  const [reply] = await askAll([words]);
+  if (first === "SELECT" && reply === "OK") go("console", { database: Number(second) || undefined }, true);
+  return reply;
 }
 
 /** A line's words: blanks part them, "..." with \n \t \xff and \", '...' as it is; null: it goes on. */

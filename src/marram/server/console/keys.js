@@ -9,7 +9,7 @@ import { ChangeDialog } from "./change.js";
 import { many, readSpan, span } from "./format.js";
 import { assigned, lines } from "./kinds.js";
 import { Field, Problem } from "./parts.js";
-import { go } from "./route.js";
+import { go, here } from "./route.js";
 import { Value } from "./value.js";
 
 const PAGE = 250;
@@ -24,7 +24,7 @@ export function search() {
   const input = document.getElementById("search");
   if (input) return input.select();
   isSearching = true;
-  go("keys");
+  go("keys", { database: here().params.database });
 }
 
 export function Keys({ params, stats }) {

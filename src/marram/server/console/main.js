@@ -74,10 +74,10 @@ function Side({ view, stats, login, onHelp, onLogOut }) {
     : problems ? ["warning", problems === 1 ? "1 problem" : `${problems} problems`]
     : stats.data ? ["good", "all is well"] : ["", ""];
   return html`<aside>
-    <a class="brand" href="#/overview"><img src="/page/icon.svg" alt="" width="26" height="26" />marram</a>
+    <a class="brand" href=${linkTo("overview")}><img src="/page/icon.svg" alt="" width="26" height="26" />marram</a>
     <p class="server" title=${stats.data?.directory}>${location.host}
       ${words && html`<span class=${`state ${state}`}>${words}</span>`}</p>
-    <nav aria-label="Views">${VIEWS.map(([name, title], at) => html`<a key=${name} href=${`#/${name}`}
+    <nav aria-label="Views">${VIEWS.map(([name, title], at) => html`<a key=${name} href=${linkTo(name)}
       aria-current=${name === view ? "page" : undefined} title=${`key ${at + 1}`}>${title}</a>`)}</nav>
     <footer>
       ${isLoggedIn() && html`<button class="quiet" onClick=${onLogOut}>Log out ${data}</button>`}
@@ -113,6 +113,12 @@ function Login({ onDone }) {
     <${Problem} error=${error} /><button class="main">Log in</button></form></main>`;
 }
 
+/** The link to a view. The chosen database stays. */
+function linkTo(view) {
+  const { database } = here().params;
+  return `#/${view}${database ? `?database=${database}` : ""}`;
+}
+
 /** Keys that work everywhere, except while the user is typing. */
 function press(event, setHelping) {
   const typing = event.target.closest?.("input, textarea, select");
@@ -134,7 +140,7 @@ function press(event, setHelping) {
   else if (event.key === "/") search();
   else if (event.key === "Enter" && event.target.id === "keys") {
     document.querySelector("pre.value, .detail .scroll")?.focus();
-  } else if (VIEWS[event.key - 1]) go(VIEWS[event.key - 1][0]);
+  } else if (VIEWS[event.key - 1]) location.hash = linkTo(VIEWS[event.key - 1][0]);
   else if (button) button.click();
   else return;
   event.preventDefault();
