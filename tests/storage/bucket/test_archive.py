@@ -24,6 +24,7 @@ from marram.storage.bucket.bucket import Bucket
 from marram.storage.bucket.follower import Follower
 from marram.storage.bucket.objects import DirectoryObjects, locate
 from marram.storage.bucket.restore import Purpose, restore, restore_if_empty, verify
+from marram.storage.bucket.segment import pack, unpack
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.bucket.uploader import OtherStore, Replaced, Uploader, upload_once
 from marram.storage.store.store import Store
@@ -142,6 +143,19 @@ def test_every_position_and_time_is_restored_exactly(world: World, engine: str) 
         with pytest.raises(InvalidArgument, match=r"the newest hold .* positions 0 to 36"):
             world.restore(beyond)
     assert verify(world.archive, "/scratch").ok
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_long_values_and_large_groups_are_uploaded_and_joined(world: World, engine: str) -> None:
+    writer = world.open(engine=engine)
+    writer.upload()
+    for text, groups in (b"long" * 20_000, 1), (b"short", 300):
+        writer.write(groups, text, every_ms=0)
+        writer.upload()
+        (frame,) = (segment := world.archive.needed(writer.uploader.end.number)).frames
+        assert len(frame.payload) > 64 << 10
+        assert next(unpack(bytes(pack(segment)), segment.path)) == segment
+    assert world.restored() == writer.state
 
 
 def test_an_existing_store_is_restorable_once_its_first_copy_is_listed(world: World) -> None:

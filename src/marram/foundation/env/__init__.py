@@ -5,6 +5,7 @@
     linux.py          what Linux does in its own way; imported as `system` there
     macos.py          the same for macOS. A port to another system begins with such a file
     file.py           an open file of that implementation
+    wrappers.py       base classes for a File or an Env that changes a few methods of another
     children.py       its child processes
     ticks.py          its monotonic clock
     limits.py         how many more files the process may open

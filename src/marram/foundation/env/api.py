@@ -131,6 +131,22 @@ class File(Protocol):
         ...
 
 
+class FileSource(Protocol):
+    """What a cache of open files needs of an Env."""
+
+    def open(self, path: str) -> File:
+        """Open a file for reading."""
+        ...
+
+    def uninterrupted(self, work: Callable[[], T]) -> T:
+        """See Env."""
+        ...
+
+    def pause(self) -> None:
+        """See Env."""
+        ...
+
+
 class DirectoryBusy(BlockingIOError):
     """Another handle has locked the directory.
 

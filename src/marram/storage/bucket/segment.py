@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
@@ -87,8 +87,7 @@ class Packer:
         self.end = empty
         self._buffer = buffer
         buffer[: _PREFIX_SIZE + FILE_HEADER_SIZE] = bytes(_PREFIX_SIZE) + pack_header(header)
-        file: Any = _Slice(buffer, _PREFIX_SIZE, 0, "")
-        self._log = FrameWriter(file, LOG, header, FILE_HEADER_SIZE, start.chain)
+        self._log = FrameWriter(_Buffer(buffer), LOG, header, FILE_HEADER_SIZE, start.chain)
 
     @property
     def size_bytes(self) -> int:
@@ -132,7 +131,7 @@ def unpack(body: bytes, path: str) -> Iterator[Segment]:
         if crc32(prefix, 0).to_bytes(4, "little") != body[at + _PREFIX.size : start]:
             raise Corruption("a segment's prefix is damaged", path, at)
         size, series, ahead_ms, token = _PREFIX.unpack(prefix)
-        file: Any = _Slice(body, start, size, path)
+        file = _Slice(body, start, size, path)
         header = unpack_header(file.read(FILE_HEADER_SIZE, 0))
         mark = None if header is None else mark_before(file, header, size)
         if header is None or mark is None:
@@ -150,17 +149,46 @@ def unpack(body: bytes, path: str) -> Iterator[Segment]:
         at = start + size
 
 
-class _Slice:
-    """As much of a File as LogScan and FrameWriter need: the bytes of `data` from `start` on."""
+class _Buffer:
+    """The log of a segment that is being packed; a FrameSink."""
 
-    def __init__(self, data: Any, start: int, size: int, path: str) -> None:
-        self._data, self._start, self._size, self.path = data, start, size, path
+    path = "a new segment"
 
-    def read(self, size: int, offset: int) -> Any:
-        return self._data[self._start + offset : self._start + min(offset + size, self._size)]
-
-    def write(self, data: bytes, offset: int) -> None:
-        self._data[self._start + offset : self._start + offset + len(data)] = data
+    def __init__(self, data: bytearray) -> None:
+        self._data = data
 
     def is_in_place(self) -> bool:
         return True
+
+    def write(self, data: bytes, offset: int) -> None:
+        self._data[_PREFIX_SIZE + offset : _PREFIX_SIZE + offset + len(data)] = data
+
+    def write_pieces(self, pieces: list[bytes], offset: int) -> None:
+        for piece in pieces:
+            self.write(piece, offset)
+            offset += len(piece)
+
+    def allocate(self, offset: int, size: int) -> None:
+        """Do nothing: the buffer grows as it is written."""
+
+    def sync_data(self) -> None:
+        """Do nothing: the upload makes a segment durable."""
+
+    def close(self) -> None:
+        """Do nothing."""
+
+
+class _Slice:
+    """The log of a segment within the body of an object; a FrameSource."""
+
+    def __init__(self, body: bytes, start: int, size: int, path: str) -> None:
+        self._body, self._start, self._size, self.path = body, start, size, path
+
+    def size(self) -> int:
+        return self._size
+
+    def read(self, size: int, offset: int) -> bytes:
+        return self._body[self._start + offset : self._start + min(offset + size, self._size)]
+
+    def close(self) -> None:
+        """Do nothing."""

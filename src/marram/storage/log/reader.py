@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import Batch, Change, Gatherer, batch_end, by_column, decode
@@ -35,7 +35,6 @@ from marram.foundation.coding.checksum import (
     place_seed,
     place_start,
 )
-from marram.foundation.env.api import File
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_CHECKED,
@@ -79,7 +78,28 @@ class Logged(NamedTuple):
     changes: list[Change]
 
 
-def read_header(file: File, kind: FileKind = LOG) -> LogHeader | None:
+class FrameSource(Protocol):
+    """What a FrameReader needs of a File."""
+
+    @property
+    def path(self) -> str:
+        """See File."""
+        ...
+
+    def size(self) -> int:
+        """See File."""
+        ...
+
+    def read(self, size: int, offset: int) -> bytes:
+        """See File."""
+        ...
+
+    def close(self) -> None:
+        """See File."""
+        ...
+
+
+def read_header(file: FrameSource, kind: FileKind = LOG) -> LogHeader | None:
     """Return the header of a framed file; None if the file's creation was never finished.
 
     Raises Corruption if the header is damaged and data follows; UnsupportedFormat if it is newer.
@@ -106,7 +126,7 @@ class FrameReader:
 
     def __init__(
         self,
-        file: File,
+        file: FrameSource,
         kind: FileKind,
         header: LogHeader,
         promised: int = 0,
@@ -306,7 +326,7 @@ class LogReader(FrameReader):
 
     def __init__(
         self,
-        file: File,
+        file: FrameSource,
         header: LogHeader,
         promised: int = 0,
         limit: int | None = None,
@@ -415,7 +435,7 @@ class LogReader(FrameReader):
         return gathered
 
 
-def ends_before(file: File, header: LogHeader, following: LogHeader) -> bool:
+def ends_before(file: FrameSource, header: LogHeader, following: LogHeader) -> bool:
     """Whether a log ends where `following`, the next log's header, says that it does.
 
     This reads only the mark at the log's end. A log that was rolled back (store/rollback.py) may
@@ -438,7 +458,7 @@ def ends_before(file: File, header: LogHeader, following: LogHeader) -> bool:
     )  # fmt: skip
 
 
-def mark_before(file: File, header: LogHeader, end: int) -> FrameHeader | None:
+def mark_before(file: FrameSource, header: LogHeader, end: int) -> FrameHeader | None:
     """The mark that ends at offset `end` of a log; None where there is none. Raises OSError."""
     offset = end - FRAME_HEADER_SIZE
     if offset < FILE_HEADER_SIZE:
@@ -457,7 +477,7 @@ def end_of(payload: bytes, count: int) -> int:
     return at
 
 
-def _all_zero(file: File, start: int) -> bool:
+def _all_zero(file: FrameSource, start: int) -> bool:
     size = file.size()
     for at in range(start, size, _READ_SIZE):
         if file.read(_READ_SIZE, at).strip(b"\0"):

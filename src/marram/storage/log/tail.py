@@ -16,9 +16,8 @@ from typing import NamedTuple
 
 from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
-from marram.foundation.env.api import File
 from marram.storage.log.format import FRAME_HEADER_SIZE, LOG, LogHeader
-from marram.storage.log.reader import FrameReader, end_of
+from marram.storage.log.reader import FrameReader, FrameSource, end_of
 
 _READ_MAX = 1024 * 1024
 _NO_END = 2**62
@@ -62,7 +61,9 @@ class LogScan(FrameReader):
     file: the caller may replace it by the same file, opened again.
     """
 
-    def __init__(self, file: File, header: LogHeader, place: LogOffset | None = None) -> None:
+    def __init__(
+        self, file: FrameSource, header: LogHeader, place: LogOffset | None = None
+    ) -> None:
         """place: where to start; None for the log's first frame."""
         super().__init__(file, LOG, header, limit=0)  # each next() brings its own limit
         self.sequence: int = header.base_sequence

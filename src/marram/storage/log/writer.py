@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from typing import Protocol
 
 from marram.foundation.coding.checksum import (
     KIND_CRC32,
@@ -94,6 +95,39 @@ _PREWRITTEN_FRAME_MAX = 16 * 1024
 _LAST_BUCKET = len(Figures.BOUNDS_US)
 
 
+class FrameSink(Protocol):
+    """What a FrameWriter needs of a File."""
+
+    @property
+    def path(self) -> str:
+        """See File."""
+        ...
+
+    def is_in_place(self) -> bool:
+        """See File."""
+        ...
+
+    def write(self, data: bytes, offset: int) -> None:
+        """See File."""
+        ...
+
+    def write_pieces(self, pieces: list[bytes], offset: int) -> None:
+        """See File."""
+        ...
+
+    def allocate(self, offset: int, size: int) -> None:
+        """See File."""
+        ...
+
+    def sync_data(self) -> None:
+        """See File."""
+        ...
+
+    def close(self) -> None:
+        """See File."""
+        ...
+
+
 class FrameWriter:
     """A file of frames, open for appending. chain: the checksum of its last payload."""
 
@@ -102,9 +136,11 @@ class FrameWriter:
         "_window_start", "_window_stop", "chain", "end", "file", "header", "synced",
     )  # fmt: skip
 
-    def __init__(self, file: File, kind: FileKind, header: LogHeader, end: int, chain: int) -> None:
+    def __init__(
+        self, file: FrameSink, kind: FileKind, header: LogHeader, end: int, chain: int
+    ) -> None:
         """Continue `file` at `end`; everything before it is durable."""
-        self.file: File = file
+        self.file: FrameSink = file
         self.header: LogHeader = header
         self.end: int = end
         self.chain: int = chain
@@ -289,6 +325,7 @@ class LogWriter(FrameWriter):
         "roomy_until",
     )  # fmt: skip
 
+    file: File
     synced: int
 
     def __init__(

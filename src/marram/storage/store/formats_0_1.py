@@ -26,11 +26,12 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import chain as joined
 from itertools import pairwise
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple
 
 from marram.errors import Corruption
 from marram.foundation.coding.checksum import KIND_CRC32, crc32, number_seed, place_start
 from marram.foundation.env.api import File
+from marram.foundation.env.wrappers import FileWrapper
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME,
@@ -124,7 +125,7 @@ def resealed(file: File) -> File | None:
         return None
     if crc32(body, _seed(footer_at, place)) != checksum:
         raise Corruption("no intact footer at the end of the file", file.path, footer_at)
-    return cast(File, _Blocks(file, place, footer_at))
+    return _Blocks(file, place, footer_at)
 
 
 def _header_of(file: File, kind: FileKind) -> _Header | None:
@@ -151,19 +152,12 @@ def _u32(data: bytes) -> int:
     return int.from_bytes(data, "little")
 
 
-class _Translated:
+class _Translated(FileWrapper):
     """Wraps an open file and changes what is read from it; everything else is the file's own."""
-
-    def __init__(self, file: File) -> None:
-        self._file = file
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._file, name)
 
     def expect(self, size: int, offset: int) -> bytes:
         """As File.expect(); the caller waits."""
-        found: bytes = self.read(size, offset)
-        return found
+        return self.read(size, offset)
 
 
 class Frames(_Translated):

@@ -37,6 +37,7 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.options import Options
 from marram.storage.log.format import LogHeader
+from marram.storage.log.reader import FrameSource
 from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.group import Point
@@ -487,7 +488,7 @@ class LogTail:
         self._lock = threading.Lock()  # guards all below: a log may be removed meanwhile
         self._log = log
         self._scan = scan
-        self._file: File | None = scan.file
+        self._file: FrameSource | None = scan.file
         self._after = after
         self._merges = merges
         self._error: Corruption | LogGone | None = None  # what the next read() raises

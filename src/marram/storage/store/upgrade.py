@@ -20,12 +20,13 @@ import logging
 from contextlib import suppress
 from dataclasses import replace
 from errno import ENOSPC
-from typing import Any, Final, cast
+from typing import Final
 
 from marram.errors import Corruption, LaterFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.env.wrappers import EnvWrapper
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
 from marram.storage.log.format import FILE_HEADER_SIZE, LOG, unpack_header
@@ -46,7 +47,7 @@ def readable(
     """
     if not (_is_ready(env, directory) or _is_earlier(env, directory)):
         return env, note
-    through = cast(Env, EarlierFiles(env, directory, note))
+    through = EarlierFiles(env, directory, note)
     return through, None if note is None else note._replace(end=0)
 
 
@@ -163,18 +164,15 @@ def _put_in_place(env: Env, directory: str) -> None:
     env.remove_dir(folder)
 
 
-class EarlierFiles:
+class EarlierFiles(EnvWrapper):
     """An Env that presents files of earlier releases in the current formats, for reading."""
 
     def __init__(self, env: Env, directory: str, note: CloseNote | None = None) -> None:
         """note: how far the last clean close synced the log of the store in `directory`."""
-        self._env = env
+        super().__init__(env)
         self._folder = f"{directory}/{layout.UPGRADE}" if _is_ready(env, directory) else None
         self._note = note
         self._ends: dict[str, int] = {}  # the ends of translated logs, by path
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._env, name)
 
     def open(
         self, path: str, *, write: bool = False, create: bool = False, exclusive: bool = False
@@ -202,7 +200,7 @@ class EarlierFiles:
             from marram.storage.engines.lsm.manifest import MAGIC, MANIFEST  # loads much
 
             if file.read(len(MAGIC), 0) == MAGIC:
-                return cast("File | None", formats_0_1.translated(file, MANIFEST))
+                return formats_0_1.translated(file, MANIFEST)
         return formats_0_1.resealed(file)
 
     def _log(self, file: File) -> File | None:
@@ -211,7 +209,7 @@ class EarlierFiles:
         directory, _, name = file.path.rpartition("/")
         numbers = layout.numbered([name])["logfile"]
         if before is None or not numbers:
-            return cast("File | None", formats_0_1.translated(file, LOG))
+            return formats_0_1.translated(file, LOG)
         number, promised = numbers[0], 0
         if self._note is not None and self._note.log_number == number:
             promised = self._note.end
@@ -220,7 +218,7 @@ class EarlierFiles:
             promised = max(promised, _length_before(self._env, following) or 0)
         if before:
             before = self._end(layout.log_path(directory, number - 1), before)
-        return cast("File | None", formats_0_1.translated(file, LOG, promised, before))
+        return formats_0_1.translated(file, LOG, promised, before)
 
     def _end(self, path: str, end: int) -> int:
         """Return the end of a log after translation, given its end before."""

@@ -13,12 +13,13 @@ from __future__ import annotations
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from marram.errors import Corruption, Error, Moved, UnsupportedFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.env.wrappers import FileWrapper
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
 from marram.storage.engines.memory.checkpoint import origin_of
@@ -193,8 +194,7 @@ class _Verifier:
         size = 0
         try:
             size = file.size()
-            watched: Any = _WatchedFile(file, self.before_read)
-            check(watched)
+            check(_WatchedFile(file, self.before_read))
         except Moved:
             raise
         except (Corruption, UnsupportedFormat) as error:
@@ -320,15 +320,12 @@ class _Verifier:
             return 0  # reported where the file is checked
 
 
-class _WatchedFile:
+class _WatchedFile(FileWrapper):
     """A File that calls a function before each read."""
 
     def __init__(self, file: File, before_read: Callable[[], None]) -> None:
-        self._file = file
+        super().__init__(file)
         self._before_read = before_read
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._file, name)
 
     def read(self, size: int, offset: int) -> bytes:
         """See File."""

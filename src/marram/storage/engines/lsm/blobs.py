@@ -25,7 +25,7 @@ from types import EllipsisType
 
 from marram.errors import Closed, Corruption
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, Entry, Stored, entry_of, stored
-from marram.foundation.env.api import Env, File
+from marram.foundation.env.api import File, FileSource
 from marram.foundation.env.layout import blob_path
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.blob import (
@@ -56,7 +56,7 @@ class OpenBlobs:
 
     def __init__(
         self,
-        env: Env,
+        env: FileSource,
         directory: str,
         store_id: bytes,
         max_open: int,
@@ -202,7 +202,7 @@ class OpenBlobs:
             self._blobs.clear()
         self.large.drop(None)
 
-    def reopen(self, env: Env) -> None:
+    def reopen(self, env: FileSource) -> None:
         """Drop all blobs, and open them through `env` from now on."""
         with self._lock:
             self._env = env

@@ -45,7 +45,7 @@ from typing import Any, NamedTuple
 from marram.errors import Closed, Corruption, InvalidArgument
 from marram.foundation.coding.entry import Stored
 from marram.foundation.coding.live import DECODED
-from marram.foundation.env.api import Env
+from marram.foundation.env.api import FileSource
 from marram.storage.engines.lsm.blob import pointer_of
 from marram.storage.engines.sstable.block import CacheEntry, DataBlock
 from marram.storage.engines.sstable.reader import BlockStore, Table, table_of
@@ -237,7 +237,7 @@ class TableCache:
 
     def __init__(
         self,
-        env: Env,
+        env: FileSource,
         path_of: Callable[[int], str],
         store_id: bytes,
         blocks: BlockCache | None = None,
@@ -319,7 +319,7 @@ class TableCache:
             self._closed = True
             self._clock.remove(set(self._tables))
 
-    def reopen(self, env: Env) -> None:
+    def reopen(self, env: FileSource) -> None:
         """Drop all tables, and open them through `env` from now on. Reads in flight can finish."""
         with self._lock:
             self._env = env

@@ -36,6 +36,7 @@ from marram.compiled import state
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.env.api import Env, File, Task
 from marram.foundation.env.layout import table_path, tables_path
+from marram.foundation.env.wrappers import FileWrapper
 from marram.storage.engines.lsm.blob import BlobWriter
 from marram.storage.engines.lsm.blobs import BlobCollector, BlobReferences, OpenBlobs
 from marram.storage.engines.lsm.chain import Part
@@ -304,24 +305,14 @@ class _Pacer:
         self._due_ns = min(self._due_ns, max(now_ns, self._env.monotonic_ns()))
 
 
-class _MeteredFile:
-    """A file whose bytes are counted. Implements env.api.File."""
+class _MeteredFile(FileWrapper):
+    """A file whose bytes are counted."""
 
-    __slots__ = ("_file", "_pace", "path")
+    __slots__ = ("_pace",)
 
     def __init__(self, file: File, pace: _Pacer) -> None:
-        self._file = file
+        super().__init__(file)
         self._pace = pace
-        self.path = file.path
-
-    def size(self) -> int:
-        return self._file.size()
-
-    def is_in_place(self) -> bool:
-        return self._file.is_in_place()
-
-    def identity(self) -> int:
-        return self._file.identity()
 
     def read(self, size: int, offset: int) -> bytes:
         data = self._file.read(size, offset)
@@ -339,30 +330,6 @@ class _MeteredFile:
 
     def write_pieces(self, pieces: list[bytes], offset: int) -> None:
         self.write(b"".join(pieces), offset)
-
-    def write_back(self, size: int, offset: int) -> None:
-        self._file.write_back(size, offset)
-
-    def allocate(self, offset: int, size: int) -> None:
-        self._file.allocate(offset, size)
-
-    def prewrite(self, offset: int, size: int) -> None:
-        self._file.prewrite(offset, size)
-
-    def window(self, offset: int, size: int) -> None:
-        """Return None: bytes that go through a memory map could not be counted."""
-
-    def truncate(self, size: int) -> None:
-        self._file.truncate(size)
-
-    def sync_data(self) -> None:
-        self._file.sync_data()
-
-    def sync(self) -> None:
-        self._file.sync()
-
-    def close(self) -> None:
-        self._file.close()
 
 
 class _BackgroundCall:

@@ -15,17 +15,17 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Collection
-from typing import Any
 
 from marram.errors import Closed, Moved
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.limits import free_descriptors
+from marram.foundation.env.wrappers import FileWrapper
 
 _SPARE_DESCRIPTORS = 32  # left for the program, and for the connection to the next owner
 
 
 class KeptFiles:
-    """Stands in for the Env of the caches of tables and blobs."""
+    """The FileSource of the caches of tables and blobs after a hand-over."""
 
     def __init__(self, env: Env, paths: Collection[str]) -> None:
         """Open all the files, or none. This does not raise."""
@@ -46,7 +46,7 @@ class KeptFiles:
                 f"{len(paths)} files could not be kept open ({error}). Take a new snapshot"
             )
 
-    def open(self, path: str) -> Any:
+    def open(self, path: str) -> File:
         """Return a kept File. Raises Closed if none could be kept; Moved if no snapshot has it."""
         file = self._files.get(path)
         if file is None:
@@ -54,14 +54,8 @@ class KeptFiles:
         return _SharedFile(file)
 
 
-class _SharedFile:
+class _SharedFile(FileWrapper):
     """A kept file, for one of its readers. Closing it leaves it open for the others."""
-
-    def __init__(self, file: File) -> None:
-        self._file = file
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._file, name)
 
     def close(self) -> None:
         """Do nothing."""

@@ -26,13 +26,12 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain, repeat
 from types import EllipsisType
-from typing import Any
 from weakref import WeakSet
 
 from marram.errors import Corruption
 from marram.foundation.coding.entry import Entry, Stored, entry_of
 from marram.foundation.env import layout
-from marram.foundation.env.api import Env
+from marram.foundation.env.api import Env, FileSource
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.blob import is_pointed
 from marram.storage.engines.lsm.blobs import OpenBlobs
@@ -229,7 +228,7 @@ class Tables:
         self._reopen(self._env)  # first, to free their descriptors
         self._reopen(KeptFiles(self._env, [self._path(number) for number in sorted(numbers)]))
 
-    def _reopen(self, env: Any) -> None:
+    def _reopen(self, env: FileSource) -> None:
         self._cache.reopen(env)
         self._open_blobs.reopen(env)
 
