@@ -11,7 +11,9 @@ import marram
 from tests.api.client.postgres_server import new_schema, shared
 from tests.server.serving import DEADLINE_S
 
-SESSION = """SELECT (SELECT array_agg(name || setting) FROM pg_settings WHERE source = 'session'),
+# PgBouncer itself sets application_name, for each client that has one.
+SESSION = """SELECT (SELECT array_agg(name || setting) FROM pg_settings
+        WHERE source = 'session' AND name <> 'application_name'),
     (SELECT count(*) FROM pg_prepared_statements), (SELECT count(*) FROM pg_listening_channels()),
     (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid())"""
 
