@@ -8,12 +8,14 @@ import socket
 import struct
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+import marram
 from marram.cluster.replication.codec import encode_hello
 from marram.cluster.replication.messages import Hello
 from marram.foundation.env import posix_env
@@ -655,3 +657,51 @@ def test_stats_over_frames_tell_of_replication(servers: Servers) -> None:
         stats = json.loads(frames.ask(Op.STATS).payload)
     assert stats["replication"]["role"] == "replica"
     assert stats["replication"]["received_batches"] >= 0
+
+
+def put_over(protocol: str, primary: Running) -> str:
+    """Write the key `large` with an ack level and a short timeout; return the error."""
+    if protocol == "resp":
+        with primary.connect() as client:
+            client.ask(b"ACKS", b"1", b"TIMEOUT", b"100")
+            return str(client.ask(b"SET", b"large", b"v"))
+    if protocol == "python":
+        with marram.connect("marram://{}:{}".format(*primary.address())) as db:
+            with pytest.raises(marram.OutcomeUnknown) as raised:
+                db.put(b"large", b"v", acks=marram.Acks(1, timeout=0.1))
+            return str(raised.value)
+    headers = {"x-marram-acks": "1", "x-marram-wait-ms": "100"}
+    if protocol == "http":
+        with Web(primary) as web:
+            return str(
+                web.ask("PUT", "/v1/kv/large", {"value": "v", "encoding": "utf-8"}, headers).body
+            )
+    from tests.server.test_grpc import KVStub, PutRequest, channel, refusal
+
+    with channel(primary) as to_it:
+        request = PutRequest(key=b"large")
+        return refusal(lambda: KVStub(to_it).Put(request, metadata=[*headers.items()]))[1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["resp", "python", "http", "grpc"])
+def test_a_write_that_waits_keeps_its_level_on_every_protocol(
+    servers: Servers, protocol: str
+) -> None:
+    primary, env = gated(servers, grpc_port=0)
+    node, may_rename = primary.server.node, threading.Event()
+    with primary.connect() as other, ThreadPoolExecutor(1) as writer:
+        other.ask(b"RPUSH", b"large", *[b"%01000d" % n for n in range(200)])
+        caught_up(primary, servers.named["r"])
+        env.close_gate()
+        primary.call(lambda _: node.large_values._replies.do(may_rename.wait, lambda _: None))
+        try:
+            other.command(b"RENAME", b"large", b"renamed")
+            until(lambda: primary.call(lambda _: bool(node.large_values.moving)))
+            error = writer.submit(put_over, protocol, primary)
+            until(lambda: primary.call(lambda _: bool(node.clients._held)))
+            may_rename.set()
+            assert "still replicating" in error.result(DEADLINE_S)
+        finally:
+            may_rename.set()
+            env.open_gate()

@@ -13,10 +13,9 @@ from marram.foundation.protocol.replies import OK
 from marram.server.node.session import (
     CHANNEL,
     PATTERN,
-    REPLY_OFF,
-    REPLY_ON,
     SHARD_CHANNEL,
-    AckRequest,
+    UNMODIFIED,
+    Modifiers,
     Session,
 )
 from marram.server.node.settings import Settings
@@ -31,8 +30,11 @@ Step = Callable[[Session], None]
 SESSION_CHANGES: dict[str, tuple[Step, Step]] = {
     "login": (lambda s: s.log_out(s.user), lambda s: s.log_in(s.user)),
     "multi": (lambda s: s.begin_multi(), lambda s: s.end_multi()),
-    "reply mode": (lambda s: s.set_reply_mode(REPLY_OFF), lambda s: s.set_reply_mode(REPLY_ON)),
-    "acks": (lambda s: s.set_acks(AckRequest(1, True, 0)), lambda s: s.set_acks(None)),
+    "reply mode": (lambda s: s.set_reply_off(True), lambda s: s.set_reply_off(False)),
+    "modifiers": (
+        lambda s: s.modify_next(Modifiers(caching=True)),
+        lambda s: s.modify_next(UNMODIFIED),
+    ),
     "channel": (
         lambda s: s.add_subscription(CHANNEL, b"c"),
         lambda s: s.remove_subscription(CHANNEL, b"c"),
@@ -82,7 +84,15 @@ def test_a_restricted_user_is_checked_from_the_next_command_on() -> None:
     assert not client.session.needs_checks
 
 
-GUARDED_FIELDS = {"authenticated", "user", "queue", "protocol", "reply_mode", "acks"}
+GUARDED_FIELDS = {
+    "authenticated",
+    "user",
+    "queue",
+    "protocol",
+    "is_reply_off",
+    "request",
+    "next_request",
+}
 
 
 @pytest.mark.slow

@@ -603,9 +603,9 @@ def test_acks_waits_for_exec(net: Net) -> None:
     client("ACKS", "1")
     client("MULTI")
     client("SET", "k", "v")
-    assert client.session.acks is not None
+    assert client.session.next_request.acks is not None
     client("EXEC")
-    assert client.session.acks is None
+    assert client.session.next_request.acks is None
     assert primary.store.committed == 0
     net.settle()
     assert primary.store.committed == 1
@@ -617,7 +617,7 @@ def test_acks_waits_for_exec(net: Net) -> None:
 def test_acks_refuses_what_is_no_level(net: Net, words: tuple[str, ...]) -> None:
     client = net.world("a").client()
     assert client.error("ACKS", *words).startswith("ERR")
-    assert client.session.acks is None
+    assert client.session.next_request.acks is None
 
 
 def test_wait_and_waitaof_count_replicas(net: Net) -> None:

@@ -16,7 +16,8 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from marram.cluster.replication.acks import AckRules, Level, Verdict
@@ -248,49 +249,44 @@ class Waits:
 
     def ask_level(self, replicas: int, timeout_ms: int, *, on_disk: bool) -> None:
         """ACKS: have the next write of the current session wait for replicas."""
-        self._node.session.set_acks(AckRequest(replicas, on_disk, timeout_ms) if replicas else None)
+        session = self._node.session
+        acks = AckRequest(replicas, on_disk, timeout_ms) if replicas else None
+        session.modify_next(session.next_request._replace(acks=acks))
 
-    def run_with_level(self, session: Session, args: list[bytes]) -> Any:
-        """Run a command of a session that has sent ACKS. The level applies if the command writes.
+    @contextmanager
+    def level_of(self, session: Session) -> Iterator[None]:
+        """Give what is written inside the block the ack level of the session's request, if any.
 
         The write stays uncommitted until its level is reached. So its reply waits like any other,
         and so do reads of what it wrote. On timeout, both are answered OUTCOMEUNKNOWN.
-        """
-        node, wish = self._node, session.acks
-        row = node.rows.find(args[0])
-        assert wish is not None
-        if (
-            row is None
-            or not node.is_write(session, row)
-            or (session.queue is not None and row.name != "exec")
-            or node.clients.holds(session, row, args)  # it will run later, and then with its level
-        ):
-            return node.run_checked(session, args)
-        session.set_acks(None)
-        if (
-            not self._replication.write_refusal
-            and self._replication.levels.replicas < wish.replicas
-        ):
-            refusal = too_few(wish.replicas, self._replication.levels.replicas)
-            return node.refuse_command(session, row, refusal)
-        store = self._node.store
-        before = store.last
-        self._replication.levels.hold_after(before)
-        reply = node.run_checked(session, args)
-        if store.last == before:
-            self._replication.levels.release()
-            return reply
-        position = store.last
 
+        Raises CommandError, before the block runs, if too few replicas are connected.
+        """
+        node, levels, wish = self._node, self._replication.levels, session.request.acks
+        if wish is None or self._replication.write_refusal:
+            yield
+            return
+        if levels.replicas < wish.replicas:
+            raise CommandError(too_few(wish.replicas, levels.replicas))
+        before = node.store.last
+        levels.hold_after(before)
+        try:
+            yield
+        finally:
+            if node.store.last == before:
+                levels.release()
+            else:
+                self._hold(node.store.last, wish)
+
+    def _hold(self, position: int, wish: AckRequest) -> None:
         def on_done(verdict: Verdict) -> None:
             if not verdict.met:
                 self._replication.hooks.give_up(position, position)
 
-        timeout_ms = wish.timeout_ms or node.settings.replication.ack_timeout_ms
+        timeout_ms = wish.timeout_ms or self._node.settings.replication.ack_timeout_ms
         level = Level.ON_DISK if wish.on_disk else Level.RECEIVED
         self._replication.levels.hold(position, wish.replicas, level, timeout_ms, on_done)
-        node.depend_on(position)
-        return reply
+        self._node.depend_on(position)
 
     def wait_position(
         self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Any]

@@ -28,7 +28,7 @@ from marram.commands.spec import (
 from marram.foundation.protocol.replies import NO_REPLY, OK, Verbatim
 from marram.server.commands import tracking
 from marram.server.node.context import Context
-from marram.server.node.session import REPLY_OFF, REPLY_ON, REPLY_SKIP_NEXT, Session
+from marram.server.node.session import Session
 
 _BAD_ID: Final = "ERR client-id should be greater than 0"
 _BAD_AGE: Final = "ERR maxage is not an integer or out of range"
@@ -87,14 +87,12 @@ def _setinfo(context: Context, args: Args) -> Reply:
 def _reply(context: Context, args: Args) -> Reply:
     session = context.session
     mode = args[2].upper()
-    if mode == b"ON":
-        session.set_reply_mode(REPLY_ON)
-    elif mode == b"OFF":
-        session.set_reply_mode(REPLY_OFF)
+    if mode in (b"ON", b"OFF"):
+        session.set_reply_off(mode == b"OFF")
     elif mode != b"SKIP":
         raise CommandError(SYNTAX)
-    elif session.reply_mode != REPLY_OFF:
-        session.set_reply_mode(REPLY_SKIP_NEXT)
+    elif not session.is_reply_off:
+        session.modify_next(session.next_request._replace(skips_reply=True))
     return OK if mode == b"ON" else NO_REPLY
 
 

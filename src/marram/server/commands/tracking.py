@@ -121,7 +121,7 @@ def _caching(context: Context, args: Args) -> Reply:
         raise CommandError(
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
         )
-    options.caching = word == b"YES"
+    context.session.modify_next(context.session.next_request._replace(caching=word == b"YES"))
     return OK
 
 
@@ -131,10 +131,11 @@ def _tracking_info(context: Context, args: Args) -> Reply:
     if options is None:
         return {b"flags": SetReply([b"off"]), b"redirect": -1, b"prefixes": []}
     is_broken = options.redirect and context.node.clients.get(options.redirect) is None
+    caching = context.session.next_request.caching
     flags = [
         (b"on", True), (b"bcast", options.is_broadcast), (b"optin", options.is_opt_in),
-        (b"caching-yes", options.caching is True), (b"optout", options.is_opt_out),
-        (b"caching-no", options.caching is False), (b"noloop", options.no_loop),
+        (b"caching-yes", caching is True), (b"optout", options.is_opt_out),
+        (b"caching-no", caching is False), (b"noloop", options.no_loop),
         (b"broken_redirect", is_broken),
     ]  # fmt: skip
     return {

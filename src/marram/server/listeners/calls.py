@@ -101,7 +101,7 @@ class Call:
             if self._is_ended:
                 raise _half_done() if replies else _ended()
             if self._acks is not None:
-                session.set_acks(self._acks)
+                session.modify_next(session.next_request._replace(acks=self._acks))
             reply: Any = node.execute(session, args)
             self.position = max(self.position, node.reply_position)
             if isinstance(reply, Deferred):

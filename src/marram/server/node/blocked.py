@@ -171,7 +171,7 @@ class BlockedCommands:
             if not waiter.session.is_connected():
                 return True  # the loop will report the disconnect, which ends the wait
             try:
-                with node.store.lock:
+                with node.replication.waits.level_of(waiter.session), node.store.lock:
                     reply = self._try(waiter.session, awaited, [key])
             except Exception as error:
                 reply = ErrorReply(node.refusal(error))
@@ -179,6 +179,7 @@ class BlockedCommands:
             reply = ErrorReply(awaited.deleted_error) if awaited.deleted_error else None
         if not _is_nothing(reply):
             self._forget(waiter)
+            node.tracking.note_read(waiter.session, *waiter.command)
             node.depend_on(view.reads_at)
             node.settle(waiter.deferred, reply, node.reply_position)
         return stored is not None

@@ -288,7 +288,6 @@ class Clients:
                 self._lock_deadlines.pop(deferred, None)
                 if deferred in self._held:
                     session, row, _ = self._held.pop(deferred)
-                    session.set_acks(None)  # an ack level was meant for this write
                     self._settle(deferred, self._refuse(session, row, f"LOCKED {WRITE_LOCKED}"))
         if self._lock_deadlines:
             self._arm_lock_timer(min(self._lock_deadlines.values()))

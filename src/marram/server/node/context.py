@@ -16,7 +16,7 @@ from marram.commands.scan import ScanCursors
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES, Change
 from marram.foundation.protocol.replies import Push
-from marram.server.node.session import REPLY_ON, Session
+from marram.server.node.session import Session
 from marram.storage.store.view import View
 
 if TYPE_CHECKING:
@@ -82,8 +82,8 @@ class Context:
         node.select(session, 0)
         session.name = b""
         session.set_protocol(2)
-        session.set_reply_mode(REPLY_ON)
-        session.set_acks(None)
+        session.set_reply_off(False)
+        session.drop_modifiers()
         session.sync_options = frozenset()
         session.no_evict = session.no_touch = session.is_readonly = False
         if node.logins.required:

@@ -92,7 +92,10 @@ class LargeValues:
         job = found.job, (found.keyspace, found.key)
         before = self._resumed if self._resumed and self._resumed.args is args else None
         if before is not None:
-            is_current = not isinstance(before.reply, Batch) or before.entry == found.entry
+            # A tracking client may cache the reply, and has had its invalidation already.
+            is_tracked = self._node.tracking.of(session) is not None
+            may_be_old = not (isinstance(before.reply, Batch) or is_tracked)
+            is_current = may_be_old or before.entry == found.entry
             if found.entry is not None and job == before.waited_for[-1] and is_current:
                 return before.reply
             if before.waited_for.count(job) == _TRIES:

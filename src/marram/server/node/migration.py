@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
@@ -107,7 +108,11 @@ class Migration:
         row = node.rows.find(b"del")
         assert row is not None
         node.select(self._session, self._keyspace)
-        reply = node.run(self._session, row, [b"DEL", *keys])
+        try:
+            with node.replication.waits.level_of(self._session):
+                reply = node.run(self._session, row, [b"DEL", *keys])
+        except CommandError as error:
+            return str(error)
         return reply.text if isinstance(reply, ErrorReply) else ""
 
     def _end(self, reply: Reply) -> None:

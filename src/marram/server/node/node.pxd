@@ -19,7 +19,6 @@ cdef class Node(Pipeline):
     cdef readonly object snapshots
     cdef readonly object feeds
     cdef readonly object expired_events
-    cdef readonly object libraries
     cdef readonly object copies
     cdef readonly object parameters
     cdef readonly object loop

@@ -37,7 +37,7 @@ from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.pubsub import Channels
 from marram.server.node.rates import Counts
-from marram.server.node.rows import Row, Rows
+from marram.server.node.rows import Rows
 from marram.server.node.scripts import Scripts
 from marram.server.node.session import Push, Session
 from marram.server.node.settings import Settings
@@ -118,7 +118,7 @@ class Node(Pipeline):
         self.notices = Notices(self)
         self.expired_events: ExpiredEvents = ExpiredEvents(self)
         self.scripts = Scripts(self, on_change)
-        self.libraries: Libraries = Libraries(self)
+        self.libraries = Libraries(self)
         self.waiting = BlockedCommands(self, on_change)
         self.tracking = Tracking(self, on_change)
         self.copies: Copies = Copies(self)
@@ -310,14 +310,6 @@ class Node(Pipeline):
                 if not session.authenticated:
                     self.logins.accept(session)
         self._update_needs_checks()
-
-    def _may_write(self, row: Row, args: list[bytes]) -> bool:
-        """Whether a call may write. A script or function with the flag no-writes does not."""
-        if not (row.is_script and row.may_write):
-            return row.may_write
-        if row.name == "fcall":
-            return not self.libraries.only_reads(args[1])
-        return not self.scripts.only_reads(args[1], is_text=row.name == "eval")
 
     def _upstream(self) -> str:
         """Return the primary's address as CONFIG shows it: "host port", or "" if there is none."""

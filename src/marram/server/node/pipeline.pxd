@@ -23,6 +23,7 @@ cdef class Pipeline:
     cdef readonly object users
     cdef readonly object notices
     cdef readonly object scripts
+    cdef readonly object libraries
     cdef readonly object waiting
     cdef readonly object tracking
     cdef readonly object slowlog
@@ -55,6 +56,7 @@ cdef class Pipeline:
 
     cdef _execute_script(self, Session session, Row row, list args)
     cdef _execute_fully(self, Session session, list args)
+    cdef _attempt(self, Session session, list args)
 
     @cython.locals(row=Row, sub=Row)
     cdef _check_and_run(self, Session session, list args)

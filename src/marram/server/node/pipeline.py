@@ -49,13 +49,7 @@ from marram.server.cluster.routing import REDIRECTS
 from marram.server.node.deferred import Deferred
 from marram.server.node.large_values import AT_ONCE, LargeValues
 from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
-from marram.server.node.session import (
-    REPLY_OFF,
-    REPLY_ON,
-    REPLY_SKIP,
-    REPLY_SKIP_NEXT,
-    Session,
-)
+from marram.server.node.session import Session
 from marram.server.node.settings import Settings
 from marram.server.node.users import no_longer_permitted, no_permission
 from marram.storage.store.clock import ask
@@ -69,6 +63,7 @@ if TYPE_CHECKING:
     from marram.server.node.clients import Clients
     from marram.server.node.context import Context
     from marram.server.node.latency import Latency
+    from marram.server.node.libraries import Libraries
     from marram.server.node.monitor import Monitors
     from marram.server.node.notifications import Notices
     from marram.server.node.scripts import Scripts
@@ -121,6 +116,7 @@ class Pipeline:
     transactions: Transactions
     users: Users
     scripts: Scripts
+    libraries: Libraries
     waiting: BlockedCommands
     tracking: Tracking
     notices: Notices
@@ -232,13 +228,42 @@ class Pipeline:
 
     def _execute_fully(self, session: Session, args: list[bytes]) -> Reply | Deferred:
         """The full path of execute()."""
-        self.reply_position, self.session = 0, session
-        if session.acks is None:
-            reply = self._check_and_run(session, args)
+        if session.needs_checks and session.has_modifiers:
+            self._begin_request(session, args)
+        reply = self._attempt(session, args)
+        if type(reply) is not Deferred:
+            return NO_REPLY if session.needs_checks and session.is_silent else reply
+        return self._silenced(session, reply)
+
+    def _begin_request(self, session: Session, args: list[bytes]) -> None:
+        """Give a new request the modifiers that are meant for it."""
+        row = self.rows.find(args[0])
+        name = "" if row is None else row.name
+        if row is not None and row.subs and len(args) > 1:
+            row = row.subs.get(args[1].lower())
+        if session.queue is not None:  # they are for the whole transaction
+            writes = any(self._may_change(each, words) for each, words in session.queue)
+            session.begin_request(name == "exec" and writes, name in ("exec", "discard"))
         else:
-            reply = self.replication.waits.run_with_level(session, args)
-        if session.reply_mode != REPLY_ON:
-            reply = self._suppress(session, reply)
+            writes = row is not None and self._may_change(row, args)
+            session.begin_request(writes, name not in ("client", "multi"))
+
+    def _may_change(self, row: Row, args: list[bytes]) -> bool:
+        """Whether a command may change data."""
+        return self._may_write(row, args) if row.is_script and len(args) > 1 else row.writes
+
+    def _may_write(self, row: Row, args: list[bytes]) -> bool:
+        """Whether a call may write. A script or function with the flag no-writes does not."""
+        if not (row.is_script and row.may_write):
+            return row.may_write
+        if row.name == "fcall":
+            return not self.libraries.only_reads(args[1])
+        return not self.scripts.only_reads(args[1], is_text=row.name == "eval")
+
+    def _attempt(self, session: Session, args: list[bytes]) -> Reply | Deferred:
+        """Run a request, or run it again after a wait (rule modifiers-stay-with-the-request)."""
+        self.reply_position, self.session = 0, session
+        reply = self._check_and_run(session, args)
         session.depends_on = max(session.depends_on, self.reply_position)
         self.waiting.serve()
         return reply
@@ -261,7 +286,13 @@ class Pipeline:
             return self.clients.hold(session, row, args)
         if session.queue is not None and not row.run_in_multi:
             return self.transactions.enqueue(session, row, args)
-        return self.run(session, row, args)
+        if not session.needs_checks or session.request.acks is None:
+            return self.run(session, row, args)
+        try:
+            with self.replication.waits.level_of(session):
+                return self.run(session, row, args)
+        except CommandError as error:
+            return self._reject(session, row, str(error))
 
     def _check(self, session: Session, row: Row, args: list[bytes]) -> str | None:
         """Return the error that refuses a command, or None. The checks are in Redis's order."""
@@ -356,10 +387,6 @@ class Pipeline:
         elif session.queue is not None:
             session.queue_refused = True
         return self._error(refusal)
-
-    def run_checked(self, session: Session, args: list[bytes]) -> Reply | Deferred:
-        """Check a command, then run, queue or hold it. _check_and_run() for uncompiled callers."""
-        return self._check_and_run(session, args)
 
     def refuse_command(self, session: Session, row: Row, refusal: str) -> ErrorReply:
         """Refuse a command without running it. _reject() for uncompiled callers."""
@@ -594,19 +621,12 @@ class Pipeline:
         self.errors[reply.code] = self.errors.get(reply.code, 0) + 1
         return reply
 
-    def _suppress(self, session: Session, reply: Reply | Deferred) -> Reply | Deferred:
-        """Drop the reply, as CLIENT REPLY OFF or SKIP asks."""
-        if session.reply_mode == REPLY_SKIP_NEXT:
-            session.set_reply_mode(REPLY_SKIP)
-            return NO_REPLY
-        if session.reply_mode == REPLY_SKIP:
-            session.set_reply_mode(REPLY_ON)
-        else:
-            assert session.reply_mode == REPLY_OFF
-        if type(reply) is not Deferred:
-            return NO_REPLY
+    def _silenced(self, session: Session, reply: Deferred) -> Deferred:
+        """Drop a deferred reply when it comes, if CLIENT REPLY OFF or SKIP asks for that."""
+        if not session.is_silent:
+            return reply
         silent = Deferred()
-        reply.on_done(lambda _: self.settle(silent, NO_REPLY))
+        reply.on_done(lambda value: self.settle(silent, NO_REPLY if session.is_silent else value))
         return silent
 
     # -- deferred replies --------------------------------------------------------------------------
@@ -640,7 +660,7 @@ class Pipeline:
     def resume(self, session: Session, args: list[bytes], deferred: Deferred) -> None:
         """Run a held command from the start, and resolve the deferred with its reply."""
         self.begin_turn()
-        reply = self.execute(session, args)
+        reply = self._attempt(session, args)
         if isinstance(reply, Deferred):
             later = reply
             later.on_done(lambda value: self.settle(deferred, value, later.reply_position))

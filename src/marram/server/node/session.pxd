@@ -42,8 +42,9 @@ cdef class Session:
     cdef public View view
     cdef public bytes name
     cdef readonly int protocol
-    cdef readonly int reply_mode
-    cdef readonly object acks
+    cdef readonly bint is_reply_off
+    cdef readonly object next_request
+    cdef readonly object request
     cdef readonly bint needs_checks
 
     cpdef set_user(self, user)

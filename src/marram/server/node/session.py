@@ -7,13 +7,17 @@ they decide whether the session's commands may take the fast path, which skips l
     authenticated, user                   log_in(), log_out(), set_user()
     queue                                 begin_multi(), end_multi()
     protocol                              set_protocol()
-    reply_mode                            set_reply_mode()
-    acks                                  set_acks()
+    is_reply_off                          set_reply_off()
+    next_request, request                 modify_next(), begin_request(), drop_modifiers()
     channels, patterns, shard_channels    add_subscription(), remove_subscription()
 
 Each of these methods recomputes `needs_checks`, so that flag is never stale. They are methods and
 not property setters because `needs_checks`, `authenticated` and `protocol` are read for every
 request, and must stay plain C fields. A test fails if another module assigns one of these fields.
+
+Rule modifiers-stay-with-the-request: ACKS, CLIENT CACHING and CLIENT REPLY SKIP modify a later
+request. That request takes them once, when it arrives, and keeps them until it has its reply. So
+they hold however often it has to wait and run again, and nothing else clears them.
 
 Not here: running commands (pipeline.py), and the connection (server/listeners/).
 Threading: the node's thread.
@@ -35,12 +39,6 @@ if TYPE_CHECKING:
 Push = Callable[[Any, int], None]
 """push(message, position): send it, in order with the replies, once `position` is committed."""
 
-# The modes of CLIENT REPLY.
-REPLY_ON: Final = 0
-REPLY_OFF: Final = 1
-REPLY_SKIP_NEXT: Final = 2  # while CLIENT REPLY SKIP itself runs; then becomes REPLY_SKIP
-REPLY_SKIP: Final = 3  # while the command runs whose reply is dropped
-
 # The kinds of subscription.
 CHANNEL: Final = 0
 PATTERN: Final = 1
@@ -55,6 +53,22 @@ class AckRequest(NamedTuple):
     timeout_ms: int
 
 
+class Modifiers(NamedTuple):
+    """What earlier commands have asked for one request.
+
+    acks: its ack level (ACKS); None for the server's default.
+    caching: whether the keys that it reads are tracked (CLIENT CACHING); None for the default.
+    skips_reply: its reply is dropped (CLIENT REPLY SKIP).
+    """
+
+    acks: AckRequest | None = None
+    caching: bool | None = None
+    skips_reply: bool = False
+
+
+UNMODIFIED: Final = Modifiers()
+
+
 class Buffers(NamedTuple):
     """The bytes that a listener has buffered for a connection."""
 
@@ -66,14 +80,15 @@ class Session:
     """One client.
 
     needs_checks: its commands can't take the fast path. It is not logged in, its user is
-        restricted, it is in MULTI or in RESP2 subscriber mode, its replies are suppressed, or its
-        next write has an ack level.
+        restricted, it is in MULTI or in RESP2 subscriber mode, its replies are off, or it has
+        modifiers.
+    next_request: the modifiers that no request has taken yet.
+    request: the modifiers of its newest request, which may still be running or waiting.
     depends_on: the newest position that its replies have revealed, or that it has written.
     """
 
     __slots__ = (
         "_subscribed",
-        "acks",
         "address",
         "authenticated",
         "blocked",
@@ -86,6 +101,7 @@ class Session:
         "id",
         "is_connected",
         "is_readonly",
+        "is_reply_off",
         "keyspace",
         "last_ms",
         "last_row",
@@ -95,6 +111,7 @@ class Session:
         "monitoring",
         "name",
         "needs_checks",
+        "next_request",
         "next_snapshot",
         "no_evict",
         "no_touch",
@@ -105,7 +122,7 @@ class Session:
         "queue",
         "queue_bytes",
         "queue_refused",
-        "reply_mode",
+        "request",
         "shard_channels",
         "snapshots",
         "sync_options",
@@ -167,8 +184,9 @@ class Session:
         self.view: View = view
         self.name: bytes = b""
         self.protocol: int = 2  # RESP2 or RESP3
-        self.reply_mode: int = REPLY_ON
-        self.acks: AckRequest | None = None
+        self.is_reply_off: bool = False
+        self.next_request: Modifiers = UNMODIFIED
+        self.request: Modifiers = UNMODIFIED
         self.needs_checks: bool = True  # it is not logged in yet
 
     # -- changes that affect `needs_checks` --------------------------------------------------------
@@ -203,15 +221,29 @@ class Session:
         self.protocol = protocol
         self._update_needs_checks()
 
-    def set_reply_mode(self, mode: int) -> None:
-        """Set the mode of CLIENT REPLY: one of the REPLY_ constants."""
-        self.reply_mode = mode
+    def set_reply_off(self, is_off: bool) -> None:
+        """CLIENT REPLY OFF or ON. It holds for the running request, too, even after a SKIP."""
+        self.is_reply_off = is_off
+        self.request = self.request._replace(skips_reply=False)
         self._update_needs_checks()
 
-    def set_acks(self, acks: AckRequest | None) -> None:
-        """Set the ack level of the next write; None for the server's default."""
-        self.acks = acks
+    def modify_next(self, modifiers: Modifiers) -> None:
+        """Replace the modifiers for later requests."""
+        self.next_request = modifiers
         self._update_needs_checks()
+
+    def begin_request(self, may_write: bool, takes_caching: bool) -> None:
+        """Give a new request its modifiers. An ack level waits for one that may write."""
+        acks, caching, skips_reply = self.next_request
+        self.request = Modifiers(
+            acks if may_write else None, caching if takes_caching else None, skips_reply
+        )
+        self.modify_next(Modifiers(None if may_write else acks, None if takes_caching else caching))
+
+    def drop_modifiers(self) -> None:
+        """RESET: forget the modifiers of the running request and of later ones."""
+        self.request = UNMODIFIED
+        self.modify_next(UNMODIFIED)
 
     def add_subscription(self, kind: int, name: bytes) -> None:
         """Record a subscription; for pubsub.py. kind: CHANNEL, PATTERN or SHARD_CHANNEL."""
@@ -227,12 +259,22 @@ class Session:
         self.needs_checks = (
             not (self.authenticated and self.user.is_free)
             or self.queue is not None
-            or self.reply_mode != REPLY_ON
-            or self.acks is not None
+            or self.is_reply_off
+            or self.has_modifiers
             or self.in_subscriber_mode
         )
 
     # -- the rest ----------------------------------------------------------------------------------
+
+    @property
+    def has_modifiers(self) -> bool:
+        """Whether begin_request() would change anything."""
+        return self.next_request != UNMODIFIED or self.request != UNMODIFIED
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether the reply of its newest request is dropped."""
+        return self.is_reply_off or self.request.skips_reply
 
     @property
     def subscriptions(self) -> int:

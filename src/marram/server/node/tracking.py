@@ -43,7 +43,6 @@ class TrackingOptions:
     is_opt_in: track only the commands after CLIENT CACHING YES.
     is_opt_out: track all but the commands after CLIENT CACHING NO.
     no_loop: send no invalidations for its own writes.
-    caching: what CLIENT CACHING said for the next command; None if nothing.
     """
 
     redirect: int = 0
@@ -52,7 +51,6 @@ class TrackingOptions:
     is_opt_in: bool = False
     is_opt_out: bool = False
     no_loop: bool = False
-    caching: bool | None = None
 
 
 class Tracking:
@@ -74,6 +72,7 @@ class Tracking:
 
     def set(self, session: Session, options: TrackingOptions | None) -> None:
         """Turn tracking on for a session, or off with None. The keys that it has read are kept."""
+        session.modify_next(session.next_request._replace(caching=None))
         if options is None:
             self._by_session.pop(session, None)
             if not self._by_session:
@@ -119,10 +118,7 @@ class Tracking:
         options = self.by_session.get(session)
         if options is None or options.is_broadcast:
             return
-        caching = options.caching
-        in_transaction = session.queue is not None or self._node.transactions.execution is not None
-        if not in_transaction and not row.name.startswith("client|"):
-            options.caching = None  # CLIENT CACHING applies to one command, or one transaction
+        caching = session.request.caching
         if row.writes or row.is_script or not row.has_keys:
             return
         if (options.is_opt_in and caching is not True) or (options.is_opt_out and caching is False):
