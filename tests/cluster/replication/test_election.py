@@ -236,6 +236,22 @@ def test_a_handover_is_taken_from_the_leader_alone() -> None:
     )
 
 
+def test_one_member_alone_waits_for_its_vote_however_slow_the_disk_is() -> None:
+    election = member(members=b"a")
+    effects = election.tick(TIP, 1)
+    assert election.deadline_ns is None
+    assert [election.tick(TIP, tenth * SECOND // 10) for tenth in range(1, 1000)] == [[]] * 999
+    assert persisted(election, effects, 100 * SECOND) == [Lead(4)]
+
+
+def test_one_member_alone_campaigns_again_if_its_vote_could_not_be_written() -> None:
+    election = member(members=b"a")
+    (persist,) = election.tick(TIP, 1)
+    assert isinstance(persist, PersistVote)
+    election.not_persisted(persist, 2)
+    assert persisted(election, election.tick(TIP, 3), 4) == [Lead(5)]
+
+
 def test_one_member_alone_leads_at_once_and_confirms_itself() -> None:
     election = member(members=b"a")
     effects = persisted(election, election.tick(TIP, 1), 1)

@@ -253,7 +253,7 @@ class Election:
             is_silent = now_ns - max(self._confirmed_ns, self._grace_from_ns) > timeout_ns
             return self._become_follower(now_ns) if is_silent else effects  # rule check-quorum
         is_early = now_ns < self._campaign_due_ns and not self._is_alone
-        if is_early or not self._may_campaign or tip == _NO_HISTORY:
+        if is_early or self._awaits_own_vote or not self._may_campaign or tip == _NO_HISTORY:
             return []
         return self._become_pre_candidate(tip, now_ns)
 
@@ -262,7 +262,12 @@ class Election:
         """When tick() has something to do, unless something happens before; None: never."""
         if self.role is Role.LEADER:
             return self._heartbeat_due_ns
-        return self._campaign_due_ns if self._may_campaign else None
+        return self._campaign_due_ns if self._may_campaign and not self._awaits_own_vote else None
+
+    @property
+    def _awaits_own_vote(self) -> bool:
+        """Whether it wins once its vote is durable. A new campaign would only discard that vote."""
+        return self._is_alone and self.role is Role.CANDIDATE and self._me not in self._granted
 
     def send_heartbeat(self, now_ns: int) -> list[Effect]:
         """Send a heartbeat to all other members. Reads that wait to be confirmed call this, too."""
@@ -316,6 +321,11 @@ class Election:
             self._granted[self._me] = 1
             return [*persist.then, *self._maybe_become_leader(now_ns)]
         return list(persist.then)
+
+    def not_persisted(self, persist: PersistVote, now_ns: int) -> list[Effect]:
+        """A PersistVote has failed: give up the campaign that waited for it."""
+        is_current = persist.epoch == self.epoch and self.role is Role.CANDIDATE
+        return self._become_follower(now_ns) if is_current else []
 
     # -- messages from other members ---------------------------------------------------------------
 

@@ -454,10 +454,11 @@ class Membership:
 
     def _persist_vote(self, persist: PersistVote) -> None:
         def persisted(outcome: Any) -> None:
-            if isinstance(outcome, Exception):
+            if has_failed := isinstance(outcome, Exception):
                 _logger.error("a vote could not be written to disk: %s", outcome)
-            elif not self._has_withdrawn:
-                self._step(self.election.persisted(persist, self._now()))
+            if not self._has_withdrawn:
+                then = self.election.not_persisted if has_failed else self.election.persisted
+                self._step(then(persist, self._now()))
 
         if persist.vote == self.node_id:
             self.election_log.campaigns(persist.epoch)
