@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Protocol
 
 from marram.commands.spec import CommandError
@@ -66,9 +66,7 @@ class SharedJob:
     """A background job that many callers share. All requests during one run share the next run."""
 
     def __init__(self, env: Env, loop: Loop, name: str, work: Callable[[], None]) -> None:
-        self._env = env
-        self._loop = loop
-        self._name = name
+        self._thread = Work(env, loop, name)
         self._work = work
         self._waiting: list[Callable[[Exception | None], None]] = []
         self.running: bool = False
@@ -82,16 +80,7 @@ class SharedJob:
     def _start(self) -> None:
         self.running = True
         answers, self._waiting = self._waiting, []
-
-        def work() -> None:
-            failure: Exception | None = None
-            try:
-                self._work()
-            except Exception as error:  # becomes the error reply
-                failure = error
-            self._loop.call_soon_threadsafe(lambda: self._finish(answers, failure))
-
-        self._env.start(self._name, work)
+        self._thread.do(self._work, partial(self._finish, answers))
 
     def _finish(
         self, answers: list[Callable[[Exception | None], None]], failure: Exception | None
@@ -132,6 +121,7 @@ class Upkeep:
         self._evicting = False  # likewise
         self._logs_looked_at_ns = env.monotonic_ns()
         self._counts = Work(self._env, self._loop, "marram-count")
+        self._removals = Work(self._env, self._loop, "marram-logs")
         self._running: set[str] = set()  # the names of the jobs that _run() has in flight
 
     @property
@@ -183,13 +173,11 @@ class Upkeep:
         store = self._store
         if store.failure is None and store.history.has_excess(store.now_ms()):
 
-            def release() -> None:
-                try:
-                    store.generations.release_logs()
-                except Error as error:  # nothing above would report it; the store is marked failed
-                    _logger.error("old logs could not be removed: %s", error)
+            def released(failure: object) -> None:
+                if isinstance(failure, Exception):  # the store is marked failed
+                    _logger.error("old logs could not be removed: %s", failure)
 
-            self._env.start("marram-logs", release)
+            self._removals.do(store.generations.release_logs, released)
 
     def _expire(self) -> None:
         """Delete expired keys for one slice, and schedule the next slice if more are due."""
@@ -308,15 +296,7 @@ class Upkeep:
             refused = isinstance(reply, Exception)
             self._replies.settle(deferred, _refusal(reply) if refused else reply)
 
-        def run() -> None:
-            try:
-                reply = work()
-            except Exception as error:  # becomes the error reply
-                reply = error
-            with suppress(RuntimeError):  # the loop has stopped, so the reply is not needed
-                self._loop.call_soon_threadsafe(lambda: finish(reply))
-
-        self._env.start(f"marram-{name}", run)
+        Work(self._env, self._loop, f"marram-{name}").do(work, finish)
         return deferred
 
     # -- waiting -----------------------------------------------------------------------------------

@@ -3,20 +3,28 @@
 The jobs of one Work run one at a time, in the order in which they were added. Their results are
 delivered on the loop's thread, in the same order.
 
+If no thread can be started, as at a container's limit of processes, the jobs stay queued and the
+start is tried again. So a caller never has to undo what it has prepared for a job.
+
 Threading: do() on the loop's thread; the jobs in a thread started through Env.
 """
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from marram.foundation.env.api import Env
 from marram.server.node.loop import Loop
+
+_logger = logging.getLogger("marram.server.node")
+
+RETRY_S: Final = 0.1
 
 T = TypeVar("T")
 
@@ -39,7 +47,17 @@ class Work:
             if self._is_running:
                 return
             self._is_running = True
-        self._env.start(self._name, self._run)
+        self._start(is_first_try=True)
+
+    def _start(self, *, is_first_try: bool) -> None:
+        try:
+            self._env.start(self._name, self._run)
+        except (RuntimeError, MemoryError) as error:
+            if is_first_try:
+                _logger.error(
+                    "thread %s cannot be started, so its work waits: %s", self._name, error
+                )
+            self._loop.call_later(RETRY_S, partial(self._start, is_first_try=False))
 
     def _run(self) -> None:
         while True:
