@@ -199,3 +199,26 @@ def test_a_batch_declines_few_sends_large_ones_and_all_once_it_is_closed(pairs: 
     pairs[0][1].sendall(b"x")
     batch.read_ahead([owner] * BATCH_MIN)
     assert owner.read_ahead is None
+
+
+class Failing(Owner):
+    def keep_unsent(self, data: bytes) -> None:
+        raise MemoryError
+
+
+def test_a_socket_that_cannot_keep_its_rest_is_shut_down_and_the_others_keep_theirs(
+    batch: SocketBatch, pairs: Pairs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    printed: list[type[BaseException]] = []
+    monkeypatch.setattr("sys.unraisablehook", lambda report: printed.append(report.exc_type))
+    failing, later = Failing(pairs[0][0]), Owner(pairs[1][0])
+    batch.begin_sends(BATCH_MIN)
+    for owner in (failing, later):
+        with suppress(BlockingIOError):
+            while True:
+                send(owner.fd, [bytes(1000)])
+        assert batch.add_send(owner, [b"reply"], 5)
+    batch.end_sends()
+    assert (later.unsent, printed) == (b"reply", [MemoryError])
+    with pytest.raises(BrokenPipeError):
+        send(failing.fd, [b"next reply"])

@@ -33,6 +33,7 @@ cdef enum:
     RING_SENDMSG = 9  # IORING_OP_SENDMSG
     RING_SEND = 26  # IORING_OP_SEND
     RING_RECV = 27  # IORING_OP_RECV
+    RING_UNFINISHED = -0x10000  # as a result: the kernel took the call, and has not completed it
     _CALLS_OFFSET = 0x10000000  # IORING_OFF_SQES
     # IORING_FEAT_CQE_SKIP, which stands for Linux 5.17: older ones may ignore MSG_DONTWAIT.
     _RECENT = 1 << 11
@@ -141,14 +142,18 @@ cdef inline void submit_calls(Ring* ring, int32_t* results) noexcept nogil:
     """Make the calls, and store the result of each: a number of bytes, or 0 or less for none.
 
     If the kernel refuses some, as it may without memory, they are not made, and the ring is closed.
+    It is closed, too, if a call is RING_UNFINISHED, which no kernel is known to cause.
     """
     cdef uint32_t count = ring.count, head = ring.completions_head[0]
     cdef Completion* completion
     cdef bint is_complete
+    cdef int at, taken
     memset(results, 0, count * sizeof(int32_t))
     ring.count = 0
     ring.calls_tail[0] += count
-    _enter(ring.fd, count)
+    taken = _enter(ring.fd, count)  # it takes them in order; -1 for none
+    for at in range(min(taken, <int>count)):
+        results[at] = RING_UNFINISHED
     is_complete = ring.completions_tail[0] - head == count
     while head != ring.completions_tail[0]:
         completion = ring.completions + (head & (2 * RING_CALLS - 1))

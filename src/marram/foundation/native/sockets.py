@@ -130,7 +130,10 @@ class SocketBatch:
         return False
 
     def send_all(self) -> None:
-        """Make the collected sends, and call keep_unsent() with what was not accepted."""
+        """Make the collected sends, and call keep_unsent() with what was not accepted.
+
+        A socket for which that raises is shut down, because its stream would have a gap.
+        """
 
     def end_sends(self) -> None:
         """send_all(), and decline further sends."""

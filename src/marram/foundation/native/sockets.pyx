@@ -15,8 +15,8 @@ from posix.time cimport nanosleep, timespec
 from posix.uio cimport iovec
 
 from marram.foundation.native.ring cimport (
-    RING_CALLS, RING_RECV, RING_SEND, RING_SENDMSG, Ring, add_call, close_ring, open_ring,
-    submit_calls,
+    RING_CALLS, RING_RECV, RING_SEND, RING_SENDMSG, RING_UNFINISHED, Ring, add_call, close_ring,
+    open_ring, submit_calls,
 )
 
 cdef extern from "Python.h":
@@ -39,6 +39,8 @@ cdef extern from "sys/socket.h" nogil:
         iovec* msg_iov
         size_t msg_iovlen
     ssize_t sendmsg(int, const msghdr*, int)
+    int shutdown(int, int)
+    int SHUT_RDWR
     int MSG_DONTWAIT
     int MSG_NOSIGNAL
 
@@ -167,22 +169,39 @@ cdef struct State:
 
 cdef _receive_all(State* state, PyObject** sockets):
     """Make the collected receives, and give each socket its bytes."""
-    cdef int at, count = state.ring.count
+    cdef int at, size, count = state.ring.count
     submit_calls(&state.ring, state.results)
     for at in range(count):
-        if state.results[at] > 0:
-            (<Polled>sockets[at]).read_ahead = PyBytes_FromStringAndSize(
-                state.buffer + at * _SLOT_BYTES, state.results[at]
-            )
+        size = state.results[at]
+        if size == RING_UNFINISHED or (
+            size > 0 and not _give(<Polled>sockets[at], state.buffer + at * _SLOT_BYTES, size)
+        ):
+            _cut_off(<Polled>sockets[at])
 
 
-cdef _give_back(socket, iovec* vector, iovec* stop, size_t took):
+# The next two print an exception, such as MemoryError, and return False for it. If they raised it,
+# the other sockets of the batch would lose their bytes.
+
+
+cdef bint _give(Polled socket, char* data, Py_ssize_t size) noexcept:
+    """Hand a socket the bytes that were received for it."""
+    socket.read_ahead = PyBytes_FromStringAndSize(data, size)
+    return True
+
+
+cdef bint _give_back(socket, iovec* vector, iovec* stop, size_t took) noexcept:
     """Hand a socket the bytes of its send that follow the first `took`."""
     while vector < stop:
         if took < vector.iov_len:
             socket.keep_unsent((<char*>vector.iov_base)[took:vector.iov_len])
         took -= min(took, vector.iov_len)
         vector += 1
+    return True
+
+
+cdef inline void _cut_off(Polled socket) noexcept:
+    """End a connection that has lost bytes. Its owner notices that at its next read or send."""
+    shutdown(socket.fd, SHUT_RDWR)
 
 
 @cython.final
@@ -247,17 +266,18 @@ cdef class SocketBatch:
             return
         cdef State* state = <State*>self._state
         cdef list senders = self._senders
-        cdef Py_ssize_t at
+        cdef Py_ssize_t at, took
         self._senders = []
         self.number += 1
         state.used = 0
         submit_calls(&state.ring, state.results)
         for at in range(len(senders)):
-            if state.results[at] < state.sizes[at]:
-                _give_back(
-                    senders[at], state.vectors + state.starts[at],
-                    state.vectors + state.starts[at + 1], max(state.results[at], 0),
-                )
+            took = state.results[at]
+            if took == RING_UNFINISHED or took < state.sizes[at] and not _give_back(
+                senders[at], state.vectors + state.starts[at],
+                state.vectors + state.starts[at + 1], max(took, 0),
+            ):
+                _cut_off(senders[at])
         self._pieces.clear()
 
     cpdef end_sends(self):
