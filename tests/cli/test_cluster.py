@@ -235,6 +235,32 @@ def test_what_was_set_aside_is_listed_shown_and_replayed(cli: Cli, tmp_path: Pat
     assert cli.ok("diverged", path) == "No writes were rolled back\n"
 
 
+def test_a_replay_writes_the_whole_values_and_fails_for_the_others(
+    cli: Cli, tmp_path: Path
+) -> None:
+    commands = [
+        "SET first v", "SET plain v", "HSET h f v", "SET text a", "APPEND text b", "SET timed v",
+        "EXPIRE timed 1000", "HSET replaced f v", "SET replaced v", "SELECT 2", "SET flushed v",
+        "FLUSHDB", "SELECT 3", "SET swapped v", "SWAPDB 3 4",
+    ]  # fmt: skip
+    with serving(tmp_path / "old") as server, server.connect() as client:
+        for command in commands:
+            client.ask(*command.encode().split())
+    path = tmp_path / "old" / "data"
+    store = Store.open(str(path), posix_env(), Options())
+    truncate(store, 1)
+    store.close()
+    (each,) = json.loads(cli.ok("diverged", path, "--json"))
+    with serving(tmp_path / "new") as server, server.connect() as client:
+        done = cli("diverged", path, each["file"], "--replay", "{}:{}".format(*server.address()))
+        assert done.code == 1
+        assert "1 deleted ranges" in done.error and "1 swapped keyspaces" in done.error
+        assert "3 keys changed in part (h, text, swapped)" in done.error
+        assert sorted(client.ask(b"KEYS", b"*")) == [b"plain", b"replaced", b"timed"]
+        assert 900 < client.ask(b"TTL", b"timed") <= 1000
+        assert client.ask(b"INFO", b"keyspace").count(b"keys=") == 1
+
+
 def test_what_was_set_aside_is_replayed_as_it_was(cli: Cli, tmp_path: Path) -> None:
     with serving(tmp_path / "old") as server, server.connect() as client:
         client.ask(b"SET", b"first", b"")

@@ -8,18 +8,31 @@ Threading: the main thread.
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing
 
 import click
 
+from marram.cli.imports.skipped import SkippedKeys, skipped_text
 from marram.cli.options import Location, json_option, print_json, write_bytes
 from marram.cli.sink import Batches, ServerSink
-from marram.errors import Error, NotAStore
-from marram.foundation.coding.batch import DELETE, OWN_KEYSPACE, PUT, Change
+from marram.errors import NotAStore
+from marram.foundation.coding.batch import (
+    DELETE,
+    DELETE_RANGE,
+    EXPIRE,
+    OWN_KEYSPACE,
+    PUT,
+    SWAP,
+    Change,
+    delete,
+)
 from marram.foundation.env import Env, posix_env
 
 _SHOWN_BYTES = 60
+
+_KeyId = tuple[int, bytes]  # keyspace, key
 
 
 @click.command()
@@ -37,17 +50,18 @@ def diverged(
     A leader that was cut off may have writes that no other node acknowledged, and that the new
     leader lacks. When it rejoins, it rolls them back and saves them as diverged-EPOCH-FROM-TO.log
     in its directory DIR. Delete the file when you no longer need it.
+
+    --replay writes the keys whose whole value, or whose deletion, is in FILE. A change to part of a
+    value, such as HSET or APPEND, or to a range of keys, cannot be replayed: the command names
+    those, and fails after it has written the others.
     """
     if name is None:
         _list(directory, as_json)
         return
     batches = _batches(posix_env(), os.path.join(directory, os.path.basename(name)))
     if address is not None:
-        written = _replay(batches, address, missing=missing)
-        if as_json:
-            print_json({"ok": True, "written": written})
-        else:
-            click.echo(f"OK ({written} keys were written)")
+        whole, skipped = _outcome(batches)
+        _report(_replay(whole, address, missing=missing), skipped, as_json)
         return
     for sequence, changes in batches:
         for change in changes:
@@ -89,19 +103,55 @@ def _batches(env: Env, path: str) -> Iterator[tuple[int, list[Change]]]:
             yield logged.sequence, logged.changes
 
 
-def _replay(batches: Iterator[tuple[int, list[Change]]], address: str, *, missing: bool) -> int:
-    """Apply the last change of each key to a server; return the number of keys.
+def _outcome(
+    batches: Iterator[tuple[int, list[Change]]],
+) -> tuple[dict[_KeyId, Change], dict[str, SkippedKeys]]:
+    """Return a PUT or DELETE for each key whose last state is known; and the rest, by reason.
 
-    The server's internal keyspace, which holds its users for example, is skipped.
+    The server's internal keyspace, which holds its users for example, is left out.
     """
-    left: dict[tuple[int, bytes], Change] = {}
-    for _, changes in batches:
-        for change in changes:
-            if change[1] == OWN_KEYSPACE:
-                continue
-            if change[0] not in (PUT, DELETE):
-                raise Error("a change of part of a value, or of many keys, cannot be replayed")
-            left[change[1], change[2]] = change
+    known: dict[_KeyId, Change | None] = {}  # None: it depends on a value that the file lacks
+    skipped: dict[str, SkippedKeys] = defaultdict(SkippedKeys)
+    for change in (change for _, changes in batches for change in changes):
+        kind, keyspace, key, stop, number, _ = change
+        before = known.get((keyspace, key))
+        if keyspace == OWN_KEYSPACE:
+            continue
+        if kind in (PUT, DELETE):
+            known[keyspace, key] = change
+        elif kind == EXPIRE and before is not None:
+            known[keyspace, key] = (*before[:4], number, before[5])
+        elif kind == DELETE_RANGE:
+            skipped["deleted ranges"].add(keyspace, key)
+            for space, each in known:
+                if space == keyspace and key <= each and (stop is None or each < stop):
+                    known[space, each] = delete(space, each)
+        elif kind == SWAP:
+            skipped["swapped keyspaces"].add(keyspace, b"%d and %d" % (keyspace, number))
+            known |= dict.fromkeys(key_id for key_id in known if key_id[0] in (keyspace, number))
+        else:
+            known[keyspace, key] = None
+    for key_id in (key_id for key_id, change in known.items() if change is None):
+        skipped["keys changed in part"].add(*key_id)
+    return {key_id: change for key_id, change in known.items() if change}, skipped
+
+
+def _report(written: int, skipped: dict[str, SkippedKeys], as_json: bool) -> None:
+    """Print the result of a replay. Raises click.ClickException if something was skipped."""
+    if as_json:
+        left = {"left": {reason: each.figures() for reason, each in skipped.items()}}
+        print_json({"ok": not skipped, "written": written, **(left if skipped else {})})
+    else:
+        text = f"{written} keys were written"
+        click.echo(text if skipped else f"OK ({text})")
+    if skipped:
+        raise click.ClickException(
+            f"not replayed: {skipped_text(skipped.items())}; run it without --replay to list them"
+        )
+
+
+def _replay(left: dict[_KeyId, Change], address: str, *, missing: bool) -> int:
+    """Apply each key's PUT or DELETE to a server; return the number of keys."""
     count = 0
     with Location(None, address, 0, os.environ.get("MARRAM_PASSWORD", "")).connect() as db:
         sink = ServerSink(db)
