@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import re
 import socket
 import threading
 import time
@@ -26,6 +27,7 @@ from marram.api.handles.element_methods import Keyed
 from marram.api.handles.opening import Keys, Rows
 from marram.foundation.env import posix_env
 from marram.foundation.options import options_from
+from marram.foundation.protocol.replies import OK
 from marram.shared.opening import NEAR_BYTES
 from marram.shared.place import OwnerConnector
 from marram.storage.store.directory import prepare_directory
@@ -188,6 +190,21 @@ def url_of(running: Running, keyspace: int = 0) -> str:
     return f"marram://{host}:{port}" + (f"/{keyspace}" if keyspace else "")
 
 
+def documented_rules() -> dict[str, list[str]]:
+    """The rules that docs/access.md names for marram.connect(), by what they are for."""
+    page = (Path(__file__).parents[3] / "docs" / "access.md").read_text(encoding="utf-8")
+    rows = re.findall(r"^\| (.+) \| `(\+.+)` \|$", page, re.MULTILINE)
+    return {purpose: rules.replace("\\|", "|").split() for purpose, rules in rows}
+
+
+def url_of_user(running: Running, *rules: list[str]) -> str:
+    """Give a user all keys and only these rules; return the URL that logs in as that user."""
+    words = ["reset", "on", ">secret", "~*", *(rule for each in rules for rule in each)]
+    with running.connect() as client:
+        assert client.ask(b"ACL", b"SETUSER", b"app", *map(str.encode, words)) == OK
+    return url_of(running).replace("://", "://app:secret@")
+
+
 @contextlib.contextmanager
 def open_shared(
     directory: Path, near_bytes: int = NEAR_BYTES, **options: Any
@@ -245,11 +262,13 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
             yield Face(stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S)))
             return
         if face == "GroupsDB":
-            running, _ = stack.enter_context(two_groups(directory))
+            running, other = stack.enter_context(two_groups(directory))
         elif "Remote" in face:
             running = stack.enter_context(Running(config_for(directory, **options)))
         if face in ("RemoteDB", "GroupsDB"):
-            yield Face(stack.enter_context(marram.connect(url_of(running), timeout_s=DEADLINE_S)))
+            for server in (other, running) if face == "GroupsDB" else (running,):
+                url = url_of_user(server, *documented_rules().values())
+            yield Face(stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S)))
             return
         if face == "AsyncDB" or face in SHARED:
             opening: Any = marram.open_async(directory / "data", **options)

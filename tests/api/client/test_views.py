@@ -402,4 +402,4 @@ def test_internal_methods_are_hidden_but_callable(store, db):
         assert " by_group" not in pydoc.render_doc(handle, renderer=pydoc.plaintext)
         assert list(inspect.signature(handle.by_group).parameters) == ["keys", "call_of"]
     if store[0] in ("RemoteDB", "AsyncRemoteDB", "AsyncVisitedSharedDB"):
-        assert db.everywhere(Call([(b"ECHO", b"x")], lambda replies: replies[0])) == [b"x"]
+        assert db.everywhere(Call([(b"PING", b"x")], lambda replies: replies[0])) == [b"x"]

@@ -1,0 +1,68 @@
+"""Each row of rules in docs/access.md is enough for what it names, together with the first row.
+
+The faces RemoteDB and GroupsDB (faces.py) run the handles' other tests with all those rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import marram
+from tests.api.client.faces import documented_rules, url_of_user
+from tests.server.serving import serving
+
+
+def data(db: marram.RemoteDB) -> None:
+    db.ping()
+    assert db.increment(b"count", ttl=60) == 1
+    assert db.hash(b"hash").setdefault(b"a", b"1") == db.hash(b"hash").pop(b"a") == b"1"
+    db.sorted_set(b"scores")[b"a"] = 1
+    assert db.sorted_set(b"scores").pop(b"a") == 1
+    with db.transaction() as transaction:
+        transaction.put(b"k", transaction.get(b"count"))
+    assert next(db.watch(b"k", snapshot=True)).kind == "delete_range"
+    with db.lock("lock"):
+        db.queue("jobs").put("job")
+    assert db.memoize()(abs)(-1) == 1
+
+
+def levels(db: marram.RemoteDB) -> None:
+    db.sync()
+    assert db.get(b"k", at_least=db.position) == b"1"
+    with pytest.raises(marram.NoReplicas):
+        db.put(b"k", b"2", acks=1)
+
+
+def upkeep(db: marram.RemoteDB) -> None:
+    db.checkpoint()
+    db.compact()
+    db.verify()
+    db.backup("copy")
+
+
+def roles(db: marram.RemoteDB) -> None:
+    db.promote()
+
+
+CALLS: dict[str, Callable[[marram.RemoteDB], object]] = {
+    "keys,": data,
+    "a keyspace": lambda db: db.keyspace(1).get(b"k"),
+    "`acks=`": levels,
+    "`stats()`": lambda db: db.stats(),
+    "`checkpoint()`": upkeep,
+    "`promote()`": roles,
+}
+
+
+def test_each_documented_row_of_rules_is_enough(tmp_path: Path) -> None:
+    rows = documented_rules()
+    first = next(iter(rows.values()))
+    del rows["a cluster"]
+    with serving(tmp_path, durability="none", backup_dir=str(tmp_path / "backups")) as running:
+        for (purpose, rules), (start, call) in zip(rows.items(), CALLS.items(), strict=True):
+            assert purpose.startswith(start)
+            with marram.connect(url_of_user(running, first, rules)) as db:
+                call(db)
