@@ -11,7 +11,7 @@ Threading: as redis-py's classes.
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Protocol
 
 import redis
 import redis.asyncio
@@ -28,7 +28,20 @@ _ADDRESSES: Final = frozenset(("host", "unix_socket_path", "connection_pool"))
 _servers: dict[str, FakeServer] = {}  # by address
 
 
-def open_link(connection: Any, server: FakeServer) -> Link:
+class _Options(Protocol):
+    """What a link needs to know of a connection of redis-py, blocking or asynchronous."""
+
+    @property
+    def username(self) -> object: ...
+    @property
+    def password(self) -> object: ...
+    @property
+    def credential_provider(self) -> object: ...
+    @property
+    def socket_timeout(self) -> float | None: ...
+
+
+def open_link(connection: _Options, server: FakeServer) -> Link:
     """Return the socket for a connection of redis-py."""
     logs_in = connection.password or connection.username or connection.credential_provider
     link = server.open_link(has_credentials=bool(logs_in))

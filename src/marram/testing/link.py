@@ -46,6 +46,7 @@ class Link:
         self.replies: deque[bytes] = deque()
         self.is_open = True
         self._instance = instance
+        self._port = port
         self._node = instance.node
         self._parser = RequestParser(_LIMITS)
         self._parser.authenticated = True
@@ -191,6 +192,10 @@ class Link:
         """Return an address, or redis-py would look the host's name up."""
         return _ADDRESS
 
+    def getsockname(self) -> tuple[str, int]:
+        """Return the client's address."""
+        return _HOST, self._port
+
     def shutdown(self, how: int) -> None:
         """Do nothing: close() follows."""
 
@@ -243,6 +248,10 @@ class Stream:
 
     def exception(self) -> None:
         """See StreamReader."""
+
+    def write(self, data: bytes) -> None:
+        """See StreamWriter."""
+        self.link.sendall(data)
 
     def writelines(self, pieces: Iterable[bytes]) -> None:
         """See StreamWriter."""
