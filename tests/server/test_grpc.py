@@ -6,6 +6,8 @@ import base64
 import re
 import socket
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +32,10 @@ from marram.grpc import (  # noqa: E402
     WatchRequest,
     marram_pb2,
 )
+from marram.server import app  # noqa: E402
+from marram.server.listeners.grpc import GrpcListener  # noqa: E402
 from tests.e2e.cluster import until  # noqa: E402
+from tests.ports import free_port  # noqa: E402
 from tests.server.serving import DEADLINE_S, Running, serving  # noqa: E402
 
 
@@ -262,6 +267,31 @@ def test_a_port_that_is_taken_is_reported(tmp_path: Path) -> None:
         port = running.address("grpc")[1]
         with pytest.raises(Exception, match=f"{port} for grpc: Address already in use"):
             serving(tmp_path / "b", grpc_port=port).__enter__()
+
+
+@pytest.mark.parametrize("is_default", [False, True])
+def test_a_port_that_is_taken_during_the_start_is_like_one_that_was_taken_before(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    is_default: bool,
+) -> None:
+    port, start = free_port(), GrpcListener.start
+    if is_default:
+        monkeypatch.setattr(app, "ServerConfig", partial(app.ServerConfig, grpc_port=port))
+    with ExitStack() as stack:
+
+        async def start_second(*arguments: Any) -> None:
+            stack.enter_context(socket.create_server(("127.0.0.1", port)))
+            await start(*arguments)
+
+        monkeypatch.setattr(GrpcListener, "start", start_second)
+        if not is_default:
+            stack.enter_context(pytest.raises(app.PortTaken, match=f"{port} for grpc"))
+        with serving(tmp_path, grpc_port=port) as running, running.connect() as client:
+            assert client.ask(b"GET", b"k") is None
+            assert "grpc" not in running.server.node.replication.address
+            assert "gRPC is off" in caplog.text
 
 
 def test_the_generated_code_is_that_of_the_proto(tmp_path: Path) -> None:

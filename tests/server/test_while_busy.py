@@ -11,9 +11,11 @@ from pathlib import Path
 import pytest
 
 import marram
+from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
 from marram.foundation.protocol.replies import OK, ErrorReply
 from tests.e2e.process import ServerProcess
 from tests.server.serving import Client, serving, wire
+from tests.server.test_replication import HELLO
 
 pytest.importorskip("lupa", reason="lupa is not installed: there are no scripts")
 
@@ -57,6 +59,28 @@ def test_replies_stay_in_order_and_y2_a_newcomer_is_a_client_like_any_other(
             assert known.reply() == len(value)
             for client in (newcomer, caller, slow):
                 assert client.ask(b"STRLEN", b"k") == len(value)
+
+
+@pytest.mark.parametrize("connects_before", [False, True])
+def test_a_replica_that_asks_during_a_script_is_answered_after_it(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, connects_before: bool
+) -> None:
+    with serving(tmp_path, frame_port=0) as running, ExitStack() as stack:
+        caller, known = (stack.enter_context(running.connect()) for _ in range(2))
+        early = stack.enter_context(running.connect("frame"))
+        assert known.ask(b"PING").text == "PONG"
+        make_busy(caller, known, b"")
+        replica = early if connects_before else stack.enter_context(running.connect("frame"))
+        replica.send(encode_request(Op.REPLICATE, b"", HELLO))
+        for _ in range(3):  # the server accepts it, and reads its request
+            assert is_busy(known.ask(b"PING"))
+        assert replica.nothing_came()
+        assert known.ask(b"SCRIPT", b"KILL") == OK
+        parser, replies = FrameReplyParser(), []
+        while not replies:
+            replies = parser.feed(replica.read(1))
+        assert replies[0].status is Status.OK
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
 def test_requests_that_were_read_in_the_scripts_turn_are_answered(tmp_path: Path) -> None:

@@ -133,9 +133,8 @@ def test_clients_that_read_slowly_in_a_crowd_lose_no_byte(tmp_path: Path) -> Non
 
     def shrink_buffers(server: Server) -> None:
         for connection in server.clients.connections:
-            transport = connection.swap_transport(None)
-            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
-            connection.swap_transport(transport)
+            sock = connection.transport.get_extra_info("socket")
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
 
     with serving(tmp_path) as running, ExitStack() as stack:
         clients = [stack.enter_context(running.connect()) for _ in range(4)]

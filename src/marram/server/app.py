@@ -44,7 +44,7 @@ from marram.server.cluster.sockets import EventLoopHooks
 from marram.server.commands.table import TABLE
 from marram.server.commit import Committer
 from marram.server.config import OFF, ServerConfig, is_loopback
-from marram.server.listeners.connection import ConnectionRegistry
+from marram.server.listeners.connection import ConnectionRegistry, Factory
 from marram.server.listeners.frames import FrameConnection
 from marram.server.listeners.local import LocalConnection
 from marram.server.listeners.paced import paced
@@ -179,11 +179,7 @@ class Server:
                 try:
                     sockets[name] = given or _listen(config.host, port, config.tcp_backlog, name)
                 except PortTaken as error:
-                    if name != "grpc" or port != ServerConfig().grpc_port:
-                        raise
-                    # Probably a second server on this machine, with only its other ports changed.
-                    reason = f"{error}; choose another --grpc-port"
-                    event(_logger, logging.WARNING, "gRPC is off", reason=reason)
+                    self._do_without(name, error)
                     continue
                 self.addresses[name] = _address_of(sockets[name])
                 host = sockets[name].getsockname()[0]
@@ -199,6 +195,8 @@ class Server:
                 self.node.close()
             if hasattr(self, "_committer"):
                 self._committer.close()
+            if hasattr(self, "_busy_responder"):
+                self._busy_responder.close()
             self.store.close()
             raise
         served = dict(self.addresses)
@@ -326,7 +324,7 @@ class Server:
         self._links = EventLoopHooks(self._committer, self.clients, loop, self.tls)
         self._connect_node()
         max_frame = config.max_key_bytes + config.max_value_bytes + _FRAME_FIELDS_BYTES
-        factories: dict[str, Callable[[], Any]] = {
+        factories: dict[str, Factory] = {
             LOCAL: lambda: LocalConnection(self.clients, _resp_limits(settings)),
             "resp": lambda: RespConnection(self.clients, _resp_limits(settings)),
             "frame": lambda: FrameConnection(self.clients, max_frame, self.figures),
@@ -414,9 +412,7 @@ class Server:
         if (tls := self.tls) is not None:
             replication.problems.certificate_expires_s = lambda: tls.expires_s
         replication.hooks = self._links  # connects to other servers
-        replication.address = " ".join(
-            f"{name}={self._announced(at)}" for name, at in self.addresses.items()
-        )
+        self._announce()
         committer.audience = replication  # is notified of the log's progress
 
         # Taking the role uses the hooks above, and creates the membership of a cluster's node.
@@ -428,6 +424,21 @@ class Server:
             # This confirms leadership for reads.
             committer.request_heartbeat = replication.membership.ask
         node.upkeep.backups.open(replication)
+
+    def _do_without(self, name: str, taken: PortTaken) -> None:
+        """Go on without a listener, if it is gRPC on its default port. Otherwise raise `taken`."""
+        if name != "grpc" or self.config.grpc_port != ServerConfig().grpc_port:
+            raise taken
+        # Probably a second server on this machine, with only its other ports changed.
+        event(
+            _logger, logging.WARNING, "gRPC is off", reason=f"{taken}; choose another --grpc-port"
+        )
+
+    def _announce(self) -> None:
+        """Set the addresses that the node announces to clients and other servers."""
+        self.node.replication.address = " ".join(
+            f"{name}={self._announced(at)}" for name, at in self.addresses.items()
+        )
 
     def _announced(self, address: str) -> str:
         """Return the address of a listener as it is announced to clients and other servers."""
@@ -457,11 +468,18 @@ class Server:
         # grpc can't take over a socket. This one only chose the port, or showed that it is free.
         sock.close()
         listener = GrpcListener(self.config, self.why_not_ready, self.tls)
+        calls, address = Calls("grpc", self.node, self._committer), self.addresses["grpc"]
+        try:
+            await listener.start(calls, self.store, address)
+        except RuntimeError:  # another process has taken the port since
+            problem = f"cannot listen on {address} for grpc: is another server running?"
+            self._do_without("grpc", PortTaken(problem))
+            del self.addresses["grpc"]
+            self._announce()
+            return
         if self._metrics is not None:
             self._metrics.grpc_requests = listener.requests
         self._request_listeners.append(listener)
-        calls = Calls("grpc", self.node, self._committer)
-        await listener.start(calls, self.store, self.addresses["grpc"])
 
     def _tick(self) -> None:
         # Schedule the next tick first, so that an exception below does not end the ticks.

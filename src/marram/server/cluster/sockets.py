@@ -28,8 +28,9 @@ from marram.server.cluster.peers import Mismatch, Peer
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.commit import Committer
-from marram.server.listeners.paced import paced
+from marram.server.listeners.paced import Paced, paced
 from marram.server.listeners.presence import keep_alive
+from marram.server.listeners.transport import Receiver, Transport
 from marram.server.node.node import Node
 
 if TYPE_CHECKING:
@@ -45,18 +46,19 @@ _SHUTDOWN_GRACE_S: Final = 1.0  # for a link to end when the server does
 _TRIES: Final = 100
 
 
-class Link(asyncio.Protocol):
+class Link(Receiver):
     """A LinkTransport over a Paced transport: the base of the three kinds of link."""
+
+    _transport: Transport  # from connection_made() on
 
     def __init__(self, hooks: EventLoopHooks) -> None:
         self._hooks = hooks
-        self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._grace: asyncio.TimerHandle | None = None
         self._is_over = False
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+    def connection_made(self, transport: Transport) -> None:
         """Register the link, and switch TCP keepalive on."""
-        self._transport = cast(asyncio.Transport, transport)
+        self._transport = transport
         self._hooks.links.add(self)
         keep_alive(transport, _KEEPALIVE_S)
 
@@ -106,12 +108,10 @@ class ReplicaLink(Link):
         self._node = node
         self._link: ReplicaConnection | None = None
 
-    def begin(self, transport: asyncio.Transport, value: bytes, peer: str) -> None:
+    def begin(self, transport: Paced, value: bytes, peer: str) -> None:
         """Take over a client's connection. value: of its request, which no other bytes followed."""
-        transport.set_protocol(self)
+        transport.pass_to(self)
         self.connection_made(transport)
-        if not transport.is_reading():
-            transport.resume_reading()
         try:
             self._link = self._node.replication.accept(value, self, peer)
         except CommandError as error:
@@ -142,7 +142,7 @@ class UpstreamLink(Link):
         self._upstream_connection = upstream_connection
         self._link = link
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+    def connection_made(self, transport: Transport) -> None:
         """Begin the handshake, unless this attempt has been given up meanwhile."""
         super().connection_made(transport)
         if not self._upstream_connection.connected(self._link, self):
@@ -166,17 +166,15 @@ class MemberLink(Link):
         super().__init__(hooks)
         self._peer = peer
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+    def connection_made(self, transport: Transport) -> None:
         """This node has connected: begin the handshake."""
         super().connection_made(transport)
         self._peer.connected(self)
 
-    def begin(self, transport: asyncio.Transport, value: bytes) -> None:
+    def begin(self, transport: Paced, value: bytes) -> None:
         """Take over a connection that the other node opened. value: as for ReplicaLink."""
-        transport.set_protocol(self)
+        transport.pass_to(self)
         super().connection_made(transport)
-        if not transport.is_reading():
-            transport.resume_reading()
         try:
             self._peer.accepted(self, value)
         except ProtocolError as error:
@@ -194,7 +192,7 @@ class MemberLink(Link):
         self._peer.lost("the connection was closed" if exc is None else str(exc))
 
 
-def take_over(node: Node, transport: asyncio.Transport, request: FrameRequest, peer: str) -> None:
+def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) -> None:
     """Turn a client's connection into a link, as its first request asks."""
     hooks = cast(EventLoopHooks, node.replication.hooks)
     if request.op is Op.REPLICATE:
@@ -264,6 +262,8 @@ class EventLoopHooks:
                     await self.loop.create_connection(paced(make), host, port, ssl=context)
             except OSError as error:  # TimeoutError is one
                 failed(error)
+            except RuntimeError as error:  # asyncio could start no thread to look the host up
+                failed(OSError(str(error)))
 
         task = self.loop.create_task(dial())
         self._dialling.add(task)

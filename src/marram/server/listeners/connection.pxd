@@ -12,7 +12,7 @@ cdef class Connection(PendingReplies):
     cdef Committer _committer
     cdef LogPositions _positions
     cdef Traffic _traffic
-    cdef object transport
+    cdef readonly object transport
     cdef int stalled
     cdef bint _reading
     cdef bint _reads_past_limit

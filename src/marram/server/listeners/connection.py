@@ -64,11 +64,12 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
 from marram.server.listeners.presence import address_of, cork, is_connected, keep_alive
+from marram.server.listeners.transport import Transport
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
@@ -172,7 +173,7 @@ class ConnectionRegistry:
 class Connection(PendingReplies):
     """What RESP and the framed protocol have in common. Subclasses parse, run and encode.
 
-    It has the methods of asyncio.Protocol, but a compiled class cannot inherit from that.
+    It is a Receiver (transport.py), but a compiled class cannot inherit from that.
     """
 
     __slots__ = (
@@ -209,6 +210,7 @@ class Connection(PendingReplies):
     )
 
     session: Session
+    transport: Transport
 
     waits_for_position: int
     waits_for_heartbeat: int
@@ -220,7 +222,6 @@ class Connection(PendingReplies):
         self._committer = registry.committer
         self._positions = registry.committer.positions
         self._traffic = registry.node.traffic
-        self.transport: asyncio.Transport = cast(asyncio.Transport, None)
         self.stalled: int = 0
         self._reading = True
         self._reads_past_limit = False  # beyond READ_AHEAD_BYTES, to avoid a deadlock
@@ -274,11 +275,11 @@ class Connection(PendingReplies):
         """Return the limits on unread output, beyond which the client is disconnected."""
         return self._node.settings.normal_output
 
-    # -- asyncio.Protocol ------------------------------------------------------------------------
+    # -- as a Receiver -----------------------------------------------------------------------------
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+    def connection_made(self, transport: Transport) -> None:
         """Register a new client and open its session, or refuse it if there are too many."""
-        self.transport = cast(asyncio.Transport, transport)
+        self.transport = transport
         self._is_encrypted = transport.get_extra_info("sslcontext") is not None
         registry = self._registry
         registry.accepted += 1
@@ -407,18 +408,20 @@ class Connection(PendingReplies):
                 self._held_bytes += len(doubt) - len(data)
         self.release(committed)
 
-    def take_over(self) -> tuple[asyncio.Transport, str]:
-        """Stop being a client; return the transport and the peer's address, for a server link."""
+    def leave(self) -> None:
+        """Stop being a client, because a link between servers takes the transport over."""
         self._registry.unauthenticated.pop(self, None)
         self._registry.connections.discard(self)
         self._node.close_session(self.session)
         self._stop_requests()
-        return self.transport, self.session.address
 
-    def swap_transport(self, transport: Any) -> Any:
-        """Send replies through `transport` from now on; return the old one (while_busy.py)."""
-        before, self.transport = self.transport, transport
-        return before
+    def use_transport(self, transport: Transport) -> None:
+        """Send replies through `transport` from now on (while_busy.py)."""
+        self.transport = transport
+
+    def close_transport(self) -> None:
+        """Close in order: all replies have been written."""
+        self.transport.close()
 
     def finish(self) -> None:
         """Close after the next reply, because the server is stopping or no longer leads.
@@ -726,7 +729,7 @@ class Connection(PendingReplies):
                 with suppress(OSError):  # the client has already reset the connection
                     self.transport.write_eof()
         elif self.stalled & CLOSING or (self._eof and not self.stalled):
-            self.transport.close()
+            self.close_transport()
 
     def _stop_draining(self) -> None:
         self.stalled &= ~DRAINING

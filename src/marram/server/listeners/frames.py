@@ -34,6 +34,7 @@ from marram.server.listeners.connection import (
     Connection,
     ConnectionRegistry,
 )
+from marram.server.listeners.paced import Paced
 from marram.server.node.deferred import Deferred
 
 TOO_MANY: Final = encode_error("ERR max number of clients reached")
@@ -74,13 +75,9 @@ class FrameConnection(Connection):
         self._idle_s = 0
         self._traffic.received_bytes += len(data)
         requests = self._parser.feed(data)
-        if requests and requests[0].op in _LINKS and self._may_replicate(requests):
-            transport, peer = self.take_over()
-            take_over(self._node, transport, requests[0], peer)
-            return
-        self._has_requests = self._has_requests or bool(requests)
-        self._committer.note_client(self)
-        self._run_rest(requests)
+        if not self._becomes_link(requests):
+            self._committer.note_client(self)
+            self._run_rest(requests)
 
     def _run(self, requests: list[FrameRequest]) -> None:
         since = self._positions.last
@@ -105,15 +102,23 @@ class FrameConnection(Connection):
         self.flush()
         self._committer.wake()
 
-    def _may_replicate(self, requests: list[FrameRequest]) -> bool:
-        """Whether the connection can become a server link: this is its only request so far."""
-        return (
-            self._is_trusted
-            and len(requests) == 1
-            and not self._has_requests
-            and not self._parser.buffered_bytes
+    def _becomes_link(self, requests: list[FrameRequest]) -> bool:
+        """Turn the connection into a link between servers, if its only request so far asks to."""
+        if not (
+            len(requests) == 1
+            and requests[0].op in _LINKS
+            and self._is_trusted
+            and not (self._has_requests or self._unread or self._parser.buffered_bytes)
             and self._parser.error is None
-        )
+        ):
+            return False
+        transport = self.transport
+        if isinstance(transport, Paced):
+            self.leave()
+            take_over(self._node, transport, requests[0], self.session.address)
+        else:  # a script is running (while_busy.py), and a replica must not see half of it
+            self._end_turn(requests)
+        return True
 
     @property
     def _is_trusted(self) -> bool:
@@ -165,6 +170,9 @@ class FrameConnection(Connection):
         self._defer_to(deferred, answer)
 
     def _run_rest(self, todo: list[Any]) -> None:
+        if self._becomes_link(todo):
+            return
+        self._has_requests = self._has_requests or bool(todo)
         self._run(todo)
         if not self._is_logged_in and self.session.authenticated and not self.stalled:
             self._is_logged_in = True

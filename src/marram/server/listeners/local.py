@@ -18,7 +18,6 @@ from __future__ import annotations
 import os
 import socket
 from contextlib import suppress
-from typing import Any
 
 from marram.foundation.env import system
 from marram.foundation.env.processes import owner_of, peer_of
@@ -26,21 +25,22 @@ from marram.foundation.protocol.replies import CLOSING_PUSH
 from marram.foundation.protocol.resp import RespLimits, encode
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.resp import RespConnection
-from marram.server.node.session import Session
+from marram.server.listeners.transport import Transport
 
 
 class LocalConnection(RespConnection):
     """One client on this machine. pid: its process; 0 if that is in another PID namespace."""
 
-    __slots__ = ("_pids", "_socket", "_store_node", "pid")
+    __slots__ = ("_announces_close", "_pids", "_socket", "_store_node", "pid")
 
     def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
         super().__init__(registry, limits)
         self._store_node = registry.node
         self.pid = 0
+        self._announces_close = False
         self._pids = registry
 
-    def connection_made(self, transport: Any) -> None:
+    def connection_made(self, transport: Transport) -> None:
         """Accept a client, unless it runs as another user."""
         super().connection_made(transport)
         self._socket = transport.get_extra_info("socket")
@@ -59,28 +59,15 @@ class LocalConnection(RespConnection):
             with suppress(OSError):  # it has already disconnected
                 self._socket.shutdown(socket.SHUT_RD)
             return
-        announcing = _AnnouncingTransport(self.session)
-        announcing.inner = self.swap_transport(announcing)
+        self._announces_close = True
         super().finish()
+
+    def close_transport(self) -> None:
+        """All replies are out by now, except that of a command which is still running."""
+        if self._announces_close and self.session.protocol == 3 and self.session.blocked is None:
+            self.transport.write(encode(CLOSING_PUSH, 3))
+        super().close_transport()
 
     def _too_many(self) -> bytes:
         """Send no error, so that the client reconnects, maybe to the directory's next owner."""
         return b""
-
-
-class _AnnouncingTransport:
-    """Stands in for a connection's transport, and sends CLOSING_PUSH before an orderly close."""
-
-    inner: Any
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.inner, name)
-
-    def close(self) -> None:
-        """All replies are out by now, except that of a command which is still running."""
-        if self._session.protocol == 3 and self._session.blocked is None:
-            self.inner.write(encode(CLOSING_PUSH, 3))
-        self.inner.close()

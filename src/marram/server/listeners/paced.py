@@ -21,13 +21,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
+from marram.server.listeners.transport import Receiver
+
 LONG_WRITE_BYTES: Final = 4 << 20
 """Above this, a write is sent in pieces."""
 
 _PIECE_BYTES: Final = 512 << 10  # in one turn of the loop
 
 
-def paced(factory: Callable[[], Any]) -> Callable[[], Paced]:
+def paced(factory: Callable[[], Receiver]) -> Callable[[], Paced]:
     """Return a protocol factory for the loop, which puts Paced before each protocol."""
     return lambda: Paced(factory())
 
@@ -35,9 +37,10 @@ def paced(factory: Callable[[], Any]) -> Callable[[], Paced]:
 class Paced(asyncio.Protocol):
     """The protocol of asyncio's transport, and the transport of `protocol`."""
 
-    def __init__(self, protocol: Any) -> None:
-        self._protocol = protocol
-        self._transport: asyncio.Transport = cast(asyncio.Transport, None)
+    _transport: asyncio.Transport  # from connection_made() on
+
+    def __init__(self, protocol: Receiver) -> None:
+        self._protocol: Receiver | None = protocol  # None once the connection is lost
         self._backlog: deque[memoryview] = deque()  # a long write, and what follows it
         self._backlog_bytes = 0
         self._end: Callable[[], None] | None = None  # what to do after the backlog
@@ -48,18 +51,24 @@ class Paced(asyncio.Protocol):
 
     # -- as a protocol -----------------------------------------------------------------------------
 
-    def connection_made(self, transport: Any) -> None:
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See asyncio.Protocol."""
-        self._transport = transport
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass of it
+        self._introduce()
+
+    def _introduce(self) -> None:
+        """Give the protocol its transport."""
+        assert self._protocol is not None
         self._protocol.connection_made(self)
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
-        self._protocol.data_received(data)
+        if self._protocol is not None:
+            self._protocol.data_received(data)
 
-    def eof_received(self) -> Any:
+    def eof_received(self) -> bool:
         """See asyncio.Protocol."""
-        return self._protocol.eof_received()
+        return self._protocol is not None and self._protocol.eof_received()
 
     def pause_writing(self) -> None:
         """See asyncio.Protocol."""
@@ -76,17 +85,33 @@ class Paced(asyncio.Protocol):
         self._is_closing = True
         self._backlog.clear()
         self._backlog_bytes = 0
-        protocol, self._protocol = self._protocol, asyncio.Protocol()  # it refers back to this
-        protocol.connection_lost(exc)
+        protocol, self._protocol = self._protocol, None  # it refers back to this
+        if protocol is not None:
+            protocol.connection_lost(exc)
 
     # -- as a transport ----------------------------------------------------------------------------
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._transport, name)
-
-    def set_protocol(self, protocol: Any) -> None:
-        """See asyncio.Transport."""
+    def pass_to(self, protocol: Receiver) -> None:
+        """Give the connection to another protocol, which starts with reading turned on."""
         self._protocol = protocol
+        if not self._transport.is_reading():
+            self._transport.resume_reading()
+
+    def get_extra_info(self, name: str) -> Any:
+        """See asyncio.Transport."""
+        return self._transport.get_extra_info(name)
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        """See asyncio.Transport."""
+        self._transport.set_write_buffer_limits(high)
+
+    def pause_reading(self) -> None:
+        """See asyncio.Transport."""
+        self._transport.pause_reading()
+
+    def resume_reading(self) -> None:
+        """See asyncio.Transport."""
+        self._transport.resume_reading()
 
     def write(self, data: bytes) -> None:
         """See asyncio.Transport."""
@@ -106,6 +131,10 @@ class Paced(asyncio.Protocol):
         """See asyncio.Transport."""
         return self._transport.get_write_buffer_size() + self._backlog_bytes
 
+    def can_write_eof(self) -> bool:
+        """See asyncio.Transport."""
+        return self._transport.can_write_eof()
+
     def write_eof(self) -> None:
         """See asyncio.Transport."""
         if not self._backlog:
@@ -120,6 +149,10 @@ class Paced(asyncio.Protocol):
         elif not self.is_closing():
             self._transport.pause_reading()
             self._is_closing, self._end = True, self._transport.close
+
+    def abort(self) -> None:
+        """See asyncio.Transport."""
+        self._transport.abort()
 
     def is_closing(self) -> bool:
         """See asyncio.Transport."""
@@ -138,7 +171,7 @@ class Paced(asyncio.Protocol):
         if self._backlog and not self._is_full and not self._is_sending:
             self._is_sending = True
             asyncio.get_running_loop().call_soon(self._send_piece)
-        if self._is_paused != (self._is_full or bool(self._backlog)):
+        if self._protocol is not None and self._is_paused != (self._is_full or bool(self._backlog)):
             self._is_paused = not self._is_paused
             if self._is_paused:
                 self._protocol.pause_writing()

@@ -12,14 +12,16 @@ from __future__ import annotations
 import select
 import socket
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
+
+from marram.server.listeners.transport import SocketInfo
 
 _HALF_CLOSED: Final = getattr(select, "POLLRDHUP", 0)  # macOS reports POLLHUP for that, too
 _ENDED: Final = _HALF_CLOSED | select.POLLHUP | select.POLLERR | select.POLLNVAL
 _KEEPIDLE: Final = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", 0)
 
 
-def keep_alive(transport: Any, seconds: int) -> None:
+def keep_alive(transport: SocketInfo, seconds: int) -> None:
     """Turn on TCP keep-alive, so that a peer that has vanished is noticed after 2 * `seconds`."""
     sock = transport.get_extra_info("socket")
     if seconds and sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
@@ -30,10 +32,10 @@ def keep_alive(transport: Any, seconds: int) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
-def is_connected(transport: Any) -> bool:
+def is_connected(transport: SocketInfo) -> bool:
     """Whether the peer may still send: it has not closed its end, nor was the connection reset.
 
-    transport: an asyncio.Transport, or an object that works like one. Costs a system call.
+    This costs a system call.
     """
     sock = transport.get_extra_info("socket")
     if sock is None or transport.is_closing():
@@ -43,7 +45,7 @@ def is_connected(transport: Any) -> bool:
     return not any(events & _ENDED for _, events in poll.poll(0))
 
 
-def cork(transport: Any) -> None:
+def cork(transport: SocketInfo) -> None:
     """Set TCP_CORK, so that the last reply and the FIN leave in one packet if they fit.
 
     A client that got the reply earlier might send another request before it sees the FIN.
@@ -57,7 +59,7 @@ def cork(transport: Any) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
 
 
-def address_of(transport: Any, which: str) -> str:
+def address_of(transport: SocketInfo, which: str) -> str:
     """Return "127.0.0.1:7379" or "[::1]:7379"; "?:0" if the peer has already disconnected."""
     name = transport.get_extra_info(which)
     if not isinstance(name, tuple):

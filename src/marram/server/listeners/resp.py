@@ -66,6 +66,7 @@ from marram.server.listeners.connection import (
     Connection,
     ConnectionRegistry,
 )
+from marram.server.listeners.transport import Transport
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.settings import OutputLimit
@@ -116,18 +117,18 @@ class RespConnection(Connection):
         self._authenticated = False  # what the parser was last set to
         self._epoll_transport: EpollTransport | None = None  # `transport`, if it is of this type
 
-    def connection_made(self, transport: Any) -> None:
+    def connection_made(self, transport: Transport) -> None:
         """See Connection."""
         self._epoll_transport = transport if type(transport) is EpollTransport else None
         super().connection_made(transport)
         if not self.stalled & CLOSING:
             self._authenticated = self._parser.authenticated = self.session.authenticated
 
-    def swap_transport(self, transport: Any) -> Any:
+    def use_transport(self, transport: Transport) -> None:
         """See Connection."""
         self._committer.socket_batch.send_all()  # what the new transport sends must come after it
         self._epoll_transport = transport if type(transport) is EpollTransport else None
-        return super().swap_transport(transport)
+        super().use_transport(transport)
 
     def handle_input(self, data: bytes) -> None:
         """See Connection."""
@@ -282,7 +283,7 @@ class RespConnection(Connection):
 
 
 class EpollTransport(Polled):
-    """One client's socket, with the part of asyncio.Transport that a connection needs."""
+    """One client's socket, as a Transport (transport.py)."""
 
     __slots__ = (
         "_batch", "_batch_number", "_connection", "_high", "_is_closing", "_is_full", "_is_lost",
@@ -737,7 +738,7 @@ class EpollListener:
         if self._is_open:
             self.loop.add_reader(self.sockets[0].fileno(), self._accept)
 
-    def _report(self, transport: Any, error: Exception) -> None:
+    def _report(self, transport: Transport, error: Exception) -> None:
         """Log a bug of ours, and disconnect only the client that hit it."""
         self._log_error("internal error in a connection; its client is disconnected", error)
         transport.abort()

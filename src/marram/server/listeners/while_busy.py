@@ -8,6 +8,7 @@ end() gives the connections back to the loop.
 * Replies keep their order. Once the socket refuses some bytes, these and all later ones are left
   for the loop's transport.
 * A client that connects meanwhile becomes a client like any other when the loop continues.
+* A replica or a node of the cluster that connects meanwhile is answered after the script.
 
 TLS, HTTP and gRPC clients have to wait, because only their own event loop code can read them.
 
@@ -22,11 +23,14 @@ import selectors
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Protocol
 
 from marram.server.listeners.connection import Connection, ConnectionRegistry, Factory
 from marram.server.listeners.paced import Paced
 from marram.server.listeners.resp import EpollTransport
+from marram.server.listeners.transport import Transport
+from marram.server.node.session import Session
 
 _READ_BYTES: Final = 64 << 10
 
@@ -86,15 +90,14 @@ class BusyResponder:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _begin(self, caller: Any) -> None:
+    def _begin(self, caller: Session | None) -> None:
         self._selector = selectors.DefaultSelector()
         read_ahead = []  # requests that this turn has taken from the sockets already
         for connection in list(self._registry.connections):
-            transport = connection.swap_transport(None)
+            transport = connection.transport
             sock = transport.get_extra_info("socket")
             is_plain = transport.get_extra_info("sslcontext") is None
             if connection.session is caller or not is_plain or transport.is_closing():
-                connection.swap_transport(transport)
                 continue
             own = socket.socket(sock.family, sock.type, fileno=os.dup(sock.fileno()))
             self._add(connection, _DirectTransport(own, transport))
@@ -102,7 +105,7 @@ class BusyResponder:
             if isinstance(transport, EpollTransport) and (data := transport.take_read_ahead()):
                 read_ahead.append((connection, data))
         for listener, factory in self._listeners:
-            accept = _bound(self._accept, listener, factory)
+            accept = partial(self._accept, listener, factory)
             self._selector.register(listener, selectors.EVENT_READ, accept)
         for connection, data in read_ahead:
             connection.data_received(data)
@@ -110,10 +113,10 @@ class BusyResponder:
     def _add(self, connection: Connection, direct: _DirectTransport) -> None:
         assert self._selector is not None
         direct.sock.setblocking(False)
-        connection.swap_transport(direct)
+        connection.use_transport(direct)
         self._served.append((connection, direct))
         self._selector.register(
-            direct.sock, selectors.EVENT_READ, _bound(self._read, connection, direct.sock)
+            direct.sock, selectors.EVENT_READ, partial(self._read, connection, direct.sock)
         )
 
     def _accept(self, listener: socket.socket, factory: Factory) -> None:
@@ -124,7 +127,7 @@ class BusyResponder:
         connection = factory()
         direct = _DirectTransport(sock, None)
         self._add(connection, direct)
-        connection.connection_made(direct)  # type: ignore[arg-type]
+        connection.connection_made(direct)
 
     def _read(self, connection: Connection, sock: socket.socket) -> None:
         try:
@@ -143,7 +146,7 @@ class _DirectTransport:
     transport: the event loop's; None for a client that connected while the script ran.
     """
 
-    def __init__(self, sock: socket.socket, transport: asyncio.Transport | None) -> None:
+    def __init__(self, sock: socket.socket, transport: Transport | None) -> None:
         self.sock = sock
         self._transport = transport
         self._rest = bytearray()  # what the socket did not take
@@ -167,7 +170,7 @@ class _DirectTransport:
         return len(self._rest)
 
     def get_extra_info(self, name: str) -> Any:
-        """See asyncio.Transport."""
+        """See Transport."""
         if self._transport is not None:
             return self._transport.get_extra_info(name)
         facts: dict[str, Callable[[], Any]] = {
@@ -188,13 +191,16 @@ class _DirectTransport:
         """It cannot close one side alone."""
         return False
 
+    def write_eof(self) -> None:
+        """Do nothing: see can_write_eof()."""
+
     def close(self) -> None:
         """Close the connection when the loop continues."""
         self._is_closing = True
 
     abort = close
 
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+    def set_write_buffer_limits(self, high: int) -> None:
         """Do nothing: the loop's transport has its own limits."""
 
     def pause_reading(self) -> None:
@@ -212,34 +218,38 @@ class _DirectTransport:
             connection.connection_lost(None)
         else:
             adoption = loop.create_task(
-                loop.connect_accepted_socket(lambda: Paced(_Adoption(connection, self)), self.sock)
+                loop.connect_accepted_socket(lambda: _Adoption(connection, self), self.sock)
             )
             _adoptions.add(adoption)
-            adoption.add_done_callback(_adoptions.discard)
 
-    def adopted(self, connection: Connection, transport: asyncio.Transport) -> None:
+            def over(adoption: asyncio.Task[Any]) -> None:
+                _adoptions.discard(adoption)
+                if adoption.cancelled() or adoption.exception() is not None:
+                    self.sock.close()
+                    connection.connection_lost(None)
+
+            adoption.add_done_callback(over)
+
+    def adopted(self, connection: Connection, transport: Transport) -> None:
         """Switch to the loop's transport, and pass on the unsent bytes and a pending close."""
-        connection.swap_transport(transport)
+        connection.use_transport(transport)
         if self._rest:
             transport.write(bytes(self._rest))
         if self._is_closing:
             transport.close()
 
 
-class _Adoption(asyncio.Protocol):
-    """A placeholder protocol, until the loop has made a transport for a new client."""
+class _Adoption(Paced):
+    """The loop's transport for a client that connected while the script ran."""
 
     def __init__(self, connection: Connection, direct: _DirectTransport) -> None:
-        self._connection = connection
-        self._direct = direct
+        super().__init__(connection)
+        self._introduction: Callable[[Transport], None] | None = partial(direct.adopted, connection)
 
-    def connection_made(self, transport: Any) -> None:
-        transport.set_protocol(self._connection)
-        self._direct.adopted(self._connection, transport)
+    def _introduce(self) -> None:
+        introduce, self._introduction = self._introduction, None  # it refers to the connection
+        assert introduce is not None
+        introduce(self)
 
 
 _adoptions: set[asyncio.Task[Any]] = set()  # the loop refers to its tasks only weakly
-
-
-def _bound(call: Callable[..., None], *args: Any) -> Callable[[], None]:
-    return lambda: call(*args)

@@ -167,7 +167,7 @@ def _parse(
     max_members: int = OPS_MAX,
     *,
     may_be_blank: bool = False,
-) -> Steps[dict[str, Any]]:
+) -> Steps[dict[str, object]]:
     """Return the members of the object that a body is. known: the names that they may have."""
     try:
         if (yield from body.is_blank()):
@@ -189,13 +189,13 @@ def _parse(
     return fields
 
 
-def _object(value: Any, what: str) -> dict[str, Any]:
+def _object(value: object, what: str) -> dict[str, object]:
     if not isinstance(value, dict):
         raise bad_request(f"{what} must be a JSON object")
     return value
 
 
-def _only(fields: dict[str, Any], known: tuple[str, ...], what: str) -> None:
+def _only(fields: dict[str, object], known: tuple[str, ...], what: str) -> None:
     for name in fields:
         if name not in known:
             which = shown(name.encode("utf-8", "surrogatepass"))
@@ -203,7 +203,7 @@ def _only(fields: dict[str, Any], known: tuple[str, ...], what: str) -> None:
             raise bad_request(f"unknown member '{which}' in {what}{allowed}")
 
 
-def _operation(value: Any, limits: Limits, where: str) -> Steps[Operation]:
+def _operation(value: object, limits: Limits, where: str) -> Steps[Operation]:
     fields = _object(value, where)
     kind = fields.get("op")
     if kind not in ("put", "delete", "check"):  # an unhashable kind is fine here
@@ -219,7 +219,7 @@ def _operation(value: Any, limits: Limits, where: str) -> Steps[Operation]:
     return (yield from _check(fields, key, limits, where))
 
 
-def _key(fields: dict[str, Any], limits: Limits, where: str) -> Steps[bytes]:
+def _key(fields: dict[str, object], limits: Limits, where: str) -> Steps[bytes]:
     if ("key" in fields) == ("key_base64" in fields):
         raise bad_request(f"{where}give 'key' or 'key_base64'")
     if "key" in fields:
@@ -233,20 +233,22 @@ def _key(fields: dict[str, Any], limits: Limits, where: str) -> Steps[bytes]:
         raise bad_request(f"{where}{error}") from None
 
 
-def _put(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Steps[Put]:
+def _put(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> Steps[Put]:
     if "value" not in fields:
         raise bad_request(f"{where}'value' is missing")
     value = yield from _value(fields, limits, where)
     ttl = fields.get("ttl")
     if ttl is None:
         return Put(key, value, None)
+    if not isinstance(ttl, int | float):
+        raise bad_request(f"{where}'ttl' is of type {type(ttl).__name__}; give a number of seconds")
     try:
         return Put(key, value, check_seconds(ttl, "'ttl'"))
     except InvalidArgument as error:
         raise bad_request(f"{where}{error}") from None
 
 
-def _check(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Steps[Check]:
+def _check(fields: dict[str, object], key: bytes, limits: Limits, where: str) -> Steps[Check]:
     if ("value" in fields) == ("exists" in fields):
         raise bad_request(f"{where}give 'value', or 'exists' as true or false")
     if "exists" in fields:
@@ -259,7 +261,7 @@ def _check(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> St
     return Check(key, (yield from _value(fields, limits, where)), True)
 
 
-def _value(fields: dict[str, Any], limits: Limits, where: str) -> Steps[bytes]:
+def _value(fields: dict[str, object], limits: Limits, where: str) -> Steps[bytes]:
     text = _text(fields["value"], f"{where}'value'")
     encoding = fields.get("encoding", "base64")
     if encoding == "utf-8":
@@ -274,7 +276,7 @@ def _value(fields: dict[str, Any], limits: Limits, where: str) -> Steps[bytes]:
         raise Refused(413, "value_too_large", f"{where}{error}") from None
 
 
-def _command(given: Any, what: str) -> Steps[list[bytes]]:
+def _command(given: object, what: str) -> Steps[list[bytes]]:
     """Parse a command's name and arguments: text, integers, or {"base64": ...} for other bytes."""
     if not isinstance(given, list) or not given:
         raise bad_request(f"{what} must be an array: a command's name and its arguments")
@@ -315,7 +317,7 @@ def _in_pieces(
     return joined.getvalue()
 
 
-def _text(value: Any, what: str) -> str | LongText:
+def _text(value: object, what: str) -> str | LongText:
     if not isinstance(value, str | LongText):
         raise bad_request(f"{what} must be a string")
     return value

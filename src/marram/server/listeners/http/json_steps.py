@@ -47,11 +47,10 @@ class TooMany(Exception):
     """An array or an object has too many members."""
 
 
-class LongText:
+class LongText:  # noqa: PLW1641 - __eq__() makes it unhashable, as it should be
     """A string of more than PIECE characters. Each of its pieces but the last has that many."""
 
     __slots__ = ("pieces",)
-    __hash__ = None  # type: ignore[assignment]
 
     def __init__(self, pieces: list[str]) -> None:
         self.pieces = pieces

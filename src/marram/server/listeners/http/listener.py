@@ -194,7 +194,7 @@ class _Connection(HttpToolsProtocol):
         if self.url is not url:  # the request's task has not started yet, so it sees this
             path, _, query = url.partition(b"?")
             self.scope |= {"raw_path": path, "query_string": query}
-        self.cycle.transport = self._response_transport  # type: ignore[assignment]
+        self.cycle.transport = self._response_transport
         self._unanswered = [each for each in self._unanswered if not each.response_complete]
         self._unanswered.append(self.cycle)
 
@@ -302,15 +302,28 @@ class _Parser(HttpRequestParser):
                 data = self._connection.head() + data[offer.args[0] :]
 
 
-class _ResponseTransport:
+class _ResponseTransport(asyncio.Transport):
     """The transport that uvicorn's requests see. Its close() is _Connection.end()."""
 
-    __slots__ = ("close", "is_closing", "write")
-
     def __init__(self, connection: _Connection) -> None:
-        self.write = connection.transport.write
-        self.is_closing = connection.transport.is_closing
-        self.close = connection.end
+        super().__init__()
+        self._inner = connection.transport
+        self._end = connection.end
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        self._inner.write(data)
+
+    def get_extra_info(self, name: str, default: object = None) -> Any:
+        return self._inner.get_extra_info(name, default)
+
+    def is_closing(self) -> bool:
+        return self._inner.is_closing()
+
+    def close(self) -> None:
+        self._end()
+
+    def abort(self) -> None:
+        self._inner.abort()
 
 
 def _protocol_class(config: ServerConfig) -> type[_Connection]:
