@@ -407,7 +407,7 @@ def test_a_claim_whose_outcome_is_unknown_is_no_attempt(db, queue, monkeypatch):
     other, id_ = queue.take(), queue.put(b"job")
     monkeypatch.setattr(steps, "claim", lost)
     with pytest.raises(marram.OutcomeUnknown):
-        queue.take()
+        queue.take(timeout=0)
     states = [(entry.id, entry.state, entry.attempts) for entry in queue.entries()]
     assert states == [(id_, "ready", 0), (other.id, "taken", 1)]
 

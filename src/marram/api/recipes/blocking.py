@@ -279,6 +279,9 @@ class Queue(Generic[V]):
 
         timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
 
+        While the server is away, this keeps trying. It raises the last error, such as
+        ConnectionLost, only if the server is still away at the timeout.
+
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """

@@ -25,7 +25,8 @@ Threading: threads or tasks may share a queue. A job is used by one of them at a
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import logging
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from math import ceil
@@ -52,12 +53,22 @@ from marram.api.recipes.queue_keys import (
     read_deliveries,
 )
 from marram.api.recipes.running import run
-from marram.api.recipes.steps import backoff, changed, countdown, done, rows, with_snapshot
-from marram.errors import Conflict, Error, InvalidArgument, InvalidType
+from marram.api.recipes.steps import backoff, changed, countdown, done, pause, rows, with_snapshot
+from marram.errors import (
+    Conflict,
+    ConnectionLost,
+    Error,
+    InvalidArgument,
+    InvalidType,
+    NotLeader,
+    OutcomeUnknown,
+)
 from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
 from marram.foundation.env import posix_env
+
+_logger = logging.getLogger("marram.queue")
 
 V = TypeVar("V")
 
@@ -69,6 +80,7 @@ _CANDIDATES: Final = 8  # competing workers spread over this many of the oldest 
 _REQUEUE_MAX: Final = 30  # abandoned jobs, and due ones, per transaction: etcd allows 128 changes
 _PAUSE_S: Final = 0.05  # the first pause between polls where there is no change feed
 _PAUSE_MAX_S: Final = 0.5
+_OUTAGE_PAUSE_MAX_S: Final = 2.0
 _NEW_ROW: Final = NOT_DELIVERED.encode()
 _STATES: Final = ("ready", "delayed", "taken", "dead")
 
@@ -173,30 +185,24 @@ class AsyncQueue(Generic[V]):
 
         timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
 
+        While the server is away, this keeps trying. It raises the last error, such as
+        ConnectionLost, only if the server is still away at the timeout.
+
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
         time_left = countdown(renamed("timeout", timeout, None, timeout_s))
-        pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
-        steps = job_steps_of(self._db)
+        pause_s, has_warned = backoff(_PAUSE_S, _OUTAGE_PAUSE_MAX_S), False
         while True:
-            if steps is not None and posix_env().monotonic_ns() < self._requeue_at_ns:
-                job = await self._take_oldest(steps)
-                if job is not None:
-                    return job
-            ready = await self._find_ready()
-            for id_ in _spread(ready.ids):
-                job = await self._take(id_)
-                if job is not None:
-                    return job
-            if ready.ids:
-                continue  # other workers took them first
-            left_s = time_left()
-            if left_s <= 0:
-                return None
-            wait_s = min(left_s, ready.wait_s)
-            root = self._keys.root
-            await changed(self._db, root, ready.at, wait_s, self._should_wake, pause_s())
+            try:
+                return await self._wait_for_job(time_left)
+            except (ConnectionLost, NotLeader, OutcomeUnknown) as error:
+                if time_left() <= 0:
+                    raise
+                if not has_warned:
+                    _logger.warning("the queue %r waits for its server: %s", self.name, error)
+                    has_warned = True
+            await pause(self._db, max(0, min(time_left(), pause_s())))
 
     def __aiter__(self) -> Self:
         return self
@@ -265,6 +271,29 @@ class AsyncQueue(Generic[V]):
         return bool(await run(self._db, work, _FOR_EVER))
 
     # -- private -----------------------------------------------------------------------------------
+
+    async def _wait_for_job(self, time_left: Callable[[], float]) -> AsyncJob[V] | None:
+        """take(), for as long as the server answers."""
+        pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
+        steps = job_steps_of(self._db)
+        while True:
+            if steps is not None and posix_env().monotonic_ns() < self._requeue_at_ns:
+                job = await self._take_oldest(steps)
+                if job is not None:
+                    return job
+            ready = await self._find_ready()
+            for id_ in _spread(ready.ids):
+                job = await self._take(id_)
+                if job is not None:
+                    return job
+            if ready.ids:
+                continue  # other workers took them first
+            left_s = time_left()
+            if left_s <= 0:
+                return None
+            wait_s = min(left_s, ready.wait_s)
+            root = self._keys.root
+            await changed(self._db, root, ready.at, wait_s, self._should_wake, pause_s())
 
     def _should_wake(self, event: Event) -> bool:
         """Return whether a change should wake take(): a job was queued, or a lease expired."""
