@@ -14,6 +14,7 @@ from decimal import Decimal
 from fractions import Fraction
 from functools import cached_property
 from pathlib import Path, PurePosixPath, PureWindowsPath
+from types import ModuleType
 from typing import NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -149,6 +150,20 @@ def test_objects_keep_what_their_repr_does_not_show():
     assert vars(total) == {"parts": (1, 2), "total": 7}
     assert (found, found._seen, found.model_fields_set) == (answer, 3, {"text"})
     assert array.flags.writeable
+
+
+def test_a_class_that_its_module_defines_again_takes_the_place_of_the_old(monkeypatch):
+    notebook = ModuleType("notebook")
+    monkeypatch.setitem(sys.modules, "notebook", notebook)
+    cell = "import dataclasses\n@dataclasses.dataclass\nclass Row:\n    a: int\n"
+    exec(cell, vars(notebook))  # noqa: S102
+    old = notebook.Row(1)
+    writer, reader = marram.PlainCodec([notebook.Row]), marram.PlainCodec([notebook.Row])
+    exec(cell + "    b: int = 7\n", vars(notebook))  # noqa: S102
+
+    assert reader.decode(writer.encode(notebook.Row(1, 2))) == notebook.Row(1, 2)
+    assert reader.decode(writer.encode(old)) == notebook.Row(1, 7)
+    assert pickle.loads(pickle.dumps(writer)).decode(writer.encode(old)) == notebook.Row(1, 7)
 
 
 def test_a_class_may_lose_fields_and_gain_fields_with_defaults():

@@ -27,7 +27,13 @@ from typing import Any, Final, NamedTuple
 from marram.api.recipes.arrays import Arrays
 from marram.api.recipes.codecs import Codec
 from marram.api.recipes.plain_bytes import PastLimit, pack, unpack
-from marram.api.recipes.plain_classes import can_be_named, classes_of, name_of
+from marram.api.recipes.plain_classes import (
+    Named,
+    can_be_named,
+    classes_of,
+    name_of,
+    redefinition_of,
+)
 from marram.errors import Error, InvalidArgument, InvalidType
 
 MAX_BYTES: Final = 1 << 30
@@ -53,7 +59,8 @@ class PlainCodec(Codec[Any]):
     """The codec "plain", with more classes: `db.typed(str, marram.PlainCodec([User]))`.
 
     types: dataclasses, enums, named tuples, and classes of pydantic or msgspec. Such classes in
-        the annotations of their fields are included.
+        the annotations of their fields are included. If a module defines one again, as a
+        notebook's cell does, the new class takes its place.
     fallback: the codec for any other part of a value, such as Codec(pickle.dumps, pickle.loads).
         It gets the whole value if that contains itself, or is too deep or too large.
     max_bytes: the largest encoded value.
@@ -70,8 +77,9 @@ class PlainCodec(Codec[Any]):
             raise InvalidType(f"fallback must be a marram.Codec, not {type(fallback).__name__}")
         if type(max_bytes) is not int or not 0 < max_bytes < 1 << 63:
             raise InvalidArgument(f"max_bytes must be a positive integer, not {max_bytes!r}")
-        self._classes = classes_of(types)
-        self._by_name = {named.name: named for named in self._classes.values()}
+        self._classes: dict[type, Named] = {}  # with their earlier definitions
+        self._by_name: dict[str, Named] = {}
+        self._allow(types)
         self._fallback = fallback
         self._max_bytes = max_bytes
         super().__init__(self._encode, self._decode)
@@ -80,7 +88,20 @@ class PlainCodec(Codec[Any]):
         return f"<marram.PlainCodec types={list(self._by_name)} fallback={self._fallback}>"
 
     def __reduce__(self) -> Any:
-        return _unpickled, (list(self._classes), self._fallback, self._max_bytes)
+        types = [self._newest(name).kind for name in list(self._by_name)]
+        return _unpickled, (types, self._fallback, self._max_bytes)
+
+    def _allow(self, types: Iterable[type]) -> None:
+        classes = classes_of(types)
+        self._classes.update(classes)
+        self._by_name.update({named.name: named for named in classes.values()})
+
+    def _newest(self, name: str) -> Named:
+        """Return the class of this name, which the program may have defined again."""
+        kind = redefinition_of(self._by_name[name])
+        if kind is not None:
+            self._allow([kind])
+        return self._by_name[name]
 
     def _encode(self, value: Any) -> bytes:
         try:
@@ -112,10 +133,13 @@ class PlainCodec(Codec[Any]):
                 return record.tag, record.fields_of(value)
             except ValueError as error:
                 why = f" ({error})"
+        name = name_of(kind)
+        if name in self._by_name and self._newest(name).kind is kind:
+            return self._split(value)
         if self._fallback is not None:
             return _FALLBACK, (self._fallback.encode(value),)
         how = f"types=[{kind.__name__}]" if can_be_named(kind) else "a fallback, such as pickle"
-        message = f"{name_of(kind)} is not plain data{why}: give marram.PlainCodec {how}"
+        message = f"{name} is not plain data{why}: give marram.PlainCodec {how}"
         raise NotPlain(message, kind)
 
     def _join(self, tag: int, fields: tuple[Any, ...]) -> Any:
@@ -127,7 +151,7 @@ class PlainCodec(Codec[Any]):
             _check(fields, (str, object))
             if fields[0] not in self._by_name:
                 raise NotAllowed(f"the value has a {fields[0]!r:.200}: name that class in types=")
-            return self._by_name[fields[0]].make(fields[1])
+            return self._newest(fields[0]).make(fields[1])
         if tag != _FALLBACK:
             raise ValueError(f"the value has the unknown tag {tag:#x}")
         _check(fields, (bytes,))

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import sys
 import typing
 from collections.abc import Callable, Iterable
 from functools import cached_property, partial
@@ -29,6 +30,7 @@ class Named(NamedTuple):
     """A class that the program has named. make() raises ValueError, TypeError or LookupError."""
 
     name: str
+    kind: type
     state_of: Callable[[Any], Any]
     make: Callable[[Any], Any]
 
@@ -42,6 +44,14 @@ def name_of(kind: type) -> str:
 def can_be_named(kind: Any) -> bool:
     """Return whether `types=` accepts this class."""
     return _functions_of(kind) is not None
+
+
+def redefinition_of(named: Named) -> type | None:
+    """Return the class that has replaced this one in its module, as in a notebook; else None."""
+    kind = named.kind
+    found = getattr(sys.modules.get(kind.__module__), kind.__qualname__, kind)
+    is_new = found is not kind and can_be_named(found) and name_of(found) == named.name
+    return found if is_new else None
 
 
 def classes_of(types: Iterable[type]) -> dict[type, Named]:
@@ -62,7 +72,7 @@ def classes_of(types: Iterable[type]) -> dict[type, Named]:
         if functions is None:
             pending += filter(None, (typing.get_origin(kind), *typing.get_args(kind)))
         elif kind not in found:
-            found[kind] = Named(name_of(kind), functions[0], partial(functions[1], kind))
+            found[kind] = Named(name_of(kind), kind, functions[0], partial(functions[1], kind))
             pending += _annotations(kind)
     names = [named.name for named in found.values()]
     if len(set(names)) < len(names):
