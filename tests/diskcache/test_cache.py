@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import doctest
+import errno
 import inspect
 import io
 import pickle
@@ -290,6 +291,49 @@ def test_nonsense_is_refused_and_changes_nothing(cache: Cache) -> None:
         with pytest.raises((TypeError, ValueError), match=error):
             call()
     assert (len(cache), files(cache), cache.check()) == (0, [], [])
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"cull_limit": 10.0},
+        {"cull_limit": -1},
+        {"size_limit": None, "eviction_policy": "none"},
+        {"size_limit": -1, "eviction_policy": "none"},
+    ],
+)
+def test_the_odd_limits_that_diskcache_takes_are_taken(tmp_path: Path, settings) -> None:
+    for kind in diskcache.Cache, Cache:
+        with kind(str(tmp_path / kind.__module__), **settings) as cache:
+            cache.set("gone", 0, expire=-1)
+            cache.set("kept", 1)
+            assert (cache.get("gone"), cache.get("kept")) == (None, 1)
+
+
+def test_only_the_owner_can_read_a_new_caches_directory_and_files(tmp_path: Path) -> None:
+    with Cache(tmp_path / "new", disk_min_file_size=1) as cache:
+        cache["k"] = b"in a file"
+    paths = [tmp_path / "new", *(tmp_path / "new").rglob("*")]
+    assert any(path.suffix == ".val" for path in paths)
+    assert [path for path in paths if path.stat().st_mode & 0o077] == []
+
+
+def test_a_damaged_cache_says_that_it_may_be_deleted(tmp_path: Path) -> None:
+    Cache(tmp_path).close()
+    for log in (tmp_path / "marram.store").glob("logfile.*"):
+        log.write_bytes(b"damaged!" + log.read_bytes()[8:])
+    with pytest.raises(marram.Corruption, match=f"logfile.* delete the directory {tmp_path}$"):
+        Cache(tmp_path)
+
+
+def test_a_cache_on_a_read_only_mount_gives_advice_that_works(tmp_path: Path, monkeypatch) -> None:
+    def refuse(path):
+        raise OSError(errno.EROFS, "Read-only file system", path)
+
+    Cache(tmp_path).close()
+    monkeypatch.setattr("marram.shared.place.LockFile", refuse)
+    with pytest.raises(marram.ReadOnly, match="copy it to a writable directory"):
+        Cache(tmp_path)
 
 
 def test_a_deque_does_what_pythons_does(cache: Cache) -> None:

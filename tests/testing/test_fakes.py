@@ -6,6 +6,8 @@ import asyncio
 import gc
 import os
 import socket
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -287,3 +289,18 @@ def test_a_redirect_closes_a_connection_that_was_open(monkeypatch: pytest.Monkey
         with redirected(FakeServer()):
             assert client.flushall()
         assert real_server.recv(100) == b""
+
+
+def test_aioredis_is_there_without_an_import_of_its_own() -> None:
+    program = "import marram.testing as fakeredis; print(fakeredis.aioredis.FakeRedis.__name__)"
+    assert subprocess.check_output([sys.executable, "-c", program]) == b"FakeAsyncRedis\n"
+
+
+def test_after_reset_a_single_connection_fails_once_and_then_reconnects() -> None:
+    server = FakeServer()
+    client = FakeRedis(server=server, single_connection_client=True)
+    client.set("k", "v")
+    server.reset()
+    with pytest.raises(redis.ConnectionError):
+        client.get("k")
+    assert client.get("k") is None

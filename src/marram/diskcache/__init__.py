@@ -70,6 +70,8 @@ if TYPE_CHECKING:
 
 __version__: Final = "5.6.3"
 """The release of diskcache whose interface this is."""
+__build__: Final = 0x050603
+__title__: Final = "diskcache"
 
 __all__ = [
     "DEFAULT_SETTINGS", "ENOVAL", "EVICTION_POLICY", "UNKNOWN", "Averager", "BoundedSemaphore",

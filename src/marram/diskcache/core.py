@@ -146,7 +146,7 @@ class Disk:
         for attempts_left in reversed(range(_OPEN_ATTEMPTS)):
             try:
                 env.make_dir(folder)
-                file = open(full_path, mode, encoding=encoding)  # noqa: SIM115
+                file = open(full_path, mode, encoding=encoding, opener=_private)  # noqa: SIM115
                 break
             except FileNotFoundError:  # remove() in another process has found the folder empty
                 if not attempts_left:
@@ -186,6 +186,10 @@ class JSONDisk(Disk):
         import json
 
         return zlib.compress(json.dumps(value).encode(), self.compress_level)
+
+
+def _private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)  # noqa: TID251 - callers get Python's file objects
 
 
 def is_inside(directory: str, name: str) -> bool:

@@ -10,6 +10,7 @@ Threading: any thread.
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Iterable
 from typing import Any, Final, Self
@@ -23,13 +24,14 @@ from marram.diskcache.items import SETTINGS, USES, Change, after, from_row, to_r
 from marram.diskcache.names import DEFAULT_SETTINGS, ENOVAL, METADATA, POLICIES
 from marram.diskcache.old_files import old_folders
 from marram.diskcache.rows import Rows
-from marram.errors import InvalidArgument, InvalidType
+from marram.errors import Corruption, InvalidArgument, InvalidType, ReadOnly
 
 Directory = str | bytes | os.PathLike[str] | None
 
 _CREATED: Final = b"#format"
 _FORMAT: Final = b"1"
 _MAX_SETTINGS: Final = 1000
+_ALL: Final = 1 << 20  # items to cull after one write
 _NOT_SETTINGS: Final = ("types", "allow_pickle", "pickle_key", "durability")
 
 
@@ -101,7 +103,7 @@ class Settings:
         """
         rows, counter = self._rows, b"#" + key.encode()
         if value is not ENOVAL:
-            _check(key, value)
+            value = _checked(key, value)
             if update and key in METADATA:
                 change = Change()
                 change.writes[counter] = b"%d" % value
@@ -156,12 +158,10 @@ class Settings:
             raise InvalidArgument("disk must subclass diskcache.Disk")
         if not isinstance(timeout, int | float) or not timeout >= 0:
             raise InvalidArgument(f"timeout must be 0 or more seconds, not {timeout!r}")
-        given = {name: value for name, value in given.items() if name not in METADATA}
-        for name, value in given.items():
-            _check(name, value)
+        given = {name: _checked(name, it) for name, it in given.items() if name not in METADATA}
         self._directory, self._policy, self._durability = _made(directory), allowed, durability
         path = os.path.abspath(self._directory)  # the process may change its directory later
-        rows = self._rows = Rows(path, timeout, durability)
+        rows = self._rows = _opened(path, timeout, durability)
         self._culler = Culler(rows)
         self._ends = Order(rows, is_last=False), Order(rows, is_last=True)
         try:
@@ -202,11 +202,10 @@ class Settings:
         found = {}
         for key, row in self._rows.scan(SETTINGS, after(SETTINGS), _MAX_SETTINGS):
             try:
-                name, value = key[1:].decode(), from_row(row)
-                _check(name, value)
+                name = key[1:].decode()
+                found[name] = _checked(name, from_row(row))
             except (ValueError, TypeError):
                 continue
-            found[name] = value
         return found
 
     def _save(self, settings: dict[str, Any]) -> None:
@@ -227,8 +226,30 @@ class Settings:
             setattr(self, name, value)
 
 
-def _check(name: str, value: Any) -> None:
-    """Raise InvalidArgument or InvalidType unless a setting can have this value."""
+def _opened(path: str, timeout: float, durability: str | None) -> Rows:
+    """Open a cache's store. The store's errors get the advice that fits a cache."""
+    try:
+        return Rows(path, timeout, durability)
+    except Corruption as error:
+        advice = f"if the cached items can be computed again, delete the directory {path}"
+        error.args = (f"{error}; {advice}",)
+        raise
+    except ReadOnly as error:
+        raise ReadOnly(
+            f"{path} is not writable, and a cache writes even when it is only read: copy it to a "
+            "writable directory"
+        ) from error.__cause__
+
+
+def _checked(name: str, value: Any) -> Any:
+    """Return the value that a setting gets. Raises InvalidArgument, InvalidType."""
+    is_negative = isinstance(value, int | float) and value < 0
+    if name == "size_limit" and (value is None or is_negative):
+        return math.inf  # diskcache takes these beside a policy that evicts nothing
+    if name == "cull_limit" and is_negative:
+        return _ALL  # as in SQL's LIMIT
+    if name == "cull_limit" and isinstance(value, float) and value.is_integer():
+        return int(value)
     if name in _NOT_SETTINGS:
         raise InvalidArgument(f"{name} is not a setting, and is never stored: pass it to Cache()")
     if name == "eviction_policy" and value not in POLICIES:
@@ -244,6 +265,7 @@ def _check(name: str, value: Any) -> None:
         if not value >= least:
             raise InvalidArgument(f"{name} must be {least} or more, not {value!r}")
     to_row(value)
+    return value
 
 
 def _made(directory: Directory) -> str:
@@ -253,5 +275,5 @@ def _made(directory: Directory) -> str:
 
         return mkdtemp(prefix="diskcache-")
     path = os.path.expandvars(os.path.expanduser(os.fsdecode(directory)))
-    os.makedirs(path, 0o755, exist_ok=True)
+    os.makedirs(path, 0o700, exist_ok=True)
     return path

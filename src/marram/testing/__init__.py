@@ -29,6 +29,7 @@ from importlib.util import find_spec
 if find_spec("redis") is None:
     raise ModuleNotFoundError('marram.testing needs redis-py: pip install "marram[redis]"')
 
+from marram.testing import aioredis
 from marram.testing.clients import FakeAsyncConnection, FakeAsyncRedis, FakeConnection, FakeRedis
 from marram.testing.redirect import redirected
 from marram.testing.server import FakeServer
@@ -48,5 +49,6 @@ __all__ = [
     "FakeRedisConnection",
     "FakeServer",
     "FakeStrictRedis",
+    "aioredis",
     "redirected",
 ]

@@ -70,7 +70,11 @@ class FakeServer:
         instance.advance(round(seconds * 1e9))
 
     def reset(self) -> None:
-        """Make the server as it was new. Its clients lose their connections, and reconnect."""
+        """Make the server as it was new. Its clients lose their connections, as at a restart.
+
+        A pool reconnects by itself. With single_connection_client=True the next command raises
+        redis-py's ConnectionError, and the one after it reconnects.
+        """
         with self._lock:
             instance, self._instance = self._instance, None
             self._is_connected = True
