@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import itertools
 import json
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client import ack_levels
 from marram.api.client.watch import BlockingSource
 from marram.cli import sink, transfer
 from marram.foundation.protocol.replies import OK
@@ -118,14 +120,17 @@ def test_a_copy_has_the_keyspaces_that_the_server_does_not_list(cli, store, tmp_
 
 def test_a_dump_waits_for_a_write_that_is_not_committed_yet(cli, tmp_path, monkeypatch):
     with serving(tmp_path) as running, running.connect() as client:
-        levels, on_read = running.server.node.replication.levels, Feeds._on_read
+        levels, answer = running.server.node.replication.levels, Feeds._answer
+        answers = itertools.count(1)
 
-        def commit_after_the_first_read(*arguments: Any) -> None:
-            on_read(*arguments)
-            levels.release()
+        def commit_after_some_empty_answers(*arguments: Any) -> None:
+            answer(*arguments)
+            if next(answers) == 3:
+                levels.release()
 
+        monkeypatch.setattr(ack_levels, "_WAIT_MS", 1)  # how long the server waits with an answer
         assert client.ask(b"SET", b"old", b"v") == OK
-        monkeypatch.setattr(Feeds, "_on_read", commit_after_the_first_read)
+        monkeypatch.setattr(Feeds, "_answer", commit_after_some_empty_answers)
         running.call(lambda server: levels.hold_after(server.store.last))
         running.in_one_turn([(client, wire(b"SET", b"new", b"v"))])
         lines = cli.ok("dump", "--connect", ":".join(map(str, running.address()))).splitlines()
@@ -145,7 +150,7 @@ def test_a_dump_whose_feed_ends_early_fails(cli, tmp_path, monkeypatch):
     with serving(tmp_path) as running:
         monkeypatch.setattr(BlockingSource, "more", lambda self, wait_s: [])
         done = cli("dump", "--connect", ":".join(map(str, running.address())), tmp_path / "file")
-    assert "sent nothing of keyspace 0" in done.error
+    assert "ended early" in done.error
     assert not (tmp_path / "file").exists()
 
 

@@ -49,7 +49,6 @@ if TYPE_CHECKING:
 Rows = Generator[list[Row], None, None]
 
 _PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
-_COMMIT_WAIT_S = 60  # a server sends a snapshot only once all writes in it are committed
 _GC_THRESHOLD = 50_000
 _JOINED_BYTES = 4 << 20  # rows that are larger in all are converted to lines one by one
 
@@ -166,7 +165,7 @@ def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | Non
     done = 0
     for number in numbers:
         begun = set()  # the shards whose snapshot has begun, each named by its slots
-        for event in server.keyspace(number).watch(snapshot=True, timeout=_COMMIT_WAIT_S):
+        for event in server.keyspace(number).watch(snapshot=True, timeout=0):
             if event.kind == "delete_range":
                 if event.type in begun:
                     raise ConnectionLost("the connection broke within the dump; run it again")
@@ -180,10 +179,7 @@ def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | Non
             if event.position:  # the snapshot is complete; further events are newer changes
                 break
         else:
-            raise ConnectionLost(
-                f"the server sent nothing of keyspace {number} for {_COMMIT_WAIT_S} s, perhaps "
-                "because its last write is not committed; run the command again"
-            )
+            raise ConnectionLost(f"the copy of keyspace {number} ended early; run it again")
 
 
 def _write(target: BinaryIO, slices: Iterable[list[Row]]) -> None:
