@@ -70,6 +70,13 @@ def test_tags_become_index_keys_or_are_reported_as_left_out(cli, tmp_path):
         assert db.ttl(b"tags/7/p/b") > 0
 
 
+def test_an_entry_whose_file_is_missing_is_reported(cli, tmp_path):
+    rows = [("small", 1, None, 1, None, "v"), ("large", 1, None, 2, "lost.val", None)]
+    done = cli("migrate", diskcache(tmp_path / "cache", rows), "--dir", tmp_path / "d")
+    assert done.code == 1
+    assert "1 whose file is missing (large)" in done.error
+
+
 def test_a_diskcache_comes_with_its_files_and_deadlines(cli, tmp_path):
     now = time.time()
     cache = diskcache(

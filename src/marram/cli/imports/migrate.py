@@ -27,7 +27,7 @@ import click
 
 from marram.api.recipes.codecs import CODECS, Codec, to_json, value_codec
 from marram.cli import progress
-from marram.cli.imports.old_stores import Item, Pickled, kind_of, read
+from marram.cli.imports.old_stores import MISSING, Item, Pickled, kind_of, read
 from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
@@ -232,6 +232,8 @@ def _report(kind: str, tally: _Tally, as_json: bool, *, has_tags: bool) -> None:
 
 def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
     """Convert an item's key and value to bytes. Raises _Skipped."""
+    if item.value is MISSING:
+        raise _Skipped("whose file is missing")
     if isinstance(item.key, Pickled):
         raise _Skipped("with a pickled key")
     try:

@@ -44,6 +44,10 @@ class Pickled(NamedTuple):
         return unpickle_plain(self.data)
 
 
+MISSING: Final = object()
+"""The value of an item whose file does not exist."""
+
+
 class Item(NamedTuple):
     """A key and its value as Python objects. until_s: expiry in seconds since 1970, or None."""
 
@@ -89,13 +93,15 @@ def _diskcache(folder: str) -> Iterator[Item]:
     # A cache does not record its Disk class, but only JSONDisk compresses keys.
     packed = next((row.key for row in all_old_rows(folder) if isinstance(row.key, bytes)), None)
     is_json = _unpacked(packed) is not packed
+    unread: dict[str, Item] = {}  # by the name of the file that was not found
     for row in all_old_rows(folder):
         key, value = row.key, row.value
         if row.filename is not None:
             try:
                 value = Path(old_file(folder, row.filename)).read_bytes()
             except FileNotFoundError:
-                continue  # the entry was deleted after its row was read
+                unread[row.filename] = Item(_unpacked(key), MISSING, row.expire_time)
+                continue
         if is_json:
             key, value = _unpacked(key), _unpacked(value)
         else:
@@ -103,6 +109,8 @@ def _diskcache(folder: str) -> Iterator[Item]:
             value = value.decode() if row.mode == MODE_TEXT else value
             value = Pickled(value) if row.mode == MODE_PICKLE else value
         yield Item(key, value, row.expire_time, row.tag)
+    if unread:  # if a row is gone by now, its entry was merely deleted while it was read
+        yield from (unread[row.filename] for row in all_old_rows(folder) if row.filename in unread)
 
 
 def _unpacked(data: Any) -> Any:
