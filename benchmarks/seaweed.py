@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from unittest import mock
 
+from marram.foundation.env import posix_env
 from marram.storage.bucket.cloud import CloudObjects
 from tests.ports import free_ports
 
@@ -73,7 +74,7 @@ def _wait_until_ready(server: subprocess.Popen[bytes], directory: Path) -> None:
 
     A new server takes the first at once, and then holds all others for up to 20 s.
     """
-    objects, deadline = CloudObjects("s3://bucket"), time.monotonic() + _START_S
+    objects, deadline = CloudObjects(posix_env(), "s3://bucket"), time.monotonic() + _START_S
     while server.poll() is None and time.monotonic() < deadline:
         with suppress(OSError):
             objects.create("first", bytes(100_000))

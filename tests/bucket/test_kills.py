@@ -54,7 +54,8 @@ def key(number: int) -> bytes:
 
 
 def value(number: int, life: int) -> bytes:
-    return b"%d in life %d " % (number, life) * 8
+    """Some values are long, because the log writes frames above 64 KiB in another way."""
+    return b"%d in life %d " % (number, life) * (8 if number % 500 else 8000)
 
 
 class Load:

@@ -6,6 +6,7 @@ The bucket is a directory, or an object store in this process. tests/bucket has 
 from __future__ import annotations
 
 import json
+import logging
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -36,6 +37,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
         lambda self, store, where, _, *rest, **more: start(self, store, where, 0.02, *rest, **more),
     )  # fmt: skip
     monkeypatch.setattr(continuous, "START_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr(continuous, "_WATCH_S", 0.05)
     monkeypatch.setattr("marram.server.cluster.bucket_link._POLL_S", 0.02)
 
 
@@ -133,18 +135,25 @@ def test_a_stop_does_not_wait_for_a_hanging_bucket(tmp_path: Path, objects: Unre
     goes_on.set()
 
 
-@pytest.mark.parametrize("is_behind", [False, True])
-def test_a_stop_fails_only_if_the_bucket_lacks_writes(
-    tmp_path: Path, objects: Unreliable, is_behind: bool, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("trouble", ["none", "is emptied", "refuses writes", "cannot be checked"])
+def test_a_stop_succeeds_only_if_the_bucket_is_seen_to_have_all_writes(
+    tmp_path: Path, objects: Unreliable, trouble: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with serving(tmp_path, backup_to=URL) as running:
+    with serving(tmp_path / "a", backup_to=URL) as running:
         ask(running, b"SET", b"a", b"1")
         wait_uploaded(running)
-        objects.fault = lambda *_: "refused"
-        if is_behind:
+        if trouble == "is emptied":
+            objects.objects.clear()
+        elif trouble == "refuses writes":
+            objects.fault = lambda operation, _: "refused" if operation == "create" else None
             ask(running, b"SET", b"a", b"2")
-    assert running.server.has_failed == is_behind
-    assert ("may lack the newest writes" in caplog.text) == is_behind
+        elif trouble == "cannot be checked":
+            objects.fault = lambda *_: "refused"
+    has_failed = trouble in ("refuses writes", "cannot be checked")
+    assert running.server.has_failed == has_failed == ("may lack the newest writes" in caplog.text)
+    objects.fault = lambda *_: None
+    with serving(tmp_path / "b", restore_from=URL) as restored:
+        assert ask(restored, b"GET", b"a") == b"1"
 
 
 def test_a_mistake_that_will_not_pass_ends_the_start(tmp_path: Path, objects: Unreliable) -> None:
@@ -192,6 +201,43 @@ def test_a_replica_follows_the_bucket_and_can_be_promoted(
     assert len(Archive.open(posix_env(), URL).series()[0]) == 1
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("recovers", [True, False])
+def test_a_shard_without_a_leader_uploads_the_rest_when_it_stops_or_says_that_it_cannot(
+    tmp_path: Path, objects: Unreliable, recovers: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "marram.backup")
+    options = {"backup_to": URL, "frame_port": 0}
+    with ExitStack() as stack:
+        first = stack.enter_context(serving(tmp_path / "1", cluster="new", **options))
+        peer = "{}:{}".format(*first.address("frame"))
+        nodes = [first]
+        nodes += [stack.enter_context(serving(tmp_path / n, cluster=peer, **options)) for n in "23"]
+        members = first.server.node.replication.membership
+        until(lambda: len(members.roster.members.voting) == 3 and not members.roster.members.old)
+        last = until(lambda: [n for n in nodes if n.server.node.replication.is_leading])[0]
+        until(lambda: figures(last)["backup"]["last_ms"])
+        objects.fault = lambda operation, name: (
+            "refused" if operation == "create" and name != "probe" else None
+        )
+        ask(last, b"SET", b"a", b"1")
+        until(lambda: figures(last)["backup"]["last_error"])
+        for each in set(nodes) - {last}:
+            until(lambda: each.server.store.committed >= last.server.store.committed)  # noqa: B023
+        for each in set(nodes) - {last}:
+            each.stop()
+            assert each.server.has_failed
+        until(lambda: not last.server.node.replication.is_leading)
+        reads = objects.requests["read"]
+        until(lambda: objects.requests["read"] > reads)  # it has only watched, which works
+        if recovers:
+            objects.fault = lambda *_: None
+        assert "works again" not in caplog.text and figures(last)["backup"]["last_error"]
+    assert last.server.has_failed != recovers
+    with serving(tmp_path / "restored", restore_from=URL) as restored:
+        assert ask(restored, b"GET", b"a") == (b"1" if recovers else None)
+
+
 def test_a_cluster_keeps_one_series_and_its_nodes_are_seeded(
     tmp_path: Path, objects: Unreliable
 ) -> None:
@@ -221,6 +267,7 @@ def test_a_cluster_keeps_one_series_and_its_nodes_are_seeded(
 def test_the_commands_take_a_url(tmp_path: Path, monkeypatch: Any, capfdbinary: Any) -> None:
     cli, data, bucket = Cli(monkeypatch, capfdbinary), tmp_path / "data", tmp_path / "bucket"
     (tmp_path / "key").write_text("ab" * 32)
+    bucket.mkdir()
     url, key = f"file://{bucket}", ("--backup-key-file", tmp_path / "key")
     assert "write file://" in cli("backup", "--dir", data, *key, bucket).error
     for value in "12":
@@ -237,3 +284,8 @@ def test_the_commands_take_a_url(tmp_path: Path, monkeypatch: Any, capfdbinary: 
     for command in ("verify", "doctor"):
         done = cli(command, "--dir", url, *key)
         assert done.code == 1 and b"the segment is missing" in done.out + done.err
+    done = cli("backup", "--list", *key, url)
+    assert done.code == 1 and b"positions 0 to 0" in done.out and b"is missing" in done.err
+    cli.ok("backup", "--dir", data, *key, url)
+    cli.ok("restore", "--dir", tmp_path / "whole", *key, url)
+    assert cli.ok("get", "--dir", tmp_path / "whole", "a").strip() == "2"

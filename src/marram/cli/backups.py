@@ -93,7 +93,10 @@ def backup(
     is_name = location.directory is None and not lists and "://" not in target
     archive = None if is_name and not key_file else archive_at(target, key_file)
     if lists:
-        _list(_listed(os.path.abspath(target)) if archive is None else _series(archive), as_json)
+        if archive is None:
+            _list(_listed(os.path.abspath(target)), as_json)
+        else:
+            _list_archive(archive, as_json)
         return
     if location.directory is None:
         if add:
@@ -179,15 +182,22 @@ def _listed(root: str) -> list[_Row]:
     ]
 
 
-def _series(archive: Archive) -> list[_Row]:
-    found, _ = archive.series()
-    return [
+def _list_archive(archive: Archive, as_json: bool) -> None:
+    """List what can be restored. Then raises Corruption if the newest state cannot."""
+    from marram.storage.bucket.copies import check_copy
+
+    listed = archive.copies()
+    found, newest = archive.series(listed)
+    rows = [
         _Row(
             f"series {end.series}", copies[0].wall_ms, end.wall_ms, copies[0].sequence,
             end.mark.sequence, size_bytes,
         )
         for (copies, end), size_bytes in zip(found, archive.sizes_of(found), strict=True)
     ]  # fmt: skip
+    _list(rows, as_json)
+    if listed:
+        check_copy(archive, listed[-1], newest)
 
 
 def _list(backups: list[_Row], as_json: bool) -> None:

@@ -264,7 +264,7 @@ class Server:
         await self._drain(deadline)
         await stopped
         backup, timeout_s = self.node.upkeep.backups.continuous, self.config.shutdown_timeout_s
-        is_backed_up = backup is None or await asyncio.to_thread(backup.close, timeout_s)
+        is_backed_up = backup is None or not await asyncio.to_thread(backup.close, timeout_s)
         await self._end_links()
         if self._tick_timer is not None:
             self._tick_timer.cancel()
@@ -696,7 +696,8 @@ def _restore_if_empty(config: ServerConfig, env: Env, directory: str) -> None:
     if config.replica_of not in ("", "none") or config.cluster not in ("", "new"):
         purpose = Purpose.FOLLOW
     archive = Archive.open(env, config.restore_from or upstream, config.backup_key_file)
-    restore_if_empty(archive, directory, purpose, may_begin_empty=not upstream)
+    engine = config.store_options().engine
+    restore_if_empty(archive, directory, purpose, engine, may_begin_empty=not upstream)
 
 
 def _listen(host: str, port: int, backlog: int, name: str) -> socket.socket:

@@ -13,7 +13,13 @@ import marram
 from tests.server.test_bucket import until
 
 
-def test_closing_uploads_the_rest_and_finishes_the_first_copy(tmp_path: Path) -> None:
+@pytest.fixture
+def bucket(tmp_path: Path) -> Path:
+    (tmp_path / "bucket").mkdir()
+    return tmp_path / "bucket"
+
+
+def test_closing_uploads_the_rest_and_finishes_the_first_copy(tmp_path: Path, bucket: Path) -> None:
     with marram.open(tmp_path / "data", engine="lsm") as db:
         db[b"a"] = b"1"
         db.checkpoint()
@@ -24,6 +30,7 @@ def test_closing_uploads_the_rest_and_finishes_the_first_copy(tmp_path: Path) ->
         assert dict(db) == {b"a": b"1", b"b": b"2"}
 
 
+@pytest.mark.usefixtures("bucket")
 def test_a_program_that_does_not_close_its_store_uploads_at_its_exit(tmp_path: Path) -> None:
     program = (
         "import marram; marram.open('data', backup_to='bucket', backup_every=999)[b'a'] = b'1'"
@@ -31,6 +38,16 @@ def test_a_program_that_does_not_close_its_store_uploads_at_its_exit(tmp_path: P
     subprocess.run([sys.executable, "-W", "ignore", "-c", program], cwd=tmp_path, check=True)
     with marram.open(tmp_path / "restored", restore_from=tmp_path / "bucket") as db:
         assert dict(db) == {b"a": b"1"}
+
+
+def test_a_first_copy_does_not_wait_for_the_next_interval(tmp_path: Path, bucket: Path) -> None:
+    with marram.open(tmp_path / "data") as db:
+        db[b"a"] = b"1"
+        db.checkpoint()
+    with marram.open(tmp_path / "data", backup_to=bucket, backup_every=3600) as db:
+        until(lambda: db.stats()["backup"]["last_ms"])
+        with marram.open(tmp_path / "restored", restore_from=bucket) as restored:
+            assert dict(restored) == {b"a": b"1"}
 
 
 def test_a_program_that_was_replaced_refuses_writes(tmp_path: Path) -> None:
@@ -45,6 +62,7 @@ def test_a_program_that_was_replaced_refuses_writes(tmp_path: Path) -> None:
             old[b"b"] = b"refused"
 
 
+@pytest.mark.usefixtures("bucket")
 def test_backup_adds_to_a_url(tmp_path: Path) -> None:
     url, key = f"file://{tmp_path}/bucket", tmp_path / "key"
     key.write_text("0f" * 32)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from io import BytesIO
 from itertools import count
 from pathlib import Path
@@ -27,9 +27,11 @@ from marram.storage.bucket.restore import Purpose, restore, restore_if_empty, ve
 from marram.storage.bucket.segment import pack, unpack
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.bucket.uploader import OtherStore, Replaced, Uploader, upload_once
+from marram.storage.store.directory import make_directory
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup
 from marram.storage.tools.restore import RestorePoint
+from marram.storage.tools.verify import verify_directory
 from tests.depth import SEED, deep, drawn, some
 from tests.simulated.disk import MemoryEnv
 from tests.storage.bucket.unreliable import Unreliable
@@ -158,6 +160,26 @@ def test_long_values_and_large_groups_are_uploaded_and_joined(world: World, engi
     assert world.restored() == writer.state
 
 
+@pytest.mark.parametrize(("engine", "other"), [ENGINES, ENGINES[::-1]])
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_a_store_is_restored_with_the_other_engine_and_follows_the_original(
+    world: World, engine: str, other: str, has_copy: bool
+) -> None:
+    writer = world.open(engine=engine, blob_bytes=64)
+    writer.upload()
+    writer.write(2, b"large" * 20)
+    writer.copy() if has_copy else writer.upload()
+    writer.write()
+    writer.upload()
+
+    restore_if_empty(world.archive, "/replica", Purpose.FOLLOW, other)
+
+    assert verify_directory(world.env, "/replica").ok
+    replica = world.open("/replica", engine=other).store
+    assert state_of(replica) == writer.state and replica.store_id == writer.store.store_id
+    assert replica.history.newest() == writer.store.history.newest()
+
+
 def test_an_existing_store_is_restorable_once_its_first_copy_is_listed(world: World) -> None:
     writer = world.open()
     writer.write()
@@ -194,8 +216,6 @@ def test_a_copy_without_its_log_is_neither_an_empty_bucket_nor_a_backup(world: W
     world.objects.delete(world.objects.names("log"))
     with pytest.raises(Corruption, match="segment is missing"):
         restore_if_empty(world.archive, "/new", Purpose.TAKE_OVER)
-    with pytest.raises(Corruption, match="segment is missing"):
-        upload_once(writer.store, world.archive)
 
 
 def test_a_copy_of_an_lsm_store_uploads_only_new_tables(world: World) -> None:
@@ -424,16 +444,122 @@ def test_a_copy_of_uncommitted_batches_is_listed_once_the_log_has_them(world: Wo
     assert b"late" in world.restored(RestorePoint(new.copy.wall_ms))
 
 
-def test_an_emptied_bucket_is_noticed_within_an_hour(world: World) -> None:
-    writer = world.open(engine="lsm")
+# -- lost objects ----------------------------------------------------------------------------------
+
+LOSSES: dict[str, Callable[[Unreliable], list[str]]] = {
+    "everything": lambda objects: list(objects.objects),
+    "the log": lambda objects: objects.names("log"),
+    "a segment": lambda objects: objects.names("log")[-2:-1],
+    "the newest segment": lambda objects: objects.names("log")[-1:],
+    "the copies": lambda objects: objects.names("copies"),
+    "the files": lambda objects: objects.names("files"),
+}
+
+
+def backed_up(world: World, engine: str) -> Writer:
+    """A store with an empty copy, a full one at position 3, and three segments after that."""
+    writer = world.open(engine=engine)
+    writer.upload()
     writer.write()
     writer.copy()
-    world.objects.objects.clear()
-    writer.write(every_ms=HOUR_MS + 1)
-    writer.upload()
-    assert writer.uploader.needs_copy() and not writer.uploader.complete_ms
-    writer.copy()
+    for _ in range(3):
+        writer.write()
+        writer.upload()
+    return writer
+
+
+@pytest.mark.parametrize("lost", LOSSES)
+@pytest.mark.parametrize("noticed_by", ["a restart", "the end", "the next check"])
+def test_a_bucket_that_has_lost_objects_is_made_whole_again(
+    world: World, lost: str, noticed_by: str
+) -> None:
+    writer = backed_up(world, drawn(ENGINES, lost + noticed_by)[0])
+    world.objects.delete(LOSSES[lost](world.objects))
+    if lost != "the log":  # so that the log also ends before the copy
+        writer.write()
+        writer.upload()
+    if noticed_by == "a restart":
+        upload_once(writer.store, world.archive)
+    elif noticed_by == "the end":
+        writer.uploader.complete(lambda done, total: None)
+    else:
+        writer.write(every_ms=600_000)
+        writer.upload()
+        assert "missing" in writer.uploader.damage and not writer.uploader.complete_ms
+        assert writer.uploader.needs_copy()
+        writer.copy()
+        writer.upload()
+        assert not writer.uploader.damage and writer.uploader.complete_ms
     assert world.restored() == writer.state
+    assert world.restore(purpose=Purpose.TAKE_OVER).state == writer.state
+
+
+def test_a_hole_ends_a_series_and_is_never_passed_off_as_the_end(world: World) -> None:
+    writer = backed_up(world, "memory")
+    replica = world.restore(purpose=Purpose.FOLLOW).store
+    follower = Follower(world.env, world.archive, replica.store_id, replica.history.newest())
+    list(follower.read())
+    world.objects.delete(LOSSES["a segment"](world.objects))
+
+    assert [each.end.mark.sequence for each in world.archive.series()[0]] == [6]
+    assert world.restored(RestorePoint(0, 0, 6)) == writer.states[6]
+    writer.write(every_ms=600_000)
+    for step in (lambda: None, writer.upload):  # also while the new series has no copy
+        step()
+        with pytest.raises(Corruption, match="segment is missing"):
+            world.restore()
+    writer.copy()
+    assert [each.end.mark.sequence for each in world.archive.series()[0]] == [6, 15]
+    assert "segment is missing" in verify(world.archive, "/scratch").problems[0]
+    # A replica that was past the hole goes on.
+    assert [frame.last_sequence for each in follower.read() for frame in each.frames] == [15]
+
+
+def test_a_follower_notices_a_hole_ahead_of_it(world: World) -> None:
+    writer = backed_up(world, "memory")
+    mark = writer.store.history.newest()
+    follower = Follower(world.env, world.archive, writer.store.store_id, mark)
+    list(follower.read())
+    for _ in range(2):
+        writer.write()
+        writer.upload()
+    world.objects.delete(LOSSES["a segment"](world.objects))
+    with pytest.raises(Corruption, match="segment is missing"):
+        for _ in range(11):
+            world.env.advance(60_000)
+            assert not [frame for each in follower.read() for frame in each.frames]
+
+
+def test_a_bucket_that_keeps_losing_objects_is_no_backup(world: World) -> None:
+    writer = backed_up(world, "memory")
+
+    def lose_files(operation: str, name: str) -> None:
+        for each in world.objects.names("files"):
+            del world.objects.objects[each]
+
+    world.objects.fault = lose_files
+    with pytest.raises(OSError, match=r"cannot be restored: .* is missing"):
+        upload_once(writer.store, world.archive)
+
+
+def test_a_node_that_does_not_lead_adds_to_the_log_without_replacing_the_leader(
+    world: World,
+) -> None:
+    leader = world.open()
+    leader.upload()
+    follower = world.restore(purpose=Purpose.FOLLOW)
+    leader.write()
+    with contextlib.closing(leader.store.history.tail(0)) as tail:
+        follower.store.wait(follower.store.write_frame(*tail.read(1 << 20)))
+    follower.store.raise_epoch(5)  # as a candidate that did not win
+    follower.uploader.complete_for_leader(may_upload=False)
+    assert world.restored() == {}
+    follower.uploader.complete_for_leader(may_upload=True)
+    assert world.restored() == leader.state
+    leader.write()
+    leader.upload()
+    follower.uploader.complete_for_leader(may_upload=True)  # the bucket is ahead of it now
+    assert world.restored() == leader.state and len(world.archive.series()[0]) == 1
 
 
 # -- faults ----------------------------------------------------------------------------------------
@@ -509,10 +635,11 @@ def test_an_upload_is_one_request_and_an_idle_store_makes_few(world: World) -> N
     for _ in range(5):
         writer.write()
         writer.upload()
+    assert world.objects.requests == {"create": 5}
     for _ in range(30):
         world.env.advance(60_000)
         writer.upload()
-    assert world.objects.requests == {"create": 5 + 6}
+    assert world.objects.requests == {"create": 5 + 6, "list": 3 * 3, "read": 3 * 2}  # 3 checks
     assert world.restored(RestorePoint(world.env.wall_ms() - 300_000)) == writer.state
 
 
@@ -615,7 +742,12 @@ def test_objects_in_a_directory_survive_a_power_cut_and_are_not_overwritten(worl
     writer = world.open()
     writer.write()
     writer.store.checkpoint()
-    assert upload_once(writer.store, Archive.open(world.env, "file:///mnt/a%20b")).sequence == 3
+    archive = Archive.open(world.env, "file:///mnt/a%20b")
+    with pytest.raises(FileNotFoundError, match="mount or create it"):
+        upload_once(writer.store, archive)
+    assert not world.env.exists("/mnt")
+    make_directory(world.env, "/mnt/a b")
+    assert upload_once(writer.store, archive).sequence == 3
     world.env = world.env.crash_clone(0, SEED)
     objects = DirectoryObjects(world.env, "/mnt/a b")
     assert not objects.create(segment_name(1), b"other") and len(objects.sizes("log")) == 3

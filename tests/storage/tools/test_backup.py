@@ -14,12 +14,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import marram
-from marram.errors import InvalidArgument, LogGone
+from marram.errors import InvalidArgument, Locked, LogGone
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
+from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
 from marram.storage.store.store import Store
+from marram.storage.tools import waiting
 from marram.storage.tools.backup import backup, extend
 from marram.storage.tools.restore import RestorePoint, parse_restore_point, restore, time_text
 from marram.storage.tools.series import Backup, BackupSeries, backups_in, choose, outdated
@@ -299,6 +301,43 @@ def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
         series.run()
         newest = choose(machine, "/backups", None)
         assert written.restored(newest.path, None) == written.state
+
+
+def test_what_is_written_during_a_first_backup_is_kept_for_the_next_run(
+    written: Written, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def overtaken(store: Store, target: str, previous: str | None) -> None:
+        backup(store, target)
+        written.write(2)
+        store.checkpoint()
+
+    series = BackupSeries(written.store, "/backups", 3600)
+    written.write(1)
+    monkeypatch.setattr("marram.storage.tools.series.backup", overtaken)
+    series.run()
+    series.run()
+    assert [(each.start, each.stop) for each in backups_in(written.machine, "/backups")] == [(3, 9)]
+
+
+def test_a_run_and_the_readers_of_a_scheduled_backup_wait_for_each_other(
+    written: Written, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    machine, series = written.machine, BackupSeries(written.store, "/backups", 3600)
+    path = series.run().path
+    written.write(1)
+    monkeypatch.setattr(waiting, "WAIT_S", 1)
+    with marram.open(path, env=machine, read_only=True):
+        with pytest.raises(Locked, match=r"in use by .* for 1 s: let that finish") as raised:
+            series.run()
+        assert "shared=True" not in str(raised.value) and "waiting for" in caplog.text
+    for works in (
+        lambda: series.run().stop == 3,
+        lambda: written.restored(path, None) == written.state,
+        lambda: verify_directory(machine, path).ok,
+    ):
+        lock = DirectoryLock.acquire(machine, path, write=False)
+        monkeypatch.setattr(MemoryEnv, "wait", lambda env, seconds, lock=lock: lock.release())
+        assert works()
 
 
 def test_a_backup_leaves_room_for_the_store(written: Written) -> None:

@@ -23,6 +23,7 @@ from marram.storage.bucket.restore import Purpose, restore_if_empty
 from marram.storage.bucket.uploader import upload_once
 from marram.storage.engines.contract import Progress
 from marram.storage.store.store import Store
+from marram.storage.tools.series import HOLDER
 
 Place = str | os.PathLike[str] | None
 _DAY_S = 24 * 3600
@@ -67,7 +68,8 @@ def open_store(
         if any(env.exists(f"{path}/{name}") for name in (MEMBER, ROLE)):
             raise InvalidArgument(f"{path} is a replica's or a node's: serve it with --backup-to")
     if source is not None:
-        restore_if_empty(source, path, Purpose.TAKE_OVER if is_home else Purpose.NEW_HISTORY)
+        purpose = Purpose.TAKE_OVER if is_home else Purpose.NEW_HISTORY
+        restore_if_empty(source, path, purpose, options.engine)
     store = env.uninterrupted(partial(Store.open, path, env, options))
     if target is None:
         return store
@@ -95,6 +97,7 @@ def _start(store: Store, archive: Archive, every_s: float, keep_s: int, is_home:
                 store.writer.refuse(f"{why}: writes made here would be lost")
 
     store.backup = backup = ContinuousBackup(store, archive, every_s, keep_s, on_replaced=refuse)
+    store.history.unhold(HOLDER)  # it has a hold of its own
     backup.start()
 
 

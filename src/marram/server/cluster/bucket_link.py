@@ -14,7 +14,7 @@ import logging
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.errors import Error, LogGone
+from marram.errors import Corruption, Error, LogGone
 from marram.server.node.work import Work
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.follower import Follower
@@ -39,7 +39,7 @@ _Step = tuple[list[Frame], End | None]
 class BucketLink:
     """Follows the archive at one URL, until stop().
 
-    trouble: why it does not follow; "" if it does. is_lost: that will not pass.
+    trouble: why it does not follow; "" if it does. is_lost: it has stopped at a gap, or at damage.
     is_verified: whether the archive was found to continue the store's history.
     """
 
@@ -135,7 +135,7 @@ class BucketLink:
         text = str(error) or type(error).__name__
         if not self.trouble:
             _logger.warning("replication from %s: %s", self.upstream, text)
-        self.trouble, self.is_lost = text, isinstance(error, LogGone)
+        self.trouble, self.is_lost = text, isinstance(error, LogGone | Corruption)
         self._poll_after(_RETRY_GONE_S if self.is_lost else _RETRY_S)
 
     def _poll_after(self, seconds: float) -> None:

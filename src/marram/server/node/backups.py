@@ -15,16 +15,17 @@ share is set by a single assignment.
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.foundation.env.api import Env
 from marram.server.node.settings import Settings
 from marram.storage.store.store import Store
+from marram.storage.tools.series import HOLDER, Backup, BackupSeries
 
 if TYPE_CHECKING:
     from marram.server.cluster.role import Replication
-    from marram.storage.bucket.continuous import ContinuousBackup
-    from marram.storage.tools.series import Backup
+    from marram.storage.bucket.continuous import ContinuousBackup, Standing
 
 _logger = logging.getLogger("marram.backup")
 
@@ -47,6 +48,7 @@ class Backups:
         self._count = 0
         self._failures = 0
         self._last_error = ""
+        self._knows_commit = False
 
     def open(self, replication: Replication) -> None:
         """Start the backup of --backup-to, if there is one. It blocks: call it before serving.
@@ -62,8 +64,9 @@ class Backups:
         archive = Archive.open(self._env, settings.backup_to, settings.backup_key_file)
         self.continuous = ContinuousBackup(
             self._store, archive, settings.backup_every_s or 1, settings.backup_keep_s,
-            lambda: replication.is_leading,
+            partial(self._standing, replication),
         )  # fmt: skip
+        self._store.history.unhold(HOLDER)  # it has a hold of its own
         self._replication = replication if settings.restore_from == settings.backup_to else None
         self.continuous.start()
         self.tick()
@@ -77,7 +80,11 @@ class Backups:
         is_due = self.every_s and self._env.monotonic_ns() >= self._due_ns
         if is_due and not self._is_running and self._store.failure is None:
             self._is_running = True
-            self._env.start("marram-backup", self._run)
+            try:
+                self._env.start("marram-backup", self._run)
+            except RuntimeError as error:  # no more threads
+                self._due_ns = self._env.monotonic_ns() + self._failed(error) * 10**9
+                self._is_running = False
 
     def figures(self) -> dict[str, Any]:
         """Return the statistics for INFO and the metrics.
@@ -103,12 +110,29 @@ class Backups:
             "last_error": self._last_error,
         }
 
+    def _standing(self, replication: Replication) -> Standing:
+        from marram.storage.bucket.continuous import Standing
+
+        # After a start, `committed` may be too high until other nodes confirm it; later never.
+        self._knows_commit |= not replication.read_refusal
+        if replication.is_leading:
+            return Standing.LEADS
+        if replication.membership is None:
+            return Standing.REPLICA if replication.is_replica else Standing.UNSURE
+        return Standing.FOLLOWS if self._knows_commit else Standing.UNSURE
+
+    def _failed(self, error: Exception) -> int:
+        """Record a failed run; return the seconds until the next one."""
+        self._failures += 1
+        self._last_error = str(error) or type(error).__name__
+        pause_s = min(self.every_s, RETRY_S)
+        _logger.error("a backup failed, retrying in %d s: %s", pause_s, self._last_error)
+        return pause_s
+
     def _run(self) -> None:
         pause_s = self.every_s
         started_ns = self._env.monotonic_ns()
         try:
-            from marram.storage.tools.series import BackupSeries
-
             settings = self._settings
             series = BackupSeries(self._store, settings.backup_dir, settings.backup_keep_s)
             # After a restart, report the backup on disk while the first run lasts, or if it fails.
@@ -117,12 +141,8 @@ class Backups:
             self._count += 1
             self._last_error = ""
         except Exception as error:  # nothing above this thread would report it
-            if self._store.closed is not None:
-                return
-            self._failures += 1
-            self._last_error = str(error) or type(error).__name__
-            pause_s = min(pause_s, RETRY_S)
-            _logger.error("a backup failed, retrying in %d s: %s", pause_s, self._last_error)
+            if self._store.closed is None:
+                pause_s = self._failed(error)
         finally:
             self._due_ns = started_ns + pause_s * 10**9
             self._is_running = False

@@ -9,8 +9,8 @@
 Names sort by segment, and a block by its last one. So one listing from a number on has all that is
 needed from there. The names alone say which copy a restore begins with.
 
-* A gap in the numbers, or a segment that does not continue the one before it, is Corruption. The
-  loss of the newest segments cannot be seen.
+* A missing number is a *hole*. Reading across one is Corruption, and so is a segment that does not
+  continue the one before it. Only the writer can see the loss of the newest segments.
 * A block counts instead of its single segments, which may be deleted while they are being read.
 
 Not here: writing (uploader.py, upkeep.py), and the files of a copy (copies.py).
@@ -113,6 +113,10 @@ class Listing(NamedTuple):
         """The highest number; 0 if there is none."""
         return max([0, *self.singles, *self.blocks])
 
+    def has(self, number: int) -> bool:
+        """Whether a segment is listed, by itself or in its block."""
+        return number in self.singles or -(-number // BLOCK) * BLOCK in self.blocks
+
 
 class Archive:
     """The segments and copies in a bucket. All methods raise what Bucket.read() raises."""
@@ -152,24 +156,30 @@ class Archive:
             listing = self.listing(0)
         return self._needed(listing.last, listing)[-1].end if listing.last else None
 
-    def check_log_reaches(self, copies: Sequence[Copy], end: End | None) -> None:
-        """Raise Corruption if the log, which was listed after the copies, ends before one."""
-        for copy in copies:
-            if copy.segment > (0 if end is None else end.number) and not copy.is_initial:
-                raise self._missing(copy.segment)
+    def check_log(self, first: int) -> None:
+        """Raise Corruption unless all segments exist from number `first` to the newest."""
+        listing = self.listing(first)
+        hole = self._first_missing(first, listing)
+        if hole <= max(first, listing.last):
+            raise self._missing(hole)
 
-    def series(self) -> tuple[list[Series], End | None]:
-        """Return the series that can be restored, the oldest first, and the newest segment."""
-        copies, found = self.copies(), []
-        end = newest = self.end(copies[-1].segment if copies else 0)
-        self.check_log_reaches(copies, newest)
-        while end is not None and copies:
-            if own := [copy for copy in copies if copy.segment >= end.series]:
-                found.append(Series(own, end))
-                del copies[-len(own) :]
-            if copies:
-                end = self.needed(end.series - 1).end
-        return found[::-1], newest
+    def series(self, copies: Sequence[Copy] | None = None) -> tuple[list[Series], End | None]:
+        """Return the series that can be restored, the oldest first, and the newest segment.
+
+        A hole ends a series, and the next copy after it begins another.
+        copies: consider only these, and list only the log that follows them.
+        """
+        copies = self.copies() if copies is None else copies
+        listing, found = self.listing(copies[0].segment if copies else 0), list[Series]()
+        for copy in copies:
+            if not found or copy.segment > found[-1].end.number:
+                if (end := self._end_of_chain(copy.segment, listing)) is None:
+                    continue
+                found.append(Series([], end))
+            if copy.sequence <= found[-1].end.mark.sequence:
+                found[-1].copies.append(copy)
+        newest = self._needed(listing.last, listing)[-1].end if listing.last else self.end()
+        return [each for each in found if each.copies], newest
 
     def sizes_of(self, found: Sequence[Series]) -> list[int]:
         """Return how many bytes the objects of each series take."""
@@ -216,6 +226,26 @@ class Archive:
                         check_follows(segment, before)
                     before = segment.end
                     yield segment
+
+    def _first_missing(self, number: int, listing: Listing) -> int:
+        """Return the first number from this one on that has no segment."""
+        last = listing.last
+        # A listing may skip objects that are created or joined meanwhile, so reads confirm a hole.
+        while number <= last:
+            if not (listing.has(number) or self.single(number) or self._block(number)):
+                break
+            number += 1
+        return number
+
+    def _end_of_chain(self, first: int, listing: Listing) -> End | None:
+        """Return the last segment that follows number `first`; None if that one is missing."""
+        last = self._first_missing(first, listing) - 1
+        while last >= first:
+            end = self._needed(last, listing)[-1].end
+            if end.series <= first:
+                return end
+            last = end.series - 1
+        return None
 
     def _needed(self, number: int, listing: Listing) -> list[Segment]:
         """Return the block that ends with `number` if it is listed; else only that segment."""

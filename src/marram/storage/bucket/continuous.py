@@ -5,7 +5,8 @@ neither delays the next segment. Writers never wait for either: while the bucket
 log waits on disk, and the failure is logged and shown in figures().
 
 A store that does not lead, such as a follower in a cluster, uploads nothing. It only watches where
-the archive ends, to keep the log from there on.
+the archive ends, to keep the log from there on. But when it stops, it uploads the committed writes
+that the archive lacks, because its shard may have no leader that could.
 
 Not here: what is uploaded, and by which of two writers (uploader.py).
 Threading: start(), close() and figures() from any thread. The second thread hands its outcome over
@@ -18,6 +19,7 @@ import atexit
 import logging
 import threading
 from collections.abc import Callable
+from enum import Enum
 from typing import Any, Final
 
 from marram.errors import Interrupted, InvalidArgument, UnsupportedFormat
@@ -38,6 +40,15 @@ _RETRY_S: Final = 10.0
 _RETRY_JOB_S: Final = 60.0  # each attempt at a copy makes a checkpoint
 
 
+class Standing(Enum):
+    """What a store has to do with the archive, by its role."""
+
+    LEADS = "it takes writes, and its committed position is final"
+    FOLLOWS = "it could lead, and its committed position is final"
+    UNSURE = "it could lead, but some of its batches may yet be rolled back"
+    REPLICA = "it leads only after a promotion; until then the archive is its primary's"
+
+
 class ContinuousBackup:
     """The backup of one open store.
 
@@ -51,18 +62,18 @@ class ContinuousBackup:
         archive: Archive,
         every_s: float,
         keep_s: int,
-        is_leading: Callable[[], bool] = lambda: True,
+        standing: Callable[[], Standing] = lambda: Standing.LEADS,
         on_replaced: Callable[[str], None] = lambda why: None,
     ) -> None:
-        """is_leading: see Uploader. on_replaced: called in a background thread."""
+        """standing, on_replaced: called in a background thread."""
         self.replaced = ""
         self._store = store
         self._env = store.env
         self._url = archive.url
         self._every_s = every_s
-        self._is_leading = is_leading
+        self._standing = standing
         self._on_replaced = on_replaced
-        self._uploader = Uploader(store, archive, is_leading)
+        self._uploader = Uploader(store, archive, self._is_leading)
         self._upkeep = Upkeep(archive, keep_s, self._check_going_on)
         self._closing = threading.Event()
         self._is_given_up = False
@@ -72,7 +83,8 @@ class ContinuousBackup:
         self._job: Task | None = None
         self._job_due_s = 0.0
         self._new_copy: NewCopy | None = None
-        self._errors = {"upload": "", "job": ""}
+        self._errors = {"upload": "", "job": "", "watch": ""}
+        self._safe = -1  # the position that the last check found restorable, or a successor has
         self._failures = 0
         self._upload_s = 0.0
 
@@ -89,24 +101,25 @@ class ContinuousBackup:
             self.close()
             raise self._refusal
 
-    def close(self, timeout_s: float | None = None) -> bool:
-        """Upload the rest, finish a copy that has begun, and stop; give up after the timeout.
+    def close(self, timeout_s: float | None = None) -> str:
+        """Upload the rest, check the archive, finish a copy, and stop; give up after the timeout.
 
-        Returns False, and logs why, if the archive lacks writes that this store had to upload.
+        Returns "" if the archive can restore all that was committed before the call. Otherwise it
+        logs the reason, and returns it.
         """
         atexit.unregister(self.close)
         if self._store.closed is not None:  # as in a forked child, which has none of the threads
-            return True
+            return ""
         committed = self._store.committed
         self._closing.set()
         self._is_given_up = self._task is not None and not self._task.join(timeout_s)
-        figures = self.figures()
-        has_all = figures["last_ms"] and figures["last_sequence"] >= committed and not self.replaced
-        if has_all or self._refusal is not None or not self._is_leading():
-            return True
-        why = "the upload did not finish in time" if self._is_given_up else figures["last_error"]
-        _logger.error("%s may lack the newest writes (%s): keep the directory", self._url, why)
-        return False
+        if self._safe >= committed or self._refusal is not None or not self._is_responsible():
+            return ""
+        why = "the upload did not finish in time" if self._is_given_up else self._last_error()
+        why = why or "only a leader can upload them, and this node is none"
+        text = f"{self._url} may lack the newest writes ({why}): keep the directory"
+        _logger.error("%s", text)
+        return text
 
     def figures(self) -> dict[str, Any]:
         """Return the statistics; see server/node/backups.py."""
@@ -118,28 +131,47 @@ class ContinuousBackup:
             "failures": self._failures,
             "last_ms": uploader.complete_ms,
             "last_sequence": 0 if end is None else end.mark.sequence,
-            "last_error": self.replaced or self._errors["upload"] or self._errors["job"],
+            "last_error": self._last_error(),
             "url": self._url,
             "replaced": bool(self.replaced),
             "uploaded_bytes": uploader.uploaded_bytes,
             "upload_s": self._upload_s,
         }
 
+    def _last_error(self) -> str:
+        return self.replaced or next(filter(None, self._errors.values()), self._uploader.damage)
+
+    def _is_leading(self) -> bool:
+        return self._standing() is Standing.LEADS
+
+    def _is_responsible(self) -> bool:
+        """Whether the store may have writes that no other store will upload."""
+        standing = self._standing()
+        is_empty = standing is not Standing.LEADS and not self._store.committed
+        return standing is not Standing.REPLICA and not is_empty
+
     # -- the thread that uploads the log -----------------------------------------------------------
 
     def _run(self) -> None:
         due_s, role = self._now_s(), None
+        copy: NewCopy | None = None
         try:
             while not self._closing.is_set() and self._store.closed is None:
                 before, role = role, (self._store.epoch if self._is_leading() else 0)
                 if role != before:
-                    due_s, self.replaced = self._now_s(), ""
+                    due_s, self.replaced, self._safe = self._now_s(), "", -1
+                if copy is not self._new_copy and (copy := self._new_copy) is not None:
+                    due_s = self._now_s()  # it counts only once it is listed
                 if self._now_s() >= due_s:
                     due_s = max(due_s + self._round(bool(role)), self._now_s())
                     self._has_tried.set()
                 self._closing.wait(min(due_s - self._now_s(), _POLL_S))
-            if self._refusal is None and self._store.closed is None and self._is_leading():
+            if self._refusal is None and self._store.closed is None and self._is_responsible():
                 self._finish()
+        except BaseException as error:
+            self._errors["upload"] = f"the backup's thread has ended: {error!r}"
+            self._failures += 1
+            raise
         finally:
             self._has_tried.set()
             if self._store.closed is None:
@@ -149,29 +181,62 @@ class ContinuousBackup:
         """Do what is due; return the seconds from this round's start to the next one's."""
         if not is_leading:
             self._new_copy, self._errors["job"] = None, ""
-            return _WATCH_S if self._attempt("upload", self._uploader.watch) else _RETRY_S
+            return _WATCH_S if self._attempt("watch", self._watch) else _RETRY_S
+        self._errors["watch"] = ""
         if self.replaced or self._attempt("upload", self._upload):
             self._start_job()
             return self._every_s
         return min(self._every_s, _RETRY_S)
 
+    def _watch(self) -> None:
+        before = self._uploader.end
+        self._uploader.watch()
+        if self._uploader.end != before:  # another node's uploads work
+            self._succeeded("upload")
+
     def _upload(self) -> None:
         uploader, new, started_s = self._uploader, self._new_copy, self._now_s()
-        segments = uploader.segments
+        segments, damage = uploader.segments, uploader.damage
         uploader.upload(even_if_idle=new is not None)  # a series must not end before its copy
         if uploader.segments != segments:
             self._upload_s = self._now_s() - started_s
+        if uploader.damage and not damage:
+            self._failures += 1
         if new is not None and uploader.list_copy(new):
             self._new_copy = None
+            uploader.upload()  # which checks the copy
 
     def _finish(self) -> None:
         """Upload the rest; then wait for the job, so that short runs get their copies too."""
-        if not self.replaced and self._attempt("upload", self._upload):
+        if not self._is_leading():
+            self._attempt("watch", self._upload_for_leader)
+            return
+        if not self.replaced and self._attempt("upload", self._upload_rest):
             self._start_job()
         if self._job is not None:
             self._job.join()
-        if self._new_copy is not None and not self.replaced:
-            self._attempt("upload", self._upload)
+        is_unfinished = self._new_copy is not None or self._safe < 0
+        if is_unfinished and not self.replaced and not self._errors["upload"]:
+            self._attempt("upload", self._upload_last_copy)
+
+    def _upload_rest(self) -> None:
+        self._uploader.check_soon()
+        self._upload()
+        self._note_safe()
+
+    def _upload_last_copy(self) -> None:
+        self._safe = -1
+        self._upload()
+        self._uploader.complete(lambda *_: self._check_going_on())
+        self._note_safe()
+
+    def _upload_for_leader(self) -> None:
+        self._uploader.complete_for_leader(may_upload=self._standing() is Standing.FOLLOWS)
+        self._note_safe()
+
+    def _note_safe(self) -> None:
+        end = self._uploader.end
+        self._safe = end.mark.sequence if end and self._uploader.is_restorable else -1
 
     def _attempt(self, kind: str, work: Callable[[], None]) -> bool:
         """Run `work`, and record how it went; return whether it succeeded."""
@@ -181,10 +246,15 @@ class ContinuousBackup:
             if self._store.closed is None and not self._is_given_up:
                 self._failed(kind, error)
             return False
-        if self._errors[kind]:
-            _logger.info("the backup to %s works again", self._url)
-        self._errors[kind] = ""
+        self._succeeded(kind)
         return True
+
+    def _succeeded(self, kind: str) -> None:
+        had_failed, self._errors[kind] = self._errors[kind], ""
+        if had_failed:
+            self._uploader.check_soon()  # the bucket may have come back with other contents
+            if not self._last_error():
+                _logger.info("the backup to %s works again", self._url)
 
     def _failed(self, kind: str, error: Exception) -> None:
         text = str(error) or type(error).__name__
@@ -195,6 +265,8 @@ class ContinuousBackup:
             self._refusal = error
         elif is_replaced:
             self.replaced = text
+            if not isinstance(error, OtherStore):  # the successor has restored these
+                self._safe = self._uploader.confirmed
             _logger.error("backups have stopped: %s", text)
             self._on_replaced(text)
         else:
@@ -220,7 +292,10 @@ class ContinuousBackup:
             if not self._attempt("job", lambda: work(end)):
                 self._job_due_s = self._now_s() + _RETRY_JOB_S
 
-        self._job = self._env.start("marram-backup-copy", run)
+        try:
+            self._job = self._env.start("marram-backup-copy", run)
+        except RuntimeError as error:  # no more threads: the next round tries again
+            self._failed("job", error)
 
     def _copy(self, end: End) -> None:
         self._new_copy = self._uploader.upload_copy(end, lambda *_: self._check_going_on())

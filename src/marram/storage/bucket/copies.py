@@ -23,8 +23,9 @@ from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.options import COMPRESSIONS, ENGINES
-from marram.storage.bucket.archive import FILES, Copy, numbered
+from marram.storage.bucket.archive import FILES, Archive, Copy, numbered
 from marram.storage.bucket.bucket import Bucket
+from marram.storage.bucket.segment import End
 from marram.storage.engines.choice import LSM
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import make_folder, table_files
@@ -94,6 +95,22 @@ def read_contents(bucket: Bucket, copy: Copy) -> Contents:
     except (ValueError, TypeError, KeyError, AttributeError):
         pass
     raise Corruption("this is no list of a copy's files", path, 0)
+
+
+def check_copy(archive: Archive, copy: Copy, end: End | None) -> None:
+    """Raise Corruption unless the objects exist that restore a copy and all the log after it.
+
+    end: the newest segment, as found after the copy. The objects are listed, and not read.
+    """
+    if end is None and copy.is_initial:
+        return
+    bucket = archive.bucket
+    archive.check_log(copy.segment)
+    if end is not None and end.series <= copy.segment and end.mark.sequence < copy.sequence:
+        raise Corruption("the log ends before the copy's position", bucket.path_of(copy.name))
+    parts = {name for file in read_contents(bucket, copy).files for name, _ in file.parts()}
+    if parts and (lost := parts - {f"{FILES}/{name}" for name in bucket.objects.sizes(FILES)}):
+        raise Corruption("the object is missing", bucket.path_of(min(lost)))
 
 
 def _is_of(contents: Contents, name: str) -> bool:

@@ -1,7 +1,8 @@
 """Follower: reads the batches that an archive has after a store's last one, for a replica.
 
 The next segment's name is known, so following costs one request for each segment, and one for each
-poll that finds none. The follower writes nothing: read-only keys are enough.
+poll that finds none. After ten minutes without a segment it lists the log, which shows a hole or an
+emptied bucket. The follower writes nothing: read-only keys are enough.
 
 Not here: applying the batches, and the timing (server/cluster/bucket_link.py).
 Threading: one thread at a time. The store must change only by the batches that are read here.
@@ -29,7 +30,7 @@ class Follower:
         self._store_id = store_id
         self._mark = mark
         self._end: End | None = None  # the last segment that was returned
-        self._seen_ns = 0  # when that was last known to be the newest one
+        self._seen_ns = 0  # when the last poll began that listed the log, or found a segment
 
     def read(self) -> Iterator[Segment]:
         """Yield the new segments, without the batches that the store has already.
@@ -46,7 +47,7 @@ class Follower:
                 raise self._gone()
         while (found := self._archive.single(self._end.number + 1)) is not None:
             yield self._rest(found)
-        self._seen_ns = asked_ns
+            self._seen_ns = asked_ns
 
     def _first_needed(self) -> int:
         """Return a segment of the newest series that begins at or before the store's position."""

@@ -22,8 +22,7 @@ from urllib.parse import unquote, urlsplit
 from marram.errors import InvalidArgument
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.storage.store.directory import make_directory
-from marram.storage.tools.backup import check_room
+from marram.storage.tools.backup import check_room, make_folder
 
 CLOUDS: Final = ("s3", "gs", "az")
 
@@ -81,7 +80,7 @@ def open_objects(env: Env, url: str) -> Objects:
         return DirectoryObjects(env, place)
     from marram.storage.bucket.cloud import CloudObjects
 
-    return CloudObjects(place)
+    return CloudObjects(env, place)
 
 
 def check_apart(place: str, directory: str, name: str) -> None:
@@ -111,11 +110,12 @@ class DirectoryObjects:
         self._env = env
 
     def create(self, name: str, data: bytes) -> bool:
-        """See Objects. The directory is created if it is missing."""
+        """See Objects. The root is never created: its file system may not be mounted."""
         env, path = self._env, f"{self.url}/{name}"
         folder, new = path.rpartition("/")[0], f"{path}.{env.random_bytes(8).hex()}"
         if not env.exists(folder):
-            make_directory(env, folder)
+            self._check_root()
+            make_folder(env, folder, self.url)
         check_room(env, folder, len(data))
         try:
             layout.write_new(env, new, lambda _: data)

@@ -25,7 +25,13 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
 from marram.storage.bucket.archive import STALE_NS, Archive, Copy, Series, check_follows
-from marram.storage.bucket.copies import Contents, download_files, read_contents, read_part
+from marram.storage.bucket.copies import (
+    Contents,
+    check_copy,
+    download_files,
+    read_contents,
+    read_part,
+)
 from marram.storage.bucket.segment import TOKEN_BYTES, End, Segment, pack
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
@@ -35,6 +41,7 @@ from marram.storage.store.clock import write_ahead
 from marram.storage.store.compression import write_compression
 from marram.storage.store.directory import new_directory, remove_store
 from marram.storage.store.recovery import header_at, is_store
+from marram.storage.tools.convert import convert_generation
 from marram.storage.tools.restore import (
     SKIPPED_EPOCHS,
     RestorePoint,
@@ -67,13 +74,15 @@ def restore(
     progress: Progress | None = None,
     to: RestorePoint | None = None,
     purpose: Purpose = Purpose.NEW_HISTORY,
+    engine: str | None = None,
 ) -> None:
     """Make a store in the new or empty directory `target`, as of the point `to` or of the end.
 
+    engine: the new store's; None for that of the backup.
     Raises NotAStore; InvalidArgument if the target is not empty, or no series covers that point;
     Locked, and what Archive's methods raise. After an error the target is as it was.
     """
-    found, newest = restorable(archive)
+    found, newest = restorable(archive, only_newest=to is None)
     if to is None and found[-1].end != newest:
         _logger.warning(
             "%s is restored as of %s: later writes lack a copy to begin with", archive.url,
@@ -87,7 +96,8 @@ def restore(
             continue
         try:
             with new_directory(archive.bucket.env, target) as env:
-                _Restore(archive, env, target, newest).run(series, copy, progress, to, purpose)
+                into = _Restore(archive, env, target, newest, engine)
+                into.run(series, copy, progress, to, purpose)
             return
         except InvalidArgument as error:
             if to is None or not to.epoch:  # else an earlier series may have that epoch's batch
@@ -97,7 +107,12 @@ def restore(
 
 
 def restore_if_empty(
-    archive: Archive, directory: str, purpose: Purpose, *, may_begin_empty: bool = True
+    archive: Archive,
+    directory: str,
+    purpose: Purpose,
+    engine: str | None = None,
+    *,
+    may_begin_empty: bool = True,
 ) -> None:
     """Restore unless the directory has a store. Raises what restore() raises.
 
@@ -117,7 +132,7 @@ def restore_if_empty(
     elif env.exists(f"{directory}/{layout.VERSION}"):
         return
     try:
-        restore(archive, directory, purpose=purpose)
+        restore(archive, directory, purpose=purpose, engine=engine)
     except NoBackups:
         if not may_begin_empty:
             raise
@@ -126,9 +141,16 @@ def restore_if_empty(
         _logger.info("restored from %s", archive.url)
 
 
-def restorable(archive: Archive) -> tuple[list[Series], End]:
-    """Return Archive.series(). Raises NotAStore if there is none."""
-    found, newest = archive.series()
+def restorable(archive: Archive, *, only_newest: bool = False) -> tuple[list[Series], End]:
+    """Return Archive.series(). Raises NotAStore if there is none.
+
+    only_newest: consider only the newest copy. Raises Corruption if that lacks an object, so that
+    an older state is never passed off as the newest.
+    """
+    copies = archive.copies()
+    found, newest = archive.series(copies[-1:] if only_newest else copies)
+    if copies and (only_newest or not found):
+        check_copy(archive, copies[-1], newest)
     if newest is None:
         raise NoBackups(f"{archive.url} has no backups")
     if not found:
@@ -149,12 +171,15 @@ def describe(series: Series) -> str:
 class _Restore:
     """One restore into a locked, empty directory."""
 
-    def __init__(self, archive: Archive, env: Env, target: str, newest: End) -> None:
+    def __init__(
+        self, archive: Archive, env: Env, target: str, newest: End, engine: str | None
+    ) -> None:
         """newest: the last segment that the archive is known to have."""
         self._archive = archive
         self._env = env
         self._target = target
         self._newest = newest
+        self._engine = engine
         self._log: LogWriter
         self._sequence = 0  # the last batch in the target
         self._end: End  # the last segment that was played
@@ -164,8 +189,14 @@ class _Restore:
         purpose: Purpose,
     ) -> None:  # fmt: skip
         env, target, contents = self._env, self._target, read_contents(self._archive.bucket, copy)
-        origin = self._download(contents, series.end.store_id, progress)
-        header = header_at(origin, contents.generation, origin.epoch)
+        store_id, generation = series.end.store_id, contents.generation
+        self._download(contents, store_id, progress)
+        if self._engine not in (None, contents.engine):
+            options = Options(engine=self._engine, compression=contents.compression)
+            convert_generation(env, target, generation, store_id, options)
+            generation = 0
+        origin, _ = engines.state_of(env, target, generation, store_id)
+        header = header_at(origin, generation, origin.epoch)
         header = header._replace(time_ms=copy.wall_ms + contents.ahead_ms)
         self._log, self._sequence = LogWriter.create(env, target, header, 0), origin.sequence
         with closing(self._log) as log:
@@ -190,8 +221,8 @@ class _Restore:
         epoch = self._end.epoch if purpose is Purpose.FOLLOW else epoch
         finish_store(env, target, header.number, header, epoch)
 
-    def _download(self, contents: Contents, store_id: bytes, progress: Progress | None) -> Origin:
-        """Write the copy's files; return the position that they have."""
+    def _download(self, contents: Contents, store_id: bytes, progress: Progress | None) -> None:
+        """Write the copy's files."""
         env, target, done = self._env, self._target, 0
 
         def on_part(size_bytes: int) -> None:
@@ -206,7 +237,6 @@ class _Restore:
         else:
             options = Options(engine=contents.engine, compression=contents.compression)
             engines.write_first(env, target, options, Origin(store_id, 1, 0, 0), [])
-        return engines.state_of(env, target, contents.generation, store_id)[0]
 
     def _play(self, segment: Segment) -> None:
         """Append the batches of a segment that the target does not have yet."""
@@ -258,6 +288,8 @@ def verify(archive: Archive, scratch: str, progress: Progress | None = None) -> 
     bucket, report, seen = archive.bucket, Report(), set[str]()
     with _noting(report):
         found, _ = restorable(archive)
+        with _noting(report):
+            archive.check_log(archive.copies()[0].segment)
         for series in found:
             batches = size_bytes = 0
             with _noting(report):

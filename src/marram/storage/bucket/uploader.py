@@ -17,6 +17,8 @@ So a lost answer needs no special care: the next attempt finds its own segment, 
 * The log on disk is kept from the end of the last segment on, as for a replica (History.hold).
 * A copy is listed only once the uploaded log has reached its position. So a writer that was
   replaced meanwhile, or whose batches were rolled back, lists none.
+* The uploader checks that the newest state can be restored: when it starts, after each copy, every
+  ten minutes, and at its end. If an object is missing, it begins a new series.
 
 Not here: threads and timing (continuous.py); taking over on purpose (restore.py).
 Threading: one thread at a time. A second one may run upload_copy() meanwhile.
@@ -26,7 +28,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, LogGone, ReadOnly
@@ -36,6 +38,7 @@ from marram.storage.bucket.archive import STALE_NS, Archive, Copy
 from marram.storage.bucket.copies import (
     Contents,
     Stored,
+    check_copy,
     read_contents,
     upload_files,
     write_contents,
@@ -57,7 +60,8 @@ _READ_BYTES: Final = 256 << 10
 HEARTBEAT_MS: Final = 300_000
 """An idle store uploads an empty segment this often. That extends the times that can be restored,
 and lets it notice that it was replaced."""
-_LOOK_EVERY_NS: Final = 3600 * 10**9  # to notice that the bucket was emptied
+_CHECK_EVERY_NS: Final = 600 * 10**9
+_REPAIRS: Final = 3  # new series that complete() tries
 
 
 class Replaced(InvalidArgument):
@@ -82,6 +86,8 @@ class Uploader:
     end: the newest segment; None until the archive was looked at, or if it is empty.
     complete_ms: the archive can restore all writes acknowledged before this time of the wall clock;
     0 if it can restore nothing of this series.
+    confirmed: the last of this store's batches that the archive was seen to have.
+    damage: what the archive has lost; "" if nothing, or once a new series makes up for it.
     """
 
     def __init__(
@@ -90,6 +96,8 @@ class Uploader:
         """is_leading: whether the store takes writes, and all up to `store.committed` is final."""
         self.end: End | None = None
         self.complete_ms = 0
+        self.confirmed = 0
+        self.damage = ""
         self.segments = 0  # uploaded so far
         self.uploaded_bytes = 0  # of batches
         self._store = store
@@ -103,7 +111,8 @@ class Uploader:
         self._epoch = 0  # in which `end` was compared with the store; 0 if that is still to do
         self._continues = False  # the result: whether the store's log continues `end`
         self._seen_ns = 0  # when `end` was last known to be the newest segment
-        self._next_look_ns = 0
+        self._next_check_ns = 0
+        self._broken_series = 0  # one that cannot be restored, so it is not continued
         self._copy: Copy | None = None  # the newest one that is listed
         self._copy_bytes = 0
         self._log_bytes = 0  # uploaded since that copy, about
@@ -114,6 +123,11 @@ class Uploader:
         """Keep no more log for the archive."""
         self._store.history.unhold(self._holder)
 
+    @property
+    def is_restorable(self) -> bool:
+        """Whether the archive can restore this store up to `end`, as far as the last check saw."""
+        return self._has_copy() and not self.damage
+
     # -- the log -----------------------------------------------------------------------------------
 
     def upload(self, *, even_if_idle: bool = False) -> None:
@@ -123,13 +137,15 @@ class Uploader:
         time_ms, epoch = store.now_ms(), store.epoch
         was_leading, committed = self._is_leading(), store.committed
         while was_leading and self._is_leading() and store.epoch == epoch:
-            is_look_due = self.end is None or self._env.monotonic_ns() > self._next_look_ns
-            if self._epoch != epoch or is_look_due:
-                self.look()
-                self._compare(epoch)
+            is_due = self.end is None or self._env.monotonic_ns() >= self._next_check_ns
+            if self._epoch != epoch or is_due:
+                self._check(epoch)
             end = self.end
             if end is None or not self._continues:
                 self._begin_series(committed, time_ms)
+                continue
+            if end.series == self._broken_series:  # from where it ends, so that replicas go on
+                self._begin_series(end.mark.sequence, end.time_ms)
                 continue
             is_idle = end.mark.sequence >= committed
             if is_idle and not even_if_idle and time_ms - end.time_ms < HEARTBEAT_MS:
@@ -150,6 +166,21 @@ class Uploader:
                 if is_last:
                     return
 
+    def check_soon(self) -> None:
+        """Make the next upload() check the archive first."""
+        self._next_check_ns = 0
+
+    def complete(self, on_part: Callable[[int, int], None]) -> None:
+        """Upload the rest and check the archive; add a copy if it cannot be restored without."""
+        self.check_soon()
+        self.upload()
+        for _ in range(_REPAIRS):
+            if not self.is_restorable:
+                self.add_copy(on_part)
+        if not self.is_restorable:
+            why = self.damage or "no copy could be added"
+            raise OSError(f"{self._archive.url} cannot be restored: {why}")
+
     def look(self) -> None:
         """Find the newest segment and the newest copy. The next upload() compares them."""
         bucket, seen_ns = self._archive.bucket, self._env.monotonic_ns()
@@ -160,25 +191,74 @@ class Uploader:
         copy = copies[-1] if copies else None
         known = self.end.number if self.end else copy.segment if copy else 0
         self.end, self._seen_ns = self._archive.end(known), seen_ns
-        self._archive.check_log_reaches(copies, self.end)
-        self._next_look_ns = seen_ns + _LOOK_EVERY_NS
         if copy is None:
             self._tables, self.complete_ms = {}, 0
         elif copy != self._copy:
-            self._note_copy(copy, read_contents(bucket, copy))
+            with suppress(Corruption):  # check_copy() reports it
+                self._note_copy(copy, read_contents(bucket, copy))
             self._log_bytes = sum(self._archive.listing(copy.segment).singles.values())
         self._copy = copy
 
+    # -- for a store that does not lead ------------------------------------------------------------
+
     def watch(self) -> None:
-        """For a store that does not lead: keep the log that it would upload if it did."""
+        """Keep the log that the store would upload if it led."""
         store = self._store
         time_ms, committed = store.clock.wall_ms(), store.committed
         self.look()
+        self.damage, self._broken_series = "", 0  # repairs are the leader's job
         if self.end is not None and self.end.store_id == store.store_id:
             store.history.hold(self._holder, max(self.end.mark.sequence, store.history.oldest))
             if self._has_copy():
                 is_current = self.end.mark.sequence >= committed
                 self.complete_ms = time_ms if is_current else self.end.wall_ms
+
+    def complete_for_leader(self, *, may_upload: bool) -> None:
+        """Like complete(), for a node that stops while its shard may have no leader.
+
+        It only continues the log, in the epoch of its batches. So it never replaces a leader, which
+        finds these segments in its own history. may_upload: `store.committed` is final.
+        """
+        store, committed = self._store, self._store.committed
+        self.watch()
+        while (end := self.end) is not None and end.mark.sequence < committed and may_upload:
+            newest = store.history.mark(committed)
+            is_ours = end.store_id == store.store_id and end.epoch <= store.epoch
+            if newest is None or not is_ours or store.history.mark(end.mark.sequence) != end.mark:
+                break
+            self._epoch = max(end.epoch, newest.epoch)
+            packer = self._next_segment(end.series, end.mark, end.time_ms)
+            self._fill(packer, committed)
+            if not packer.size_bytes:
+                break
+            self._append(packer, 0)  # the leader may have acknowledged later writes by now
+        self._epoch = 0
+        if end is not None and end.store_id != store.store_id:
+            raise self._other_store()
+        if self._copy is not None:
+            check_copy(self._archive, self._copy, end)
+
+    # -- deciding how to go on ---------------------------------------------------------------------
+
+    def _check(self, epoch: int) -> None:
+        """Look at the archive, compare it with the store, and see whether it has lost objects."""
+        before, damage = self._copy, ""
+        self.check_soon()  # again, if this attempt fails
+        self.look()
+        self._compare(epoch)
+        if before is not None and (self._copy is None or self._copy < before):
+            damage = f"{self._archive.bucket.path_of(before.name)}: the object is missing"
+        elif self._copy is not None and (self.end is None or self._has_copy()):
+            try:
+                check_copy(self._archive, self._copy, self.end)
+                self.damage = ""
+            except Corruption as error:
+                damage = str(error)
+        if damage:
+            _logger.error("the backup cannot be restored, so a new series begins: %s", damage)
+            self.damage, self.complete_ms = damage, 0
+            self._broken_series = 0 if self.end is None else self.end.series
+        self._next_check_ns = self._env.monotonic_ns() + _CHECK_EVERY_NS
 
     def _probe(self) -> None:
         """Raise InvalidArgument if the place is not fit for an archive."""
@@ -197,10 +277,7 @@ class Uploader:
         self._epoch, self._continues = 0, False
         if end is not None:
             if end.store_id != store.store_id:
-                raise OtherStore(
-                    f"{url} has the backups of another store: name another URL, or restore that "
-                    "store into an empty directory"
-                )
+                raise self._other_store()
             if end.epoch > epoch:
                 raise Replaced(f"another server has taken over {url}, in epoch {end.epoch}")
             try:
@@ -210,38 +287,53 @@ class Uploader:
                 own, is_too_old = None, True
             self._continues = own == end.mark
             if self._continues:
+                self.confirmed = end.mark.sequence
                 store.history.hold(self._holder, end.mark.sequence)
             elif end.epoch == epoch and not is_too_old:
                 raise Replaced(f"{url} has writes that another copy of this directory has made")
         self._epoch = epoch
 
-    def _begin_series(self, committed: int, time_ms: int) -> None:
-        """Append an empty segment that follows no other."""
-        store = self._store
-        if self.end is None and not store.generations.position and not store.history.oldest:
+    def _other_store(self) -> OtherStore:
+        return OtherStore(
+            f"{self._archive.url} has the backups of another store: name another URL, or restore "
+            "that store into an empty directory"
+        )
+
+    # -- segments ----------------------------------------------------------------------------------
+
+    def _begin_series(self, sequence: int, time_ms: int) -> None:
+        """Append an empty segment that follows no other, at a committed position and its time."""
+        store, number = self._store, self._next_number()
+        if number == 1 and not store.generations.position and not store.history.oldest:
             # The log has all batches, so the first copy is empty, and can be listed beforehand.
             # Then there is no time at which a new store's writes cannot be restored.
             start, copy = Mark(0, 0, 0), Copy(1, 0, time_ms - store.clock.ahead_ms)
             write_contents(self._archive.bucket, copy, Contents.empty(store))
             self._note_copy(copy, Contents.empty(store))
-        elif (mark := store.history.mark(committed)) is not None:
+            self.damage = ""
+        elif (mark := store.history.mark(sequence)) is not None:
             start = mark
-            if self.end is None and self._copy is not None:
+            if number == 1 and self._copy is not None:
                 # An earlier attempt has listed an empty copy, which this log would not follow.
                 stale = [copy.name for copy in self._archive.copies() if copy.is_initial]
                 self._archive.bucket.objects.delete(stale)
                 self._copy = None
         else:
-            raise LogGone(f"the log does not go back to position {committed} any more")
+            raise LogGone(f"the log does not go back to position {sequence} any more")
         store.history.hold(self._holder, start.sequence)
-        number = 1 if self.end is None else self.end.number + 1
         packer = self._next_segment(number, start, 0)
-        if self._append(packer, time_ms if start.sequence == committed else 0):
+        if self._append(packer, time_ms if start.sequence == sequence else 0):
+            self._broken_series = 0
             _logger.info("a series of backups begins in %s, at %d", self._archive.url, number)
+
+    def _next_number(self) -> int:
+        """Return the number after `end`, or after a copy whose log the bucket has lost."""
+        copy = 0 if self._copy is None or self._copy.is_initial else self._copy.segment
+        return max(copy, 0 if self.end is None else self.end.number) + 1
 
     def _next_segment(self, series: int, start: Mark, time_ms: int) -> Packer:
         """Begin the segment after `end`."""
-        store, number = self._store, 1 if self.end is None else self.end.number + 1
+        store, number = self._store, self._next_number()
         empty = End(
             store.store_id, number, series, start, self._epoch, time_ms, store.now_ms(),
             store.clock.ahead_ms, self._env.random_bytes(TOKEN_BYTES),
@@ -271,17 +363,17 @@ class Uploader:
             self.look()  # there may be many more
             if self.end is None or self.end.number < end.number:
                 raise OSError(f"{self._archive.url} has segment {end.number}, but does not list it")
-            self._compare(end.epoch)
             return False
         self.end, self._continues, self._seen_ns = end, True, asked_ns
         store.history.hold(self._holder, end.mark.sequence)
+        self.confirmed = end.mark.sequence
         self.segments += 1
         self.uploaded_bytes += size_bytes
         self._log_bytes += size_bytes
         return True
 
     def _complete(self, time_ms: int) -> None:
-        if self._has_copy():
+        if self.is_restorable:
             self.complete_ms = time_ms - self._store.clock.ahead_ms
 
     # -- copies ------------------------------------------------------------------------------------
@@ -298,6 +390,14 @@ class Uploader:
         has_changed = self.end.mark.sequence > self._copy.sequence
         return (is_old and has_changed) or self._log_bytes > long_bytes
 
+    def add_copy(self, on_part: Callable[[int, int], None]) -> None:
+        """Upload, list and check a copy, all in this thread. It follows an upload()."""
+        if self.end is not None:
+            new = self.upload_copy(self.end, on_part)
+            self.upload(even_if_idle=True)
+            self.list_copy(new)
+            self.upload()
+
     def upload_copy(self, end: End, on_part: Callable[[int, int], None]) -> NewCopy:
         """Upload the files of a copy. end: the newest segment. See upload_files()."""
         made = upload_files(self._archive.bucket, self._store, end.number, self._tables, on_part)
@@ -313,6 +413,7 @@ class Uploader:
         write_contents(self._archive.bucket, new.copy, new.contents)
         self._note_copy(new.copy, new.contents)
         self._complete(end.time_ms)
+        self.check_soon()  # the bucket may have lost objects while the copy was made
         return True
 
     def _has_copy(self) -> bool:
@@ -336,11 +437,11 @@ def upload_once(
     check_apart(archive.url, store.directory, "the store's directory")
     with store.until_moved(), closing(Uploader(store, archive)) as uploader:
         store.wait(store.last)
+        on_part = progress or (lambda done, total: None)
         uploader.upload(even_if_idle=True)
-        while uploader.end is not None and uploader.needs_copy():
-            new = uploader.upload_copy(uploader.end, progress or (lambda done, total: None))
-            uploader.upload(even_if_idle=True)
-            uploader.list_copy(new)
+        if uploader.needs_copy():
+            uploader.add_copy(on_part)
+        uploader.complete(on_part)
         assert uploader.end is not None
         Upkeep(archive, keep_s).run(uploader.end)
         return store.position_at(uploader.end.mark.sequence)

@@ -4,6 +4,7 @@
     backup.py    makes a consistent copy of an open store, and appends later writes to it
     restore.py   turns a backup into a store, optionally as of an earlier point in time
     series.py    a directory of scheduled backups: listing, choosing and pruning them
+    waiting.py   the lock of a scheduled backup, for which its writer and its readers wait
     convert.py   copies a store into one with the other engine
     machine.py   facts about the machine that a store depends on, for `marram doctor` and INFO
 

@@ -31,7 +31,6 @@ from marram.errors import Error, LogGone
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
-from marram.foundation.env.lock import DirectoryLock
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin, Progress
 from marram.storage.log.format import LOG, LogHeader
@@ -42,6 +41,7 @@ from marram.storage.store.compression import write_compression
 from marram.storage.store.directory import new_directory
 from marram.storage.store.recovery import log_headers, start_first_log, write_first_generation
 from marram.storage.store.store import Store
+from marram.storage.tools.waiting import lock_backup
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.manifest import Listing
@@ -91,7 +91,7 @@ def extend(store: Store, target: str) -> Position:
     far, or the backup is of another history. After Locked, Corruption or OSError the backup is
     unchanged.
     """
-    with _locked(store.env, target) as env:
+    with _locked(store, target) as env:
         number, header = _last_log(env, target)
         file = env.open(layout.log_path(target, number), write=True)
         try:
@@ -146,8 +146,8 @@ def check_room(env: Env, directory: str, size_bytes: int) -> None:
 
 
 @contextlib.contextmanager
-def _locked(env: Env, directory: str) -> Iterator[Env]:
-    lock = DirectoryLock.acquire(env, directory, write=False)
+def _locked(store: Store, directory: str) -> Iterator[Env]:
+    lock = lock_backup(store.env, directory, store.check_open)
     try:
         yield lock.env
     finally:

@@ -83,6 +83,27 @@ def convert(
         lock.release()
 
 
+def convert_generation(
+    env: Env, directory: str, generation: int, store_id: bytes, options: Options
+) -> None:
+    """Replace a checkpoint and its tables by generation 0 of the other engine, for a restore.
+
+    The directory is no store yet, so a crash in between loses nothing. The store id, the history
+    checksum and expired rows are kept, because the log that follows depends on them.
+    """
+    engine, origin = engines.load(env, directory, generation, store_id, Options())
+    with contextlib.closing(engine):
+        env.remove(layout.checkpoint_path(directory, generation))
+        pin = engine.snapshot(origin.sequence)
+        try:
+            slices = rows_of(pin, 0, _NO_LOCK, lambda: None)
+            engines.write_first(env, directory, options, origin, slices)
+        finally:
+            engine.release(pin)
+    if engine.name == engines.LSM:
+        layout.remove_folder(env, layout.tables_path(directory))
+
+
 def _read(env: Env, directory: str, note: CloseNote | None) -> tuple[Engine, Origin, int]:
     """Recover a store without writing to it; return its engine, its position and its epoch."""
     generation = layout.read_version(env, directory)

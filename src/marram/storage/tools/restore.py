@@ -23,7 +23,6 @@ from typing import Final, NamedTuple
 from marram.errors import Corruption, InvalidArgument, NotAStore
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.foundation.env.lock import DirectoryLock
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Progress
 from marram.storage.log.format import LOG, FrameHeader, LogHeader
@@ -36,6 +35,7 @@ from marram.storage.store.recovery import log_headers
 from marram.storage.store.upgrade import readable
 from marram.storage.tools.backup import end_of_log, make_folder
 from marram.storage.tools.verify import verify_locked
+from marram.storage.tools.waiting import lock_backup
 
 _POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
 
@@ -96,7 +96,7 @@ def restore(
     """
     if not env.exists(f"{source}/{layout.VERSION}"):
         raise NotAStore(f"{source} holds no store")
-    lock = DirectoryLock.acquire(env, source, write=False)
+    lock = lock_backup(env, source)
     try:
         report = verify_locked(lock, source)
         if report.problems:

@@ -20,7 +20,6 @@ Threading: one run() at a time for each directory, concurrently with the store's
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
@@ -39,10 +38,10 @@ from marram.storage.store.upgrade import readable
 from marram.storage.tools.backup import backup, end_of_log, extend
 from marram.storage.tools.restore import SKIPPED_EPOCHS, RestorePoint, check_covered, time_text
 from marram.storage.tools.verify import Report, verify_directory
+from marram.storage.tools.waiting import is_scheduled
 
 _logger = logging.getLogger("marram.backup")
 
-_NAME = re.compile(r"\d{8}T\d{6}\.\d{3}Z\Z", re.ASCII)
 RENEW_MS: Final = 24 * 3600 * 1000
 """A new full backup starts after this time, or after LONG_LOG bytes of log."""
 LONG_LOG: Final = 256 * 1024 * 1024  # with either engine, opening reads the log into memory
@@ -85,7 +84,7 @@ class Backup(NamedTuple):
     @property
     def is_scheduled(self) -> bool:
         """Whether run() made it, and may extend and remove it."""
-        return _NAME.match(self.name) is not None
+        return is_scheduled(self.path)
 
     def holds(self, point: RestorePoint) -> bool:
         """Return whether the backup can be restored to this point."""
@@ -244,6 +243,7 @@ class BackupSeries:
         """Return the backup that the next run extends, and retain the log that this needs."""
         own = self._own()
         if not own:
+            self._store.history.unhold(HOLDER)
             return None
         self._store.history.hold(HOLDER, own[-1].stop)
         return own[-1]
@@ -269,6 +269,8 @@ class BackupSeries:
                 last = None
         if last is None or self._is_long(last):
             new = f"{self._root}/{_name_of(env.wall_ms())}"
+            if last is None:  # the writes that arrive while it is made are for the next run
+                self._store.history.hold(HOLDER, self._store.committed)
             backup(self._store, new, previous=path or None)
             if last is not None:
                 extend(self._store, last.path)  # so that no gap is left before the new one
@@ -301,7 +303,7 @@ class BackupSeries:
         """Remove the directories that an interrupted backup or removal left behind."""
         env, root = self._env, self._root
         for name in env.list_dir(root) if env.exists(root) else []:
-            if _NAME.match(name) and not env.exists(f"{root}/{name}/{layout.VERSION}"):
+            if is_scheduled(name) and not env.exists(f"{root}/{name}/{layout.VERSION}"):
                 _remove(env, f"{root}/{name}")
 
 

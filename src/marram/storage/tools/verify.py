@@ -31,6 +31,7 @@ from marram.storage.store.compression import read_compression
 from marram.storage.store.recovery import check_last, check_origin
 from marram.storage.store.store import Store
 from marram.storage.store.upgrade import readable
+from marram.storage.tools.waiting import lock_backup
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.version import TableMeta
@@ -88,7 +89,7 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
 
 def verify_directory(env: Env, directory: str, progress: Progress | None = None) -> Report:
     """Check the files of a store that is not open. Raises Locked, OSError."""
-    lock = DirectoryLock.acquire(env, directory, write=False)
+    lock = lock_backup(env, directory)
     try:
         return verify_locked(lock, directory, progress)
     finally:

@@ -1,0 +1,55 @@
+"""The lock of a backup that a server extends at intervals, while operators read it.
+
+A run of the server, a restore and a verification each hold that lock for a limited time. So they
+wait for each other, although the lock of any other store fails at once (P5).
+
+Not here: the lock itself (foundation/env/lock.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable
+from typing import Final
+
+from marram.errors import Locked
+from marram.foundation.env.api import Env
+from marram.foundation.env.lock import DirectoryLock
+
+_logger = logging.getLogger("marram.backup")
+
+_SCHEDULED: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z\Z", re.ASCII)
+WAIT_S: Final = 600
+_POLL_S: Final = 0.1
+
+
+def is_scheduled(path: str) -> bool:
+    """Return whether a directory is named like a scheduled backup: after its start time."""
+    return _SCHEDULED.match(path.rpartition("/")[2]) is not None
+
+
+def lock_backup(env: Env, path: str, check: Callable[[], None] = lambda: None) -> DirectoryLock:
+    """Lock a closed store, without changing it. Wait up to WAIT_S if it is a scheduled backup.
+
+    check: called while waiting; it may raise to give up. Raises Locked, OSError.
+    """
+    polls = 0
+    while True:
+        try:
+            return DirectoryLock.acquire(env, path, write=False)
+        except Locked as error:
+            if not is_scheduled(path) or error.owner_address:  # a server does not end by itself
+                raise
+            user = f"pid {error.owner_pid}" if error.owner_pid else "another process"
+            if polls * _POLL_S >= WAIT_S:
+                raise Locked(
+                    f"the backup {path} has been in use by {user} for {WAIT_S} s: let that finish, "
+                    "or close the handle that reads it", error.owner_pid,
+                ) from None  # fmt: skip
+            if not polls:
+                _logger.warning("waiting for %s, which is using the backup %s", user, path)
+        polls += 1
+        env.wait(_POLL_S)
+        check()
