@@ -80,6 +80,7 @@ MODULES: Final = (
     "marram.foundation.native.digits",
     "marram.foundation.native.elements",
     "marram.foundation.native.entries",
+    "marram.foundation.native.fork_mark",
     "marram.foundation.native.gate",
     "marram.foundation.native.guard",
     "marram.foundation.native.json_text",

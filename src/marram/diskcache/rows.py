@@ -25,11 +25,11 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from functools import wraps
+from functools import cache, wraps
 from itertools import islice
 from operator import methodcaller
 from time import time_ns  # noqa: TID251 - milliseconds would not order the writes of processes
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakSet
 
 from marram.api.handles.pending import Overlay, PendingWrites
@@ -48,6 +48,7 @@ from marram.diskcache.items import (
 from marram.diskcache.names import Timeout
 from marram.errors import Corruption, Error, InvalidArgument, Locked, Moved
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import in_child, notice_fork
 from marram.shared.opening import open_db
 
 T = TypeVar("T")
@@ -83,11 +84,24 @@ class _Handle:
                 self.db.close()
 
 
-class _Local(threading.local):
-    transaction: Transaction | None = None
+class _Local(Protocol):
+    """What each thread has for itself; under gevent, each greenlet."""
+
+    transaction: Transaction | None
 
 
 _locals: WeakSet[_Local] = WeakSet()
+
+
+def _new_local() -> _Local:
+    local: _Local = _local_class(threading.local)()
+    _locals.add(local)
+    return local
+
+
+@cache
+def _local_class(base: type) -> type:
+    return type("_Local", (base,), {"transaction": None})
 
 
 def _forget_in_child() -> None:
@@ -96,7 +110,7 @@ def _forget_in_child() -> None:
         local.transaction = None
 
 
-os.register_at_fork(after_in_child=_forget_in_child)
+in_child(_forget_in_child)
 
 
 class Rows:
@@ -123,8 +137,7 @@ class Rows:
         self._counters: dict[bytes, bytes] = {}
         self._last_read: dict[bytes, None] = {}  # the first keys that the last transaction read
         self._hot_keys: list[bytes] = []  # those that the one before it read, too
-        self._local = _Local()
-        _locals.add(self._local)
+        self._local = _new_local()
         newest = self.scan(ORDER, after(ORDER), 1, reverse=True)
         self._stamp = int.from_bytes(newest[0][0][1:9], "big") if newest else 0
         self.size = self.number(SIZE)
@@ -280,6 +293,7 @@ class Rows:
         if change.first_expiry_s < self.next_expiry_s:
             self.next_expiry_s = change.first_expiry_s
             self.expired_until_s = min(self.expired_until_s, change.first_expiry_s)
+        notice_fork()
         transaction = self._local.transaction
         if transaction is not None:  # it has read the expected rows, and no other thread writes
             transaction.apply(change)
@@ -416,8 +430,11 @@ class Transaction:
 
     def __enter__(self) -> None:
         rows = self._rows
+        notice_fork()
         if rows._local.transaction is not None:
             return
+        if not isinstance(rows._local, threading.local):  # gevent has replaced the class since
+            rows._local = _new_local()
         self.writes: dict[bytes, bytes | None] = {}
         self.known: dict[bytes, bytes | None]
         self.add: dict[bytes, int] = {}
@@ -438,6 +455,7 @@ class Transaction:
 
     def __exit__(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
         rows, handle = self._rows, self._handle
+        notice_fork()
         if handle is None or rows._local.transaction is not self:  # nested, or in a forked child
             return
         try:

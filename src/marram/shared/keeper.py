@@ -31,6 +31,7 @@ from typing import Any, Final
 
 from marram.errors import Error
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.processes import Descriptor, pipe, start_detached
 from marram.shared.place import READY, OwnerConnector, encode_error, launch_owner, wait_until_ready
@@ -51,6 +52,7 @@ def keep(path: str, options: dict[str, Any], linger_s: float) -> None:
 
     Raises what marram.open() does.
     """
+    notice_fork()
     keeper = Keeper(path, options, linger_s)
     with _lock, ExitStack() as unless_started:
         unless_started.callback(keeper.release)
@@ -181,7 +183,7 @@ def _restart_in_child() -> None:
         _keepers[path].start(old.connection)  # both processes see it end
 
 
-os.register_at_fork(after_in_child=_restart_in_child)
+in_child(_restart_in_child)
 
 
 # -- in a process of its own -----------------------------------------------------------------------

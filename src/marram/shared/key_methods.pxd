@@ -1,8 +1,11 @@
 cimport cython
 
 from marram.api.embedded.key_methods cimport KeyMethods
+from marram.foundation.native.fork_mark cimport ForkMark
 from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
+
+cdef ForkMark _fork
 
 
 cdef class SharedKeyMethods:

@@ -19,6 +19,7 @@ from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
 from marram.foundation.arguments import LOCK_WAIT_S, Duration
 from marram.foundation.coding.position import Position
+from marram.foundation.native.fork_mark import mark
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 
@@ -29,6 +30,8 @@ if False:  # seen by the compiler only; see foundation/interpreted.py
     import cython
 else:
     from marram.foundation import interpreted as cython
+
+_fork = mark  # HOT: compiled, a variable of C
 
 
 class WriteLock(Protocol):
@@ -71,6 +74,7 @@ class SharedKeyMethods:
         if local is not None and at_least is None:
             if (
                 cython.compiled
+                and not _fork.is_set
                 and type(key) is bytes
                 and type(local._writer.engine) is MemoryEngine
                 and local._writer.usage is None

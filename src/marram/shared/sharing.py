@@ -30,6 +30,7 @@ from weakref import WeakSet, WeakValueDictionary, ref
 from marram.api.embedded.db import open_db
 from marram.errors import Closed, Locked, Moved, Unsupported
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.layout import OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.presence import Presence
 from marram.foundation.options import Options, options_from
@@ -97,6 +98,7 @@ class Sharing(OwnerConnector):
         self, directory: str, options: dict[str, Any], linger_s: float, near_bytes: int
     ) -> None:
         """Nothing is opened before find()."""
+        notice_fork()
         super().__init__(directory, options, linger_s, near_bytes)
         self.handles: WeakSet[Handle] = WeakSet()
         self.limits: Options = options_from(options)
@@ -127,6 +129,7 @@ class Sharing(OwnerConnector):
         """Return the store if this process has it. Raises Closed, and as check_options() does."""
         if self.is_closed:
             raise Closed("the store is closed")
+        notice_fork()
         owner = self._directory.owner
         if owner is None or (store := owner.store) is None:
             return None
@@ -156,6 +159,7 @@ class Sharing(OwnerConnector):
 
     def close(self) -> None:
         """Make all handles raise Closed; close the store if no other open() uses it. Idempotent."""
+        notice_fork()
         directory = self._directory
         with directory.lock:
             if not self.is_closed:
@@ -189,6 +193,7 @@ class Sharing(OwnerConnector):
     # -- as a connector --------------------------------------------------------------------------
 
     def _reach(self) -> socket.socket:
+        notice_fork()
         directory = self._directory
         with directory.lock:
             if directory.owner is not None:
@@ -242,10 +247,11 @@ def _forget_in_child() -> None:
 
 
 def _at_exit() -> None:
+    notice_fork()
     for directory in list(_directories.values()):
         if directory.owner is not None:
             directory.owner.at_exit()
 
 
-os.register_at_fork(after_in_child=_forget_in_child)
+in_child(_forget_in_child)
 atexit.register(_at_exit)

@@ -12,7 +12,7 @@ from marram.compiled import state
 
 # Another thread holds the log and every lock that an open store leads to; then the process forks.
 HOLD_AND_FORK = """
-import asyncio, marram, os, signal, sys, threading, _thread
+import asyncio, ctypes, marram, os, signal, sys, threading, _thread
 
 LOCKS = type(_thread.allocate_lock()), type(threading.RLock())
 
@@ -57,23 +57,27 @@ def hold(store, *roots):
 def late(*_):
     raise TimeoutError("it hangs")
 
-def check(uses):
-    pid = os.fork()
-    if pid:
-        return os._exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+def raises_forked(name, use):
     signal.signal(signal.SIGALRM, late)
-    wrong = 0
-    for name, use in uses.items():
-        signal.alarm(10)
-        try:
-            answer = use()
-        except marram.Forked:
-            continue
-        except BaseException as error:
-            answer = error
-        wrong = 1
-        print(name, repr(answer)[:200], flush=True)
-    os._exit(wrong)
+    signal.alarm(10)
+    try:
+        answer = use()
+    except marram.Forked:
+        return True
+    except BaseException as error:
+        answer = error
+    print(name, repr(answer)[:200], flush=True)
+    return False
+
+def in_child(fork, uses):
+    if pid := fork():
+        return os.waitpid(pid, 0)[1]
+    os._exit(not all([raises_forked(name, use) for name, use in uses]))
+
+def check(uses):
+    # A fork in C runs no hooks, so each use must notice it when it is the first.
+    codes = [in_child(ctypes.PyDLL(None).fork, [use]) for use in uses.items()]
+    os._exit(any([*codes, in_child(os.fork, uses.items())]))
 """
 
 THREADS = """

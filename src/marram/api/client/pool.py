@@ -11,7 +11,6 @@ Threading: a pool from any thread; a connection that it hands out by one thread 
 
 from __future__ import annotations
 
-import os
 import select
 import weakref
 from collections.abc import Iterator, Sequence
@@ -27,6 +26,7 @@ from marram.api.client.shards import Shards, with_slots
 from marram.api.client.url import Target
 from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument
 from marram.foundation.coding.slots import Slots
+from marram.foundation.env.forks import fork_count, in_child
 
 T = TypeVar("T")
 
@@ -137,7 +137,8 @@ class Guard:
     def hang_up(self) -> None:
         """Close the socket; or, while it is in use, wake its user, who closes it."""
         self._is_hung_up = True
-        self.connection.hang_up()
+        if self.connection.forks == fork_count():  # else it would end for the parent, too
+            self.connection.hang_up()
         if not self._is_in_use:
             self.connection.close()
 
@@ -163,6 +164,8 @@ class DedicatedSocket:
     async def receive(self) -> Any:
         """See DedicatedConnection."""
         call = self._call
+        if self.guard.connection.forks != fork_count():
+            self._pool.check_owner(self.guard.connection)
         with self.guard.in_use() as connection:
             return answer_of(call, connection.exchange(b"", len(call.commands)))
 
@@ -273,4 +276,4 @@ def _after_fork_in_child() -> None:
         pool.after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork_in_child)
+in_child(_after_fork_in_child)

@@ -34,6 +34,7 @@ from marram.api.client.route import Route
 from marram.api.client.shards import Shards
 from marram.api.client.url import Target
 from marram.errors import Closed, ConnectionLost, Forked
+from marram.foundation.env.forks import fork_count, notice_fork
 
 T = TypeVar("T")
 
@@ -76,7 +77,7 @@ class Connections:
         self.timeout_s = timeout_s
         self.size = size
         self._is_local = route.target.connector is not None
-        self.forks: int = 0
+        self.forks: int = fork_count()
         self._idle: list[Connection] = []  # a stack: the last one returned is used next
         self.closed: bool = False
         self.near: NearCache | None = None
@@ -105,6 +106,7 @@ class Connections:
         Raises Closed, or ConnectionLost if no server answers or no permit is free within the
         timeout.
         """
+        notice_fork()
         try:
             permit = self.permits.get_nowait()
         except Empty:
@@ -148,6 +150,7 @@ class Connections:
         It needs no permit. The caller closes it, or passes it to adopt(). Raises ConnectionLost,
         Closed.
         """
+        notice_fork()
         self.check()
         idle = self._pop(not self._is_local)
         if idle is not None:
@@ -166,19 +169,21 @@ class Connections:
 
     def check_owner(self, connection: Connection) -> None:
         """Raise Forked if the connection belongs to the parent process, or Closed."""
+        notice_fork()
         if connection.forks != self.forks:
             raise Forked("this belongs to the parent process; open it again in this one")
         self.check()
 
     def start_again(self) -> None:
         """In a forked child: forget all connections and permits, and the cache."""
-        self.forks += 1
+        self.forks = fork_count()
         self.near = None
         self._set_up()
         self._close_idle()
 
     def shut(self) -> None:
         """Refuse calls from now on. Waiting threads wake one by one, as each passes a permit on."""
+        notice_fork()  # the connections that close() hangs up next must be this process's
         self.closed = True
         self.near = None
         self._close_idle()

@@ -66,6 +66,7 @@ from marram.foundation.coding.entry import Stored, deadline_of, is_string, strin
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
+from marram.foundation.env.forks import notice_fork
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import options_from
@@ -643,6 +644,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         self._store.close()
 
     def __enter__(self) -> Self:
+        notice_fork()
         self._store.check_open()
         return self
 

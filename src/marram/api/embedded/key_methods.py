@@ -34,6 +34,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded
+from marram.foundation.native.fork_mark import mark
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 from marram.storage.store.positions import LogPositions
@@ -47,6 +48,8 @@ else:
 
 T = TypeVar("T")
 P = ParamSpec("P")
+
+_fork = mark  # HOT: compiled, a variable of C
 
 Wait = Callable[[int], None]
 """How a method waits until a sequence number is committed, before it returns its result.
@@ -268,6 +271,8 @@ def signal_safe(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[
 
 def newest_entry(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
     """Return a key's newest entry, even if it has expired or is not committed yet."""
+    if _fork.is_set:
+        _fork.handler()
     engine = writer.engine
     if type(engine) is MemoryEngine:
         memory: MemoryEngine = engine

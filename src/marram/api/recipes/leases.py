@@ -17,7 +17,6 @@ or the garbage collector may end one anywhere. Each change of them is one atomic
 
 from __future__ import annotations
 
-import os
 import threading
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
@@ -27,6 +26,7 @@ from marram.api.recipes.steps import done, finished, is_async
 from marram.errors import Closed, Error, InvalidArgument
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import in_child, notice_fork
 
 if TYPE_CHECKING:
     import asyncio
@@ -115,6 +115,7 @@ class _Renewer:
 
     def add(self, kept: _Kept) -> None:
         """Renew a key from now on, until it is removed from `leases`."""
+        notice_fork()
         self.leases[kept] = None
         if not self._has_thread.locked():
             posix_env().uninterrupted(self._start)
@@ -198,4 +199,4 @@ def _mark(group: list[_Kept], renewed_ns: int | None) -> None:
 
 
 _renewer: Final = _Renewer()
-os.register_at_fork(after_in_child=_renewer.reset)
+in_child(_renewer.reset)

@@ -24,7 +24,6 @@ from __future__ import annotations
 import dataclasses
 import enum
 import inspect
-import os
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
@@ -55,6 +54,7 @@ from marram.errors import Error, InvalidArgument, InvalidType, ServerError, Stor
 from marram.foundation.arguments import Duration
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import in_child, notice_fork
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -398,11 +398,12 @@ class _OwnerIds:
 
     def new(self) -> bytes:
         """Return an id that no other claim has."""
+        notice_fork()
         return b"%016x" % next(self._numbers)
 
 
 _owner_ids: Final = _OwnerIds()
-os.register_at_fork(after_in_child=_owner_ids.reset)
+in_child(_owner_ids.reset)
 
 
 # -- steps (steps.py) ------------------------------------------------------------------------------

@@ -10,6 +10,7 @@
     ticks.py          its monotonic clock
     limits.py         how many more files the process may open
     ownership.py      which user new files belong to
+    forks.py          noticing a fork, and resetting what the child has inherited
     uninterrupted.py  running a call where signal handlers cannot interrupt it
     deferred_signals.py  the same for a brief call, without a second thread
     layout.py         the file names in a store's directory, and the switch between generations

@@ -36,6 +36,7 @@ from types import FrameType
 from typing import Any, Final, TypeVar
 
 from marram.foundation.env import uninterrupted
+from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.uninterrupted import own_threads
 
 T = TypeVar("T")
@@ -124,6 +125,7 @@ def run(work: Callable[[], T], is_brief: Callable[[], bool]) -> T:
     is_brief: whether work() would end without waiting for another thread or for a sync. No handler
     interrupts that either.
     """
+    notice_fork()
     plan = _plan
     if plan is None:
         _count_call()
@@ -212,5 +214,4 @@ def _forget_in_child() -> None:
     _drop_plan()
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=_forget_in_child)
+in_child(_forget_in_child)

@@ -7,7 +7,7 @@ Locks:
 * A directory has one exclusive holder, or several shared ones. flock() refuses other processes.
   A registry by device and inode refuses this process, even if it uses another path.
 * A forked child holds none of its parent's locks and cannot release them: its copies of the
-  descriptors are closed before any of its code runs.
+  descriptors are closed as soon as it notices the fork (forks.py).
 * A lock ends with release() or with the process, even if the process's children live on.
 * Files in a locked directory are looked up from its descriptor (openat() and similar calls), never
   by a path that may lead to another directory by now.
@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram import compiled
 from marram.errors import UnsupportedSystem
-from marram.foundation.env import system
+from marram.foundation.env import forks, system
 from marram.foundation.env.api import (
     Child,
     DirectoryBusy,
@@ -101,7 +101,7 @@ class _PosixLock:
         self._key = key
 
     def release(self) -> None:
-        with _locks_guard:
+        with forks.postponed():
             # Not listed if it was released already, or if this is a forked child's copy.
             holders = _locks.get(self._key, [])
             if self not in holders:
@@ -124,8 +124,8 @@ class _PosixLock:
             self.file.close()
 
 
-_locks_guard = threading.Lock()
-_locks: dict[tuple[int, int], list[_PosixLock]] = {}  # (st_dev, st_ino); guarded by _locks_guard
+# By (st_dev, st_ino). Guarded by forks.postponed(), so that a child knows all that it inherits.
+_locks: dict[tuple[int, int], list[_PosixLock]] = {}
 
 
 def _forget_locks_in_child() -> None:
@@ -135,15 +135,9 @@ def _forget_locks_in_child() -> None:
         for holder in holders:
             holder.close()
     _locks.clear()
-    _locks_guard.release()
 
 
-# The guard is held across fork() so that no other thread is half-way through lock() or release().
-os.register_at_fork(
-    before=_locks_guard.acquire,
-    after_in_parent=_locks_guard.release,
-    after_in_child=_forget_locks_in_child,
-)
+forks.in_child(_forget_locks_in_child)
 
 
 def _flock(fd: int, path: str, is_alone: bool = True) -> None:
@@ -313,7 +307,7 @@ class PosixEnv:
         try:
             status = os.fstat(fd)
             key = (status.st_dev, status.st_ino)
-            with _locks_guard:
+            with forks.postponed():
                 holders = _locks.get(key, [])
                 if any(alone or holder.is_alone for holder in holders):
                     raise _busy_error("this process", os.getpid(), path)

@@ -17,13 +17,12 @@ import fcntl
 import os
 import socket
 import sys
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Final, Self
 
 from marram.errors import Unsupported
-from marram.foundation.env import system
+from marram.foundation.env import forks, system
 from marram.foundation.env.children import is_python, module_paths
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.ownership import admit_to_socket, open_file
@@ -45,8 +44,7 @@ importlib.import_module(sys.argv[1]).main(sys.argv[2])
 
 # -- descriptors that forked children close --------------------------------------------------------
 
-_guard = threading.Lock()
-_own: set[Descriptor] = set()  # guarded by _guard
+_own: set[Descriptor] = set()  # guarded by forks.postponed()
 
 
 class Descriptor:
@@ -59,13 +57,13 @@ class Descriptor:
     __slots__ = ("fd",)
 
     def __init__(self, fd: int) -> None:
-        """Call this under _guard; see _keep()."""
+        """Call this under forks.postponed(); see _keep()."""
         self.fd: int = fd
         _own.add(self)
 
     def close(self) -> None:
         """Close it; idempotent."""
-        with _guard:
+        with forks.postponed():
             fd, self.fd = self.fd, NO_FD
             if fd != NO_FD:
                 _own.discard(self)
@@ -80,7 +78,7 @@ class Descriptor:
 
 def _keep(make: Callable[[], Sequence[int]]) -> list[Descriptor]:
     """Call make() while no other thread can fork, and wrap the descriptors that it opens."""
-    with _guard:
+    with forks.postponed():
         return [Descriptor(_above_standard(fd)) for fd in make()]
 
 
@@ -97,16 +95,12 @@ def _above_standard(fd: int) -> int:
 
 
 def _forget_in_child() -> None:
-    for own in _own:
-        os.close(own.fd)
-        own.fd = NO_FD
-    _own.clear()
-    _guard.release()
+    for own in list(_own):
+        with suppress(OSError):  # a host that forks in C may have closed it
+            own.close()
 
 
-os.register_at_fork(
-    before=_guard.acquire, after_in_parent=_guard.release, after_in_child=_forget_in_child
-)
+forks.in_child(_forget_in_child)
 
 
 # -- lock files ------------------------------------------------------------------------------------
@@ -240,7 +234,7 @@ def start_detached(module: str, argument: str, inherited: Sequence[int], log: st
     log_fd = open_file(log, flags)
     try:
         # A child that another thread forked now would inherit a pipe, for whose end Popen waits.
-        with _guard:
+        with forks.postponed():
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log_fd, stderr=log_fd, cwd="/",
                 pass_fds=inherited, process_group=0,

@@ -16,7 +16,6 @@ Threading: run() from any thread. On any thread but the main one it is a plain c
 
 from __future__ import annotations
 
-import os
 from _thread import allocate_lock, get_ident, start_new_thread
 from collections.abc import Callable
 from functools import partial, wraps
@@ -25,6 +24,7 @@ from threading import main_thread
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from marram.compiled import state
+from marram.foundation.env.forks import in_child, notice_fork
 
 if TYPE_CHECKING:
     from marram.foundation.env.api import Env
@@ -91,6 +91,7 @@ _workers: list[_Worker] = []  # used only by the main thread
 
 def run(work: Callable[[], T]) -> T:
     """Return work(), which no signal handler interrupts."""
+    notice_fork()
     # At exit, a helper thread would never run.
     if get_ident() != main_thread().ident or is_deferring or is_finalizing():
         return work()
@@ -127,9 +128,8 @@ def run(work: Callable[[], T]) -> T:
     return value
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=_workers.clear)
-    os.register_at_fork(after_in_child=own_threads.clear)
+in_child(_workers.clear)
+in_child(own_threads.clear)
 
 
 class _HasEnv(Protocol):

@@ -6,6 +6,8 @@
 * Compiled, garbage collection is off while the lock is held, so no finalizer runs in the middle of
   a change.
 * A waiting thread does not starve, even if other threads take the lock again right after leaving.
+* Compiled, entering notices a fork first (env/forks.py). Interpreted code gets here through
+  env/uninterrupted.py, which does that.
 
 Threading: any thread.
 """

@@ -15,6 +15,9 @@ from cpython.pythread cimport (
     PyThread_get_thread_ident, PyThread_release_lock, PyThread_type_lock,
 )
 
+from marram.foundation.native.fork_mark cimport ForkMark
+from marram.foundation.native.fork_mark import mark
+
 cdef extern from "Python.h":
     int PyGC_Disable()
     int PyGC_Enable()
@@ -22,6 +25,8 @@ cdef extern from "Python.h":
 
 cdef enum:
     _PATIENCE = 4  # how often a thread is woken in vain before the guard is handed to it
+
+cdef ForkMark _fork = mark
 
 
 cdef class Guard:
@@ -39,6 +44,8 @@ cdef class Guard:
 
     cdef int enter(self) except -1:
         cdef long me = PyThread_get_thread_ident()
+        if _fork.is_set:
+            _fork.handler()
         if self._depth:
             if self._holder == me:
                 self._depth += 1
@@ -85,6 +92,7 @@ cdef class Guard:
         return self._depth > 0 and self._holder == PyThread_get_thread_ident()
 
     def acquire(self, bint blocking=True):
+        _fork.notice()
         if not blocking and self._depth and not self.is_mine():
             return False
         self.enter()

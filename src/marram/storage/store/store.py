@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Sequence
@@ -32,6 +31,7 @@ from marram.foundation.coding.entry import NEVER_MS, entry_of, is_expired
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
+from marram.foundation.env.forks import fork_count, in_child, notice_fork
 from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.uninterrupted import shielded_if_plain
@@ -98,6 +98,7 @@ class Store:
         recovered: recovery.Recovered,
     ) -> None:
         """Use Store.open()."""
+        self._forks = fork_count()
         self.directory = directory
         self.env = self._env = env
         self.options = options
@@ -221,11 +222,13 @@ class Store:
     @property
     def engine(self) -> Engine:
         """The engine, which has the map. After close(), a stand-in that raises Closed."""
+        notice_fork()
         return self.writer.engine
 
     @property
     def closed(self) -> Closed | None:
         """What every use of it raises, Closed, Forked or Moved; None while it is open."""
+        notice_fork()
         return self.group_commit.closed
 
     @property
@@ -707,6 +710,8 @@ class Store:
         # even in the middle of a checkpoint.
         if not hasattr(self, "group_commit") or self.closed is not None:
             return
+        if self._forks != fork_count():  # the parent's; as garbage, it is not in _open_stores
+            return
         if not sys.is_finalizing():  # otherwise the process is about to unlock it by ending
             self._directory_lock.leave(self.close)
         message = f"{self.directory} was not closed"
@@ -775,8 +780,7 @@ def _after_fork_in_child() -> None:
         store.after_fork()
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=_after_fork_in_child)
+in_child(_after_fork_in_child)
 
 
 class _ClosedEngine(MemoryEngine):

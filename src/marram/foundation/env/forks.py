@@ -1,0 +1,104 @@
+"""Notices that this process is the child of a fork, and resets what it has inherited.
+
+A child has copies of its parent's stores, connections and locks, but none of its threads. A module
+with such state registers a function with in_child(), which makes that state the child's own.
+
+After os.fork() these functions run at once. A host that forks in C, as uWSGI does, runs none of
+Python's hooks. They then run at the child's first notice_fork(), on whichever thread calls it.
+
+Rule notice-fork-first: code that a caller or a finalizer can enter calls notice_fork() before it
+uses such state, or takes a lock that another thread may have held. Entering a store's lock and
+uninterrupted.run() do so by themselves. Hot compiled code tests native/fork_mark.py instead.
+
+Not here: how a fork is detected (native/fork_mark.py).
+Threading: any thread. While one thread runs the functions, the others wait in notice_fork().
+"""
+
+from __future__ import annotations
+
+import os
+from _thread import RLock
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Final
+
+from marram.foundation.native.fork_mark import mark
+
+notice_fork: Final[Callable[[], None]] = mark.notice
+"""Run the functions of in_child() if this process is a child in which they have not run yet."""
+
+_resets: Final[list[Callable[[], None]]] = []
+_count = 0
+_is_resetting_in = 0  # the pid of the process in which _reset() is running; guarded by postponed()
+# By pid, so that a child never meets a lock that was held at the fork. These locks are CPython's
+# own, also under gevent, and reentrant for finalizers and signal handlers.
+_locks: Final[dict[int, RLock]] = {}
+
+
+def in_child(reset: Callable[[], None]) -> None:
+    """Have reset() called in every forked child, after the functions that were registered before.
+
+    It must not wait for a thread, or for a lock that it has inherited. If a signal handler raises
+    meanwhile, all functions are called again, so it must also be safe to repeat.
+    """
+    notice_fork()  # a module that a child imports has inherited nothing
+    _resets.append(reset)
+
+
+def fork_count() -> int:
+    """Return a number that changes with every fork. An object that keeps it knows its process."""
+    notice_fork()
+    return _count
+
+
+def postponed() -> AbstractContextManager[bool]:
+    """Return a lock that makes os.fork() wait. Hold it only briefly, and never while waiting."""
+    notice_fork()
+    return _lock()
+
+
+def _lock() -> RLock:
+    pid = os.getpid()
+    return _locks.get(pid) or _locks.setdefault(pid, RLock())
+
+
+def _reset() -> None:
+    global _count, _is_resetting_in  # noqa: PLW0603
+    pid = os.getpid()
+    with _lock():
+        if not mark.is_set or _is_resetting_in == pid:
+            return
+        try:
+            _is_resetting_in = pid
+            _count += 1
+            for ancestor in _locks.keys() - {pid}:
+                del _locks[ancestor]
+            for reset in _resets:
+                reset()
+            mark.clear()
+        finally:
+            _is_resetting_in = 0
+
+
+def _before_fork() -> None:
+    notice_fork()
+    _lock().acquire()
+
+
+def _after_fork_in_parent() -> None:
+    _lock().release()
+
+
+def _after_fork_in_child() -> None:
+    _locks.clear()  # in a new PID namespace, a child can have its parent's pid
+    mark.set()
+    _reset()
+
+
+mark.handler = _reset
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(
+        before=_before_fork,
+        after_in_parent=_after_fork_in_parent,
+        after_in_child=_after_fork_in_child,
+    )

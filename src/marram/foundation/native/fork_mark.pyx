@@ -1,0 +1,35 @@
+# The compiled form of fork_mark.py, which documents it.
+
+cimport cython
+
+cdef extern from "<pthread.h>":
+    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
+
+
+@cython.final
+cdef class ForkMark:
+    def __init__(self):
+        self.handler = self.clear
+
+    def notice(self):
+        if self.is_set:
+            self.handler()
+
+    def set(self):
+        self.is_set = True
+
+    def clear(self):
+        self.is_set = False
+
+
+cdef ForkMark _mark = ForkMark()
+mark = _mark
+
+
+cdef void _set_in_child() noexcept nogil:
+    # The thread that forks may not have the GIL, so nothing else can be done here.
+    _mark.is_set = True
+
+
+if pthread_atfork(NULL, NULL, _set_in_child):
+    raise MemoryError()
