@@ -363,13 +363,13 @@ def test_children_of_a_process_that_has_the_store_use_its_handle(data):
 
 
 FORKS_MEANWHILE = """
-import subprocess, threading, time
-execute, forks = subprocess._fork_exec, threading.Thread(target=lambda: os.fork() or os.read(0, 1))
-def fork_first(*arguments):
+import posix, threading, time
+spawn, forks = posix.posix_spawn, threading.Thread(target=lambda: os.fork() or os.read(0, 1))
+def fork_first(*arguments, **options):
     forks.start()
-    forks.join(0.2)  # it has to wait, or its child inherits the pipe that Popen reads
-    return execute(*arguments)
-subprocess._fork_exec = fork_first
+    forks.join()  # its child must keep none of the owner's pipes
+    return spawn(*arguments, **options)
+posix.posix_spawn = fork_first
 print(flush=True)
 time.sleep(100)
 """

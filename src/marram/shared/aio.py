@@ -23,6 +23,7 @@ from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, 
 from marram.api.handles.element_methods import AsyncRun
 from marram.api.handles.hiding import add_former_names
 from marram.api.handles.opening import Chunks, Opening, Pair, ScanArguments
+from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Closed, Error, Moved
@@ -210,6 +211,7 @@ class AsyncSharedDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
 
     async def close(self) -> None:
         """Close this handle, and the store if this process has it for no other one; idempotent."""
+        leases.forget(self)
         sides = self._sides
         try:
             await asyncio.to_thread(sides.blocking.close)

@@ -31,6 +31,7 @@ from marram.api.handles.collections import Elements
 from marram.api.handles.element_methods import Run
 from marram.api.handles.mapping import Pair, WholeStore
 from marram.api.handles.watch import Watch, checked_timeout
+from marram.api.recipes import leases
 from marram.api.recipes.blocking import Recipes
 from marram.commands.call import Call
 from marram.errors import (
@@ -282,6 +283,7 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
 
     def close(self) -> None:
         """Close this handle, and the store if this process has it for no other one; idempotent."""
+        leases.forget(self)
         try:
             self._sharing.close()
         finally:

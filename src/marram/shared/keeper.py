@@ -22,7 +22,6 @@ from __future__ import annotations
 import json
 import logging
 import os
-import select
 import signal
 import socket
 import threading
@@ -33,12 +32,13 @@ from marram.errors import Error
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.processes import Descriptor, pipe, start_detached
 from marram.shared.place import READY, OwnerConnector, encode_error, launch_owner, wait_until_ready
 
 _logger = logging.getLogger("marram.store")
 
-_ENDING_MS: Final = 1000  # a killed owner has closed all of its descriptors by then
+_ENDING_S: Final = 1.0  # a killed owner has closed all of its descriptors by then
 _PAUSE_S: Final = 0.5
 _PAUSE_MAX_S: Final = 8.0
 _CHECK_S: Final = 0.25  # how often keep_for()'s process checks that the program still runs
@@ -125,7 +125,7 @@ class Keeper(OwnerConnector):
     def _prepare_successor(self) -> None:
         """After the connection has ended: start an owner on the kept socket, or release that."""
         listener = self._listener
-        if listener is not None and self._wait_for_end(timeout_ms=_ENDING_MS) and self._has_files():
+        if listener is not None and self._wait_for_end(timeout_s=_ENDING_S) and self._has_files():
             with closing(self._open_lock()) as lock:
                 # A process that has the lock is about to replace the socket.
                 if lock.take() and self._socket_inode() == self._inode:
@@ -135,12 +135,10 @@ class Keeper(OwnerConnector):
         if not self._has_files():  # `rm -r` may be at work, and new files would make it fail
             posix_env().wait(_PAUSE_S)
 
-    def _wait_for_end(self, *fds: int, timeout_ms: int | None = None) -> bool:
+    def _wait_for_end(self, *fds: int, timeout_s: float | None = None) -> bool:
         """Wait for the end of the owner's pipe or of one of `fds`; return False at the timeout."""
-        poll = select.poll()
-        for fd in fds if self._owner_ended is None else (*fds, self._owner_ended.fd):
-            poll.register(fd, select.POLLIN)
-        return bool(poll.poll(timeout_ms))
+        ends = fds if self._owner_ended is None else (*fds, self._owner_ended.fd)
+        return bool(wait_readable(ends, timeout_s))
 
     def _has_files(self) -> bool:
         return all(os.path.exists(f"{self.name}/{name}") for name in (OWNER_SOCKET, OWNER_LOCK))

@@ -30,7 +30,7 @@ from weakref import WeakSet, WeakValueDictionary, ref
 from marram.api.embedded.db import open_db
 from marram.errors import Closed, Locked, Moved, Unsupported
 from marram.foundation.env import posix_env
-from marram.foundation.env.forks import in_child, notice_fork
+from marram.foundation.env.forks import in_child, may_fork_without_gil, notice_fork
 from marram.foundation.env.layout import OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.presence import Presence
 from marram.foundation.options import Options, options_from
@@ -206,9 +206,10 @@ class Sharing(OwnerConnector):
 
     def _start(self, options: dict[str, Any]) -> None:
         """Open the store here and raise Moved; or start a background owner, if that is better."""
-        if self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}"):
-            # The owner was killed. Its other clients are about to come, and opening the store here
-            # would only make them wait for two recoveries.
+        # A killed owner's other clients are about to come, and opening the store here would only
+        # make them wait for two recoveries. And a store here has threads.
+        was_killed = self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}")
+        if was_killed or may_fork_without_gil():
             with suppress(Unsupported):
                 return super()._start(options)
         try:

@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.process import ServerProcess
+from tests.hookless import HOOKLESS
 
-FORKS = pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"], ids=["python", "c"])
+FORKS = pytest.mark.parametrize("fork", ["os.fork", "hookless_fork"])
 
 PRELUDE = """
-import ctypes, gc, marram, os, sys, threading, traceback
+import gc, marram, os, sys, threading, traceback
 from marram.foundation.env import forks
 fork, place = eval(sys.argv[1]), sys.argv[2]
 
@@ -33,7 +34,8 @@ def join(*pids):
 
 
 def check_runs(program: str, fork: str, place: object, *more: str) -> None:
-    command = [sys.executable, "-W", "ignore", "-c", PRELUDE + program, fork, str(place), *more]
+    program = HOOKLESS + PRELUDE + program
+    command = [sys.executable, "-W", "ignore", "-c", program, fork, str(place), *more]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 
@@ -112,9 +114,7 @@ def work(number):
         with db.lock("lock"):
             db.put(b"locked", b"%d" % (int(db.get(b"locked", b"0")) + 1))
     db.close()
-waits, opens = os.pipe()  # so that no thread of the parent is at work during a fork
-pids = [start(lambda: (os.read(waits, 1), work(number))) for number in range(3)]
-os.write(opens, b"...")
+pids = [start(lambda: work(number)) for number in range(3)]
 join(*pids)
 assert db.get_many([b"n", b"locked"]) == [b"90", b"90"]
 db.close()

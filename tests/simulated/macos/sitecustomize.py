@@ -169,15 +169,24 @@ def mac_library(library, name):
     return proc_pidinfo if name == "proc_pidinfo" else linux.library(library, name)
 
 
-def mac_popen(process, args, *more, env=None, **options):
-    """Hand the simulation on, also past an environment of the caller's own, and past -I and -S."""
+def simulated(args, env):
+    """Hand the simulation on, also past an environment of the caller's own, and past -S."""
     env = dict(os.environ if env is None else env)
     if FOLDER not in env.get("PYTHONPATH", ""):
         env["PYTHONPATH"] = os.pathsep.join(filter(None, (FOLDER, env.get("PYTHONPATH"))))
-    if isinstance(args, list) and args[1:4] == ["-I", "-S", "-c"]:
+    if isinstance(args, list) and args[2:4] == ["-S", "-c"]:
         load = f"import sys; sys.path[:0] = [{FOLDER!r}]; import sitecustomize; del sys.path[0]\n"
         args = [*args[:4], load + args[4], *args[5:]]
+    return args, env
+
+
+def mac_popen(process, args, *more, env=None, **options):
+    args, env = simulated(args, env)
     linux.popen(process, args, *more, env=env, **options)
+
+
+def mac_spawn(path, args, env, **options):
+    return os.posix_spawn(path, *simulated(args, env), **options)
 
 
 def become_macos():
@@ -206,7 +215,7 @@ def become_macos():
     socket.socket.getsockopt, socket.socket.shutdown = mac_getsockopt, mac_shutdown
 
     ctypes.CDLL.__getattr__ = mac_library
-    subprocess.Popen.__init__ = mac_popen
+    subprocess.Popen.__init__, posix.posix_spawn = mac_popen, mac_spawn
 
 
 become_macos()

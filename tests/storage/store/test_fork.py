@@ -9,10 +9,11 @@ import sys
 import pytest
 
 from marram.compiled import state
+from tests.hookless import HOOKLESS
 
 # Another thread holds the log and every lock that an open store leads to; then the process forks.
 HOLD_AND_FORK = """
-import asyncio, ctypes, marram, os, signal, sys, threading, _thread
+import asyncio, marram, os, signal, sys, threading, _thread
 
 LOCKS = type(_thread.allocate_lock()), type(threading.RLock())
 
@@ -76,7 +77,7 @@ def in_child(fork, uses):
 
 def check(uses):
     # A fork in C runs no hooks, so each use must notice it when it is the first.
-    codes = [in_child(ctypes.PyDLL(None).fork, [use]) for use in uses.items()]
+    codes = [in_child(hookless_fork, [use]) for use in uses.items()]
     os._exit(any([*codes, in_child(os.fork, uses.items())]))
 """
 
@@ -139,8 +140,9 @@ check({name: lambda use=use: loop.run_until_complete(awaited(use)) for name, use
 def test_p5_after_fork_every_use_raises_whatever_other_threads_had(
     tmp_path: pathlib.Path, program: str, engine: str
 ) -> None:
+    program = HOOKLESS + HOLD_AND_FORK + program
     done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", HOLD_AND_FORK + program, tmp_path / "db", engine],
+        [sys.executable, "-W", "ignore", "-c", program, tmp_path / "db", engine],
         capture_output=True,
         text=True,
         timeout=60,

@@ -46,6 +46,7 @@ from marram.api.client.watch import AsyncRemoteSource
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.conditional import Outcome
 from marram.api.handles.opening import Opening, ScanArguments
+from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound, Unsupported
 from marram.foundation.arguments import (
@@ -458,6 +459,7 @@ class AsyncRemoteDB(
 
     async def close(self) -> None:
         """Close the connections; idempotent."""
+        leases.forget(self)
         await self._router.close()
 
     @classmethod

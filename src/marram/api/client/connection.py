@@ -11,7 +11,6 @@ Threading: use a connection from one thread at a time.
 
 from __future__ import annotations
 
-import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -32,6 +31,7 @@ from marram.api.client.tls import connected, reason
 from marram.api.client.url import DEFAULT_PORT, Target
 from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError
 from marram.foundation.env import posix_env
+from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
 from marram.foundation.native.sockets import receive
 from marram.foundation.native.sockets import send as send_pieces
 from marram.foundation.protocol.replies import CLOSING_PUSH, ErrorReply, Push, Reply
@@ -162,8 +162,8 @@ class Connection:
         self._timeout_s = self._socket.gettimeout()  # the socket's
         # HOT: an owner's socket has no TLS, so its descriptor can be used directly; else -1.
         self._fd = -1 if target.connector is None else self._socket.fileno()
-        self._poll = select.poll()
-        self._poll.register(self._socket, select.POLLIN)
+        self._poll = new_poll()
+        self._poll.register(self._socket.fileno(), READABLE)
         self._parser = ReplyParser()
         self._is_closing = False  # the server has sent CLOSING_PUSH
         greeting, count = handshake(target)
@@ -265,13 +265,13 @@ class Connection:
         """Send a large request, reading replies meanwhile so that the server can keep writing."""
         left = memoryview(request)
         timeout_s = self._timeout_s
-        poll = select.poll()
-        poll.register(self._socket, select.POLLIN | select.POLLOUT)
+        poll = new_poll()
+        poll.register(self._socket.fileno(), READABLE | WRITABLE)
         while left:
             events = poll.poll(None if timeout_s is None else timeout_s * 1000)
             if not events:
                 raise TimeoutError
-            if events[0][1] & ~select.POLLOUT:
+            if events[0][1] & ~WRITABLE:
                 if len(left) == len(request):  # nothing was sent, so this is not a reply
                     raise BrokenPipeError("the server closed it")
                 self._read(replies)

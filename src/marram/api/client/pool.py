@@ -11,7 +11,6 @@ Threading: a pool from any thread; a connection that it hands out by one thread 
 
 from __future__ import annotations
 
-import select
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -27,6 +26,7 @@ from marram.api.client.url import Target
 from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument
 from marram.foundation.coding.slots import Slots
 from marram.foundation.env.forks import fork_count, in_child
+from marram.foundation.env.polling import READABLE, new_poll
 
 T = TypeVar("T")
 
@@ -80,7 +80,7 @@ class Pool(Connections):
         self, connections: Sequence[DedicatedSocket]
     ) -> Sequence[DedicatedSocket]:
         """See Transport. After the timeout it returns one connection, whose read then times out."""
-        poll, found = select.poll(), {}
+        poll, found = new_poll(), {}
         with ExitStack() as used:
             for each in connections:
                 try:
@@ -88,7 +88,7 @@ class Pool(Connections):
                 except ConnectionLost:
                     return [each]  # whose receive() raises it again
                 found[fileno] = each
-                poll.register(fileno, select.POLLIN)
+                poll.register(fileno, READABLE)
             ready = poll.poll(None if self.timeout_s is None else self.timeout_s * 1000)
         return [found[fileno] for fileno, _ in ready] or connections[:1]
 

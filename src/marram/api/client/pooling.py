@@ -13,6 +13,7 @@ Threading: a pool from any thread; a connection that it hands out by one thread 
 
 from __future__ import annotations
 
+import queue
 import weakref
 from collections import deque
 from contextlib import suppress
@@ -232,7 +233,7 @@ class Connections:
 
     def _wait(self) -> _Permit:
         """Wait in line for a permit. Raises ConnectionLost after the timeout."""
-        own: SimpleQueue[_Permit] = SimpleQueue()
+        own: SimpleQueue[_Permit] = queue.SimpleQueue()  # rule look-up-late
         self.waiting.append(own)
         try:
             self._hand_out()

@@ -33,6 +33,7 @@ from marram.api.handles.element_methods import Run
 from marram.api.handles.loading import Portion
 from marram.api.handles.mapping import WholeStore
 from marram.api.handles.watch import Watch, checked_timeout
+from marram.api.recipes import leases
 from marram.api.recipes.blocking import Recipes
 from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.arguments import NOT_GIVEN, Duration, to_bytes
@@ -123,6 +124,11 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         return Watch(
             BlockingSource(self._db._watch_source(prefix, after, copies=snapshot)), timeout_s
         )
+
+    def close(self) -> None:
+        """Close the connections; idempotent."""
+        leases.forget(self)
+        super().close()
 
     def cached(self, key: bytes) -> bytes | None:
         """Return the current value of `key` if that needs no message, or else None.

@@ -12,7 +12,6 @@ Threading: any thread.
 from __future__ import annotations
 
 import asyncio
-import select
 import threading
 from asyncio import _get_running_loop
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -24,6 +23,7 @@ from marram.api.handles.opening import Pair, Rows
 from marram.api.recipes.steps import finished
 from marram.errors import Error
 from marram.foundation.env import posix_env
+from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -112,9 +112,9 @@ class Readiness:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._readable, self._either = select.poll(), select.poll()
-        self._readable.register(descriptor, select.POLLIN)
-        self._either.register(descriptor, select.POLLIN | select.POLLOUT)
+        self._readable, self._either = new_poll(), new_poll()
+        self._readable.register(descriptor, READABLE)
+        self._either.register(descriptor, READABLE | WRITABLE)
 
     def is_readable(self) -> bool:
         """Return whether there is something to read, without waiting."""

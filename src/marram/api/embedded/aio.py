@@ -37,6 +37,7 @@ from marram.api.handles.conditional import Outcome
 from marram.api.handles.element_methods import AsyncRun
 from marram.api.handles.opening import Opening, Pair, ScanArguments
 from marram.api.handles.watch import parse_after
+from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Error
@@ -454,11 +455,13 @@ class AsyncDB(
 
     async def close(self) -> None:
         """Make all writes durable, and release the directory; idempotent."""
+        leases.forget(self)
         if self._store.closed is None:
             try:
                 await self._worker.run(self._blocking.close)
             finally:
                 self._worker.stop()
+            self._worker.join()
 
     async def __aenter__(self) -> Self:
         self._store.check_open()

@@ -12,7 +12,8 @@ To add a method on a single key to all handles, write it here and in client/key_
 `python tools/generate.py`.
 
 Not here: get(), put() and delete() (key_methods.py).
-Threading: every method from any thread. After fork() the child's handle raises.
+Threading: every method from any thread. After fork() the child's handle raises, unless it is
+read-only.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Self
@@ -41,6 +43,7 @@ from marram.api.handles.collections import Elements
 from marram.api.handles.conditional import Outcome
 from marram.api.handles.element_methods import Run
 from marram.api.handles.mapping import WholeStore
+from marram.api.recipes import leases
 from marram.api.recipes.blocking import Recipes
 from marram.api.recipes.counting import added
 from marram.errors import Error, InvalidArgument, NotFound
@@ -69,15 +72,16 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.forks import notice_fork
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
-from marram.foundation.options import options_from
+from marram.foundation.options import Options, options_from
 from marram.storage.engines.contract import SLICE_KEYS, Progress
 from marram.storage.store import counting
 from marram.storage.store.counting import Counted
 from marram.storage.store.store import Store
+from marram.storage.tools.backup import backup
+from marram.storage.tools.verify import Report, verify_store
 
 if TYPE_CHECKING:
     from marram.api.handles.watch import Watch
-    from marram.storage.tools.verify import Report
 
 _logger = logging.getLogger("marram.store")
 
@@ -137,6 +141,11 @@ def open_db(
             "diverged-*.log when it follows its primary again", path,
         )  # fmt: skip
     return DB(store)
+
+
+def _reopen(directory: str, options: Options, keyspace: int) -> DB:
+    """Return the handle that a pickle of a read-only one stands for."""
+    return open_db(directory, **asdict(options)).keyspace(keyspace)
 
 
 class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
@@ -607,7 +616,6 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         """Make all writes so far durable, whatever the durability setting. Raises StoreFailed."""
         self._store.sync()
 
-    @shielded
     def backup(
         self, target: str | os.PathLike[str], progress: Progress | None = None, *,
         key_file: str | os.PathLike[str] | None = None,
@@ -621,16 +629,13 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         if key_file is not None or (isinstance(target, str) and "://" in target):
             from marram.api.embedded.bucket import upload
 
-            return upload(self._store, target, key_file, progress)
-        from marram.storage.tools.backup import backup
-
-        return backup(self._store, os.path.abspath(os.fspath(target)), progress)
+            return self._env.uninterrupted(partial(upload, self._store, target, key_file, progress))
+        path = os.path.abspath(os.fspath(target))
+        return self._env.uninterrupted(partial(backup, self._store, path, progress))
 
     @shielded
     def verify(self, progress: Progress | None = None) -> Report:
         """Read and check every byte of every file. Damage is reported in the result, not raised."""
-        from marram.storage.tools.verify import verify_store
-
         return verify_store(self._store, progress)
 
     def stats(self) -> dict[str, Any]:
@@ -641,6 +646,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
     @shielded
     def close(self) -> None:
         """Make all writes durable, and release the directory; idempotent."""
+        leases.forget(self)
         self._store.close()
 
     def __enter__(self) -> Self:
@@ -656,7 +662,13 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         return f"<marram.DB {self._store.directory!r} keyspace {self._keyspace} {state}>"
 
     def __reduce__(self) -> Any:
-        raise Error("a DB owns its directory and cannot be pickled; pass the path and open it")
+        store = self._store
+        if not store.options.read_only:
+            raise Error(
+                "a DB owns its directory and cannot be pickled; pass the path and open it, or "
+                "open it with shared=True or read_only=True"
+            )
+        return _reopen, (store.directory, store.options, self._keyspace)
 
     # -- private -----------------------------------------------------------------------------------
 

@@ -25,19 +25,20 @@ from marram.storage.store.store import Store
 
 T = TypeVar("T")
 
+_END_S = 0.1
+
 
 class Worker:
     """A thread that runs jobs in order. It ends after stop(), or when this object is dropped."""
 
-    __slots__ = ("_jobs", "_loop")
+    __slots__ = ("_jobs", "_loop", "_thread")
 
     def __init__(self, env: Env, name: str) -> None:
         """Start the thread. Results are delivered to the running loop."""
         self._loop = asyncio.get_running_loop()
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        env.start(
-            name, partial(_work, self._jobs)
-        )  # no reference to self, or __del__ would never run
+        # No reference to self, or __del__ would never run.
+        self._thread = env.start(name, partial(_work, self._jobs))
 
     def submit(self, job: Callable[[], None]) -> None:
         """Queue a job, which must not raise."""
@@ -67,6 +68,10 @@ class Worker:
     def stop(self) -> None:
         """End the thread after the jobs that are queued."""
         self._jobs.put(None)
+
+    def join(self) -> None:
+        """After stop() and the last job: wait for the thread's end, which is then very near."""
+        self._thread.join(_END_S)
 
     def __del__(self) -> None:
         self.stop()

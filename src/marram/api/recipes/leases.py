@@ -17,15 +17,16 @@ or the garbage collector may end one anywhere. Each change of them is one atomic
 
 from __future__ import annotations
 
+import queue
 import threading
+from contextlib import suppress
 from dataclasses import dataclass
-from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.api.recipes.steps import done, finished, is_async
 from marram.errors import Closed, Error, InvalidArgument
 from marram.foundation.arguments import Duration, to_seconds
-from marram.foundation.env import posix_env
+from marram.foundation.env import Task, posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 _RENEWALS_PER_TTL: Final = 3
 _TICKS_PER_TTL: Final = 6
 _TICK_MAX_S: Final = 1.0
+_END_S: Final = 0.1  # close() waits no longer for the thread, which a new lease may keep running
 _KEYS_AT_ONCE: Final = 10_000
 
 
@@ -80,6 +82,11 @@ class Lease:
             self.end()
 
 
+def forget(db: object) -> None:
+    """A handle is being closed: stop renewing its leases, and leave no thread that has none."""
+    _renewer.forget(db)
+
+
 def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
     """Return a positive Duration in seconds. Raises InvalidType, InvalidArgument."""
     seconds = to_seconds(ttl, what)
@@ -110,7 +117,8 @@ class _Renewer:
         self.leases: dict[_Kept, None] = {}
         self._has_thread = threading.Lock()  # held while the thread runs
         self._tick_s = _TICK_MAX_S
-        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        self._wakeups: queue.SimpleQueue[bool] = queue.SimpleQueue()  # whether to end if idle
+        self._thread: Task | None = None
         self._tasks: set[asyncio.Task[None]] = set()  # a loop keeps no reference to its tasks
 
     def add(self, kept: _Kept) -> None:
@@ -120,12 +128,24 @@ class _Renewer:
         if not self._has_thread.locked():
             posix_env().uninterrupted(self._start)
         elif kept.ttl / _TICKS_PER_TTL < self._tick_s:
-            self._wakeups.put(None)
+            self._wakeups.put(False)
+
+    def forget(self, db: object) -> None:
+        """Stop renewing a handle's leases. If no others are left, end the thread, and wait."""
+        notice_fork()
+        for kept in self.leases.copy():
+            if kept.db is db:
+                self.leases.pop(kept, None)
+        if not self.leases and self._has_thread.locked() and self._thread is not None:
+            self._wakeups.put(True)
+            with suppress(RuntimeError):  # a finalizer has called this on that very thread
+                self._thread.join(_END_S)
 
     def _start(self) -> None:
         if self._has_thread.acquire(blocking=False):
             try:
-                posix_env().start("marram-leases", self._run)
+                self._wakeups = queue.SimpleQueue()  # rule look-up-late
+                self._thread = posix_env().start("marram-leases", self._run)
             except BaseException:
                 self._has_thread.release()
                 raise
@@ -134,13 +154,14 @@ class _Renewer:
         while True:
             self._tick()
             try:
-                self._wakeups.get(timeout=self._tick_s)
-            except Empty:
-                if not self.leases:
-                    self._has_thread.release()
-                    # A lease that was added just before the release has started no thread.
-                    if not (self.leases and self._has_thread.acquire(blocking=False)):
-                        return
+                may_end = self._wakeups.get(timeout=self._tick_s)
+            except queue.Empty:
+                may_end = True
+            if may_end and not self.leases:
+                self._has_thread.release()
+                # A lease that was added just before the release has started no thread.
+                if not (self.leases and self._has_thread.acquire(blocking=False)):
+                    return
 
     def _tick(self) -> None:
         """Start the renewals that are due at this tick, rather than at the next."""

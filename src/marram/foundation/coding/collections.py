@@ -27,6 +27,7 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from heapq import merge
 from itertools import islice
 from typing import Any, Final, Self
 
@@ -181,8 +182,6 @@ class Hash(Table):
         yield _head(ADD, 2 * self.count())
         yield from _encoded(self)
         if timed is not None:
-            from heapq import merge  # few programs need it
-
             yield _head(UNTIL, 2 * timed.count())
             ordered = merge(*map(_drained, runs))
             while some := list(islice(ordered, SLICE_ELEMENTS)):

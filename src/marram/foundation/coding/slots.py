@@ -7,6 +7,7 @@ Threading: pure functions, frozen values.
 
 from __future__ import annotations
 
+import re
 from binascii import crc_hqx
 from collections.abc import Iterable
 from functools import reduce
@@ -87,8 +88,6 @@ class Slots:
     @property
     def runs(self) -> list[tuple[int, int]]:
         """First and last slot of each run, in order."""
-        import re
-
         return [(run.start(), run.end() - 1) for run in re.finditer("1+", self._digits)]
 
     def __repr__(self) -> str:

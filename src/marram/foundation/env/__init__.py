@@ -11,6 +11,7 @@
     limits.py         how many more files the process may open
     ownership.py      which user new files belong to
     forks.py          noticing a fork, and resetting what the child has inherited
+    green.py          threads and waits under gevent and eventlet
     uninterrupted.py  running a call where signal handlers cannot interrupt it
     deferred_signals.py  the same for a brief call, without a second thread
     layout.py         the file names in a store's directory, and the switch between generations

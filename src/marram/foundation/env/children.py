@@ -13,13 +13,15 @@ from __future__ import annotations
 
 import os
 import select
+import subprocess
 import sys
 import threading
 from collections.abc import Callable
-from typing import IO
+from typing import IO, Final
 
 from marram.foundation.env.api import ParentChannel
 from marram.foundation.env.file import NO_FD
+from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
 
 _NICE = 5
 # How often an idle child checks that its parent is alive. Nearly always its input ends first.
@@ -29,6 +31,12 @@ _IDLE_S = 0.25
 # How long to wait for a killed child. One that is stuck in a call to a failing disk may never die,
 # and that must not hang the caller.
 _KILL_S = 10.0
+
+ISOLATED: Final = ("-P", "-S")
+"""A child's Python imports nothing from its directory, and needs no `site`: see module_paths()."""
+
+# Python may be unable to start without the first. The others say where it may write.
+_KEPT_VARIABLES: Final = ("PYTHONHOME", "PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX")
 
 # Not `python -m`, which would search the current directory and PYTHONPATH first. The standard
 # library comes first here, so that no module installed next to marram can shadow it.
@@ -46,14 +54,11 @@ class PosixChild:
     __slots__ = ("_owner", "_pipes", "_process", "_receiving", "_sending", "pid")
 
     def __init__(self, module: str, path: str, fd: int) -> None:
-        import subprocess  # takes 10 ms and much memory, which the child itself need not spend
-
-        # -I isolates the child from the user's variables and files. -S skips the site module,
-        # which is not needed because the module paths are passed as arguments.
-        command = [sys.executable, "-I", "-S", "-c", _CHILD, module]
+        command = [sys.executable, *ISOLATED, "-c", _CHILD, module]
         command += [str(os.getpid()), path, str(fd), *module_paths()]
         self._process: subprocess.Popen[bytes] = subprocess.Popen(
             command,
+            env=isolated_variables(),
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -85,8 +90,6 @@ class PosixChild:
         """See api.Child."""
         if os.getpid() != self._owner:
             return  # this is a forked copy, and the helper belongs to the parent
-        import subprocess
-
         self._process.kill()
         try:
             self._process.wait(_KILL_S)
@@ -123,8 +126,8 @@ class _ParentChannel:
         return _read_all(self._input, size, _LOOK_S, look)
 
     def is_ready(self, wait_s: float = 0.0) -> bool:
-        readable = select.poll()
-        readable.register(self._input, select.POLLIN)
+        readable = new_poll()
+        readable.register(self._input, READABLE)
         return bool(readable.poll(wait_s * 1000))
 
     def _check_parent(self) -> None:
@@ -157,6 +160,16 @@ def is_python(path: str | None) -> bool:
     return name.startswith(("python", "pypy")) and os.access(path or "", os.X_OK)
 
 
+def isolated_variables() -> dict[str, str]:
+    """A child's environment: this process's, without what would change how its Python runs."""
+    kept = () if sys.flags.ignore_environment else _KEPT_VARIABLES
+    return {
+        name: text
+        for name, text in os.environ.items()
+        if not name.startswith("PYTHON") or name in kept
+    }
+
+
 def module_paths() -> list[str]:
     """A child's module search path: the location of this marram, then this process's sys.path.
 
@@ -171,8 +184,8 @@ def module_paths() -> list[str]:
 def _write_all(fd: int, data: bytes, wait_s: float, idle: Callable[[], None]) -> None:
     """Write to a pipe; idle() is called whenever it took nothing for wait_s."""
     view = memoryview(data)
-    writable = select.poll()
-    writable.register(fd, select.POLLOUT)
+    writable = new_poll()
+    writable.register(fd, WRITABLE)
     while view:
         if not writable.poll(wait_s * 1000):
             idle()
@@ -184,8 +197,8 @@ def _write_all(fd: int, data: bytes, wait_s: float, idle: Callable[[], None]) ->
 def _read_all(fd: int, size: int, wait_s: float, idle: Callable[[], None]) -> bytes:
     """Read `size` bytes of a pipe; idle() is called whenever nothing came for wait_s."""
     parts = []
-    readable = select.poll()
-    readable.register(fd, select.POLLIN)
+    readable = new_poll()
+    readable.register(fd, READABLE)
     while size:
         if not readable.poll(wait_s * 1000):
             idle()

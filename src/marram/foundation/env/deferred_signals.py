@@ -31,22 +31,26 @@ import threading
 from _signal import getsignal, raise_signal, signal, valid_signals  # type: ignore[import-not-found]
 from _thread import get_ident
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from types import FrameType
 from typing import Any, Final, TypeVar
 
 from marram.foundation.env import uninterrupted
 from marram.foundation.env.forks import in_child, notice_fork
-from marram.foundation.env.uninterrupted import own_threads
+from marram.foundation.env.green import is_patched
+from marram.foundation.env.uninterrupted import listed_threads, own_threads
 
 T = TypeVar("T")
 
 RETRY_CALLS: Final = 100
-"""This many calls use the helper thread before a plan is made, which at first imports ctypes."""
+"""This many calls use the helper thread before a plan is made."""
+
+with suppress(ImportError):  # now, because a signal handler may raise in a later import
+    import ctypes  # noqa: F401
 
 _SIGNALS: Final = sorted(valid_signals())
 _SIGACTION: Final = {"Linux": "P128xi", "Darwin": "P4xi"}  # its fields sa_handler and sa_flags
-_THREADS: Final[dict[int, object]] = threading._active  # type: ignore[attr-defined]  # by ident
 
 
 class _StandIn:
@@ -143,7 +147,10 @@ def run(work: Callable[[], T], is_brief: Callable[[], bool]) -> T:
         if number:
             replaced.extend(map(signal, (number,), (stand_in,)))  # no exception loses the result
         # Checked only now, because until now a handler could run, and install others.
-        if list(map(getsignal, _SIGNALS)) != plan.handlers or not _THREADS.keys() <= own_threads:
+        if (
+            list(map(getsignal, _SIGNALS)) != plan.handlers
+            or not listed_threads.keys() <= own_threads
+        ):
             _drop_plan()
         elif is_brief():
             uninterrupted.is_deferring = True
@@ -172,7 +179,7 @@ def _deliver(number: int, frame: FrameType | None) -> None:
 def _count_call() -> None:
     """Count a call of the main thread that has no plan, and now and then try to make one."""
     global _plan, _calls_left  # noqa: PLW0603
-    if get_ident() == threading.main_thread().ident and not sys.is_finalizing():
+    if get_ident() == threading.main_thread().ident and not (sys.is_finalizing() or is_patched()):
         _calls_left -= 1
         if _calls_left <= 0:
             _calls_left = RETRY_CALLS
@@ -181,7 +188,7 @@ def _count_call() -> None:
 
 def _make_plan() -> _Plan | None:
     own_threads.add(get_ident())
-    if not _THREADS.keys() <= own_threads:
+    if not listed_threads.keys() <= own_threads:
         return None
     handlers = list(map(getsignal, _SIGNALS))
     handled = [number for number, each in zip(_SIGNALS, handlers, strict=True) if callable(each)]

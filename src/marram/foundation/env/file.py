@@ -177,7 +177,10 @@ class PosixFile:
             os.close(fd)
 
     def __del__(self) -> None:
-        self.close()
+        try:  # noqa: SIM105 - at exit, `suppress` may be gone
+            self.close()
+        except AttributeError:  # a frozen program's `os` is gone at its exit, which closes the file
+            pass
 
     def _write_in_steps(self, pieces: list[bytes], offset: int) -> None:
         """write_pieces() in the background: other threads get the processor between the steps."""

@@ -17,6 +17,7 @@ Threading: any thread. While one thread runs the functions, the others wait in n
 from __future__ import annotations
 
 import os
+import sys
 from _thread import RLock
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -49,6 +50,15 @@ def fork_count() -> int:
     """Return a number that changes with every fork. An object that keeps it knows its process."""
     notice_fork()
     return _count
+
+
+def may_fork_without_gil() -> bool:
+    """Whether this is uWSGI's master, which forks its workers while other threads run.
+
+    If one of those has the GIL at that instant, the worker waits for it for ever.
+    """
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    return worker_id is not None and worker_id() == 0
 
 
 def postponed() -> AbstractContextManager[bool]:

@@ -10,6 +10,11 @@ from __future__ import annotations
 
 import select
 from collections.abc import Collection
+from typing import Final, Protocol
+
+# As on Linux and macOS. eventlet removes these names together with select.poll().
+READABLE: Final = 1
+WRITABLE: Final = 4
 
 
 def wait_readable(fds: Collection[int], timeout_s: float | None) -> list[int]:
@@ -17,9 +22,40 @@ def wait_readable(fds: Collection[int], timeout_s: float | None) -> list[int]:
 
     One that another thread has closed may be among them, or raise OSError.
     """
-    if not hasattr(select, "poll"):
-        return select.select(list(fds), [], [], timeout_s)[0]
-    poll = select.poll()
+    poll = new_poll()
     for fd in fds:
-        poll.register(fd, select.POLLIN)
+        poll.register(fd, READABLE)
     return [fd for fd, _ in poll.poll(None if timeout_s is None else timeout_s * 1000)]
+
+
+class Poll(Protocol):
+    """The methods of select.poll() that marram uses."""
+
+    def register(self, fd: int, events: int, /) -> None:
+        """Wait for this descriptor, too. events: READABLE, WRITABLE, or their sum."""
+        ...
+
+    def poll(self, timeout_ms: float | None = None, /) -> list[tuple[int, int]]:
+        """Return the descriptors that are ready, with their events; none after the timeout."""
+        ...
+
+
+def new_poll() -> Poll:
+    """Return select.poll(), or under eventlet, which has none, the same on its select()."""
+    return select.poll() if hasattr(select, "poll") else _SelectPoll()
+
+
+class _SelectPoll:
+    def __init__(self) -> None:
+        self._events: dict[int, int] = {}
+
+    def register(self, fd: int, events: int, /) -> None:
+        self._events[fd] = events
+
+    def poll(self, timeout_ms: float | None = None, /) -> list[tuple[int, int]]:
+        reads = [fd for fd, events in self._events.items() if events & READABLE]
+        writes = [fd for fd, events in self._events.items() if events & WRITABLE]
+        timeout_s = None if timeout_ms is None else timeout_ms / 1000
+        reads, writes, _ = select.select(reads, writes, [], timeout_s)
+        ready = {*reads, *writes}
+        return [(fd, READABLE * (fd in reads) + WRITABLE * (fd in writes)) for fd in ready]

@@ -6,9 +6,10 @@ Locks:
 
 * A directory has one exclusive holder, or several shared ones. flock() refuses other processes.
   A registry by device and inode refuses this process, even if it uses another path.
-* A forked child holds none of its parent's locks and cannot release them: its copies of the
-  descriptors are closed as soon as it notices the fork (forks.py).
-* A lock ends with release() or with the process, even if the process's children live on.
+* A forked child cannot release its parent's locks. It closes its copies of an exclusive lock's
+  descriptors as soon as it notices the fork (forks.py), so that lock ends with release() or with
+  the parent. Those of a shared lock it keeps, to go on reading: that lock ends with the parent's
+  release(), or with the last process that has them.
 * Files in a locked directory are looked up from its descriptor (openat() and similar calls), never
   by a path that may lead to another directory by now.
 
@@ -33,11 +34,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram import compiled
-from marram.errors import UnsupportedSystem
-from marram.foundation.env import forks, system
+from marram.errors import Forked, UnsupportedSystem
+from marram.foundation.env import children, forks, system
 from marram.foundation.env.api import (
     Child,
     DirectoryBusy,
@@ -48,9 +50,10 @@ from marram.foundation.env.api import (
     Timer,
 )
 from marram.foundation.env.file import NO_FD, PosixFile
+from marram.foundation.env.green import GreenTask, is_patched
 from marram.foundation.env.ownership import explain, make_directory, open_file
 from marram.foundation.env.ticks import BOOT_CLOCK, boot_ns
-from marram.foundation.env.uninterrupted import own_threads
+from marram.foundation.env.uninterrupted import keep_threads, own_threads
 from marram.foundation.env.uninterrupted import run as run_uninterrupted
 
 try:
@@ -64,6 +67,8 @@ T = TypeVar("T")
 
 # How often to try a lock that is taken although the kernel lists no holder for it.
 _LOCK_TRIES = 10
+# How long cancel() waits for a timer's thread, which may just have begun its work.
+_CANCEL_S = 0.5
 # A background thread's long pause, and how long it works between two of them; see pause().
 _REST_S, _REST_EVERY_S = 0.0003, 0.002
 
@@ -105,10 +110,12 @@ class _PosixLock:
             # Not listed if it was released already, or if this is a forked child's copy.
             holders = _locks.get(self._key, [])
             if self not in holders:
+                self.close()
                 return
             holders.remove(self)
             if not holders:
                 del _locks[self._key]
+                keep_threads(bool(_locks))
             try:
                 # Closing is not enough: a child between fork and exec has copies of both.
                 fcntl.flock(self._directory.fd, fcntl.LOCK_UN)
@@ -133,8 +140,11 @@ def _forget_locks_in_child() -> None:
     # not release the lock, but keeps it from outliving the parent.
     for holders in _locks.values():
         for holder in holders:
-            holder.close()
+            if holder.is_alone:
+                with suppress(OSError):  # a host that forks in C may have closed them
+                    holder.close()
     _locks.clear()
+    keep_threads(False)
 
 
 forks.in_child(_forget_locks_in_child)
@@ -194,20 +204,29 @@ class _Thread:
         return not self._thread.is_alive()
 
 
+def _start(name: str, work: Callable[[], None]) -> Task:
+    return GreenTask(work) if is_patched() else _Thread(name, work)
+
+
 class _Timer:
-    __slots__ = ("_cancelled",)
+    __slots__ = ("_cancelled", "_is_working", "_task")
 
     def __init__(self, seconds: float, name: str, work: Callable[[], None]) -> None:
-        self._cancelled = cancelled = threading.Event()
+        self._cancelled = threading.Event()
+        self._is_working = False
 
         def wait_and_work() -> None:
-            if not cancelled.wait(seconds):
+            if not self._cancelled.wait(seconds):
+                self._is_working = True
                 work()
 
-        _Thread(name, wait_and_work)
+        self._task = _start(name, wait_and_work)
 
     def cancel(self) -> None:
         self._cancelled.set()
+        if not self._is_working and not is_patched():
+            with suppress(RuntimeError):  # a finalizer has called this on the timer's own thread
+                self._task.join(_CANCEL_S)
 
 
 class PosixEnv:
@@ -317,6 +336,7 @@ class PosixEnv:
                     _flock(file.fd, path)
                 holder = _PosixLock(env, directory, file, key, alone)
                 _locks[key] = [*holders, holder]
+                keep_threads(True)
             return holder
         except BaseException:
             if file is not None:
@@ -397,7 +417,7 @@ class PosixEnv:
     # -- background work -------------------------------------------------------------------------
 
     def start(self, name: str, work: Callable[[], None]) -> Task:
-        return _Thread(name, work)
+        return _start(name, work)
 
     def later(self, seconds: float, name: str, work: Callable[[], None]) -> Timer:
         return _Timer(seconds, name, work)
@@ -413,7 +433,12 @@ class PosixEnv:
     def pause(self) -> None:
         # sleep(0) drops the GIL for 60 us. A waiting thread on an idle core can take longer to wake
         # up, and each drop restarts its switch interval: it has missed the GIL for 30 ms in a row.
-        if time.monotonic() < PosixEnv._rest_at or threading.get_ident() not in own_threads:
+        if is_patched():
+            before = forks.fork_count()
+            time.sleep(0)
+            if forks.fork_count() != before:  # this greenlet was due before its end in the child
+                raise Forked("this work belongs to the parent process")
+        elif time.monotonic() < PosixEnv._rest_at or threading.get_ident() not in own_threads:
             time.sleep(0)
         else:
             time.sleep(_REST_S)
@@ -423,8 +448,6 @@ class PosixEnv:
         time.sleep(seconds)
 
     def spawn(self, module: str) -> Child | None:
-        from marram.foundation.env import children  # slow to import, and most programs have none
-
         if not children.is_python(sys.executable) or getattr(sys, "frozen", False):
             return None
         path, fd = "", NO_FD

@@ -2,6 +2,7 @@
 
 * A process started here is detached. No parent has to wait for it, and neither Ctrl-C nor a hang-up
   of this terminal ends it. It inherits only the descriptors that it was given.
+* Where this process adopts orphans, as pid 1 does, an ended one is its zombie until the next start.
 * It stays in this process's session. The scheduler divides CPU time by session, and in a session of
   its own each durable write took several times as long.
 * A forked child keeps no copy of its parent's listening sockets, pipes or lock files. With one, it
@@ -15,28 +16,36 @@ from __future__ import annotations
 
 import fcntl
 import os
+import posix
 import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from marram.errors import Unsupported
 from marram.foundation.env import forks, system
-from marram.foundation.env.children import is_python, module_paths
+from marram.foundation.env.children import ISOLATED, is_python, isolated_variables, module_paths
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.ownership import admit_to_socket, open_file
+from marram.foundation.env.polling import wait_readable
 
 _BACKLOG: Final = 511
 _READ_BYTES: Final = 1 << 16
 _STANDARD_MAX: Final = 2
 
 # The fork happens in a fresh process with one thread. That process exits, and orphans its child.
+# A host such as uWSGI has descriptors that exec() leaves open, so they are closed here.
 _DETACH: Final = """
 import os, sys
 if os.fork():
     os._exit(0)
-sys.path += sys.argv[3:]
+os.chdir("/")
+first = 3
+for kept in [*sorted(map(int, sys.argv[3].split())), os.sysconf("SC_OPEN_MAX")]:
+    os.closerange(first, kept)
+    first = kept + 1
+sys.path += sys.argv[4:]
 import importlib
 importlib.import_module(sys.argv[1]).main(sys.argv[2])
 """
@@ -215,7 +224,7 @@ def pipe() -> Iterator[tuple[Descriptor, Descriptor]]:
 def read_all(fd: int) -> bytes:
     """Read from a pipe until every copy of its write end is closed."""
     parts = []
-    while part := os.read(fd, _READ_BYTES):
+    while wait_readable([fd], None) and (part := os.read(fd, _READ_BYTES)):
         parts.append(part)
     return b"".join(parts)
 
@@ -227,22 +236,41 @@ def start_detached(module: str, argument: str, inherited: Sequence[int], log: st
     log: the file for its stdout and stderr.
     Raises Unsupported if there is no Python interpreter to run; or OSError.
     """
-    import subprocess  # takes 10 ms and much memory, so it is imported only when needed
-
-    command = [_python(), "-I", "-S", "-c", _DETACH, module, argument, *module_paths()]
+    command = [_python(), *ISOLATED, "-c", _DETACH, module, argument]
+    command += [" ".join(map(str, inherited)), *module_paths()]
     flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
-    log_fd = open_file(log, flags)
-    try:
-        # A child that another thread forked now would inherit a pipe, for whose end Popen waits.
-        with forks.postponed():
-            process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log_fd, stderr=log_fd, cwd="/",
-                pass_fds=inherited, process_group=0,
-            )  # fmt: skip
-    finally:
-        os.close(log_fd)
-    if code := process.wait():
+    with _keep(lambda: [open_file(log, flags)])[0] as output:
+        # A descriptor stays open across exec() once dup2() has made it, here by way of 0.
+        copies = [pair for fd in inherited for pair in ((fd, 0), (0, fd))]
+        copies += [(output.fd, 1), (output.fd, 2)]
+        actions: list[tuple[Any, ...]] = [(os.POSIX_SPAWN_DUP2, *pair) for pair in copies]
+        actions.append((os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0))
+        # Not through `subprocess` or `os`. gevent replaces them, with a fork that runs Python's
+        # hooks, and with waits that work only on the main thread.
+        pid = posix.posix_spawn(
+            command[0], command, isolated_variables(), file_actions=actions, setpgroup=0,
+            setsigmask=(),
+        )  # fmt: skip
+    code = 0
+    with suppress(ChildProcessError):  # the host reaps all children
+        code = os.waitstatus_to_exitcode(posix.waitpid(pid, 0)[1])
+    _groups.add(pid)
+    _reap()
+    if code:
         raise ChildProcessError(f"{command[0]} ended with code {code}; see {log}")
+
+
+_groups: set[int] = set()  # of the detached processes that this process may have adopted
+forks.in_child(_groups.clear)
+
+
+def _reap() -> None:
+    """Wait for the adopted processes that have ended, and forget those that were not adopted."""
+    for group in list(_groups):
+        with suppress(ChildProcessError):
+            if not posix.waitpid(-group, os.WNOHANG)[0]:
+                continue
+        _groups.discard(group)
 
 
 def bound_log(size_max: int, fd: int = 2) -> None:

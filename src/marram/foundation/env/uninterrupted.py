@@ -9,6 +9,12 @@ and the main thread waits. However often that wait is interrupted, the call runs
   the caller has seen the exception. A second exception is raised at once; the call then finishes in
   the background.
 * A handler may call the store, and be interrupted in turn. Each nested call gets its own thread.
+* A helper thread waits for the next call only while this process has a store open.
+* Under gevent and eventlet there is none: a handler can interrupt any greenlet.
+
+Rule threads-import-nothing: no thread of marram's imports a module, so neither does a call that
+runs here. A fork, or an exception from a signal handler, can leave an import's lock taken for ever.
+So the caller's thread first loads whatever the other thread will need.
 
 Not here: the quicker way for brief calls (deferred_signals.py).
 Threading: run() from any thread. On any thread but the main one it is a plain call.
@@ -16,15 +22,17 @@ Threading: run() from any thread. On any thread but the main one it is a plain c
 
 from __future__ import annotations
 
+import threading
 from _thread import allocate_lock, get_ident, start_new_thread
 from collections.abc import Callable
 from functools import partial, wraps
 from sys import is_finalizing
 from threading import main_thread
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 from marram.compiled import state
 from marram.foundation.env.forks import in_child, notice_fork
+from marram.foundation.env.green import is_patched
 
 if TYPE_CHECKING:
     from marram.foundation.env.api import Env
@@ -35,6 +43,9 @@ P = ParamSpec("P")
 own_threads: set[int] = set()
 """The idents of the main thread and of the threads that marram has started."""
 
+listed_threads: Final[dict[int, object]] = threading._active  # type: ignore[attr-defined]
+"""What threading.enumerate() shows, by ident."""
+
 is_deferring = False
 """The main thread is in a call of deferred_signals.run(), so no handler can interrupt it."""
 
@@ -42,13 +53,14 @@ is_deferring = False
 class _Call:
     """One call and its outcome."""
 
-    __slots__ = ("_work", "done", "error", "is_over", "value")
+    __slots__ = ("_work", "done", "error", "is_over", "threads", "value")
 
     def __init__(self, work: Callable[[], Any]) -> None:
         self._work: Callable[[], Any] | None = work
         self.value: Any = None
         self.error: BaseException | None = None
         self.is_over = False
+        self.threads: list[int] = []  # not empty once a worker has the call
         self.done = allocate_lock()
         self.done.acquire()
 
@@ -62,53 +74,81 @@ class _Call:
             self.error = error
 
 
+_END: Final = _Call(int)  # makes a worker end
+
+
 class _Worker:
-    """A thread that runs one call after another. `call` is None while it is idle."""
+    """A thread that runs one call after another. `call` is None while it is idle.
+
+    Python switches threads only where it runs signal handlers. So testing `call` and assigning to
+    it, with no function call in between, is atomic.
+    """
 
     __slots__ = ("call", "gate")
 
-    def __init__(self) -> None:
-        self.call: _Call | None = None
+    def __init__(self, call: _Call) -> None:
+        self.call: _Call | None = call
         self.gate = allocate_lock()
         self.gate.acquire()
-        start_new_thread(self._work, ())
 
-    def _work(self) -> None:
+    def work(self) -> None:
         own_threads.add(get_ident())
-        while True:
-            self.gate.acquire()
-            call = self.call
+        _workers.append(self)
+        while (call := self.call) is not _END:
             assert call is not None
             call.run()
-            self.call = None
+            self.call = None if _are_kept else _END
             call.is_over = True
+            is_last = self.call is _END
             call.done.release()
             del call
+            if not is_last:
+                self.gate.acquire()
+        _workers.remove(self)
+        listed_threads.pop(get_ident(), None)  # before 3.13, current_thread() lists it for ever
+        own_threads.discard(get_ident())
 
 
-_workers: list[_Worker] = []  # used only by the main thread
+_workers: list[_Worker] = []
+_are_kept = False
+
+
+def keep_threads(are_kept: bool) -> None:
+    """Set whether helper threads wait for more calls. If not, the idle ones end now."""
+    global _are_kept  # noqa: PLW0603
+    _are_kept = are_kept
+    for worker in () if are_kept else list(_workers):
+        release = worker.gate.release
+        if worker.call is None:
+            worker.call = _END
+            release()
+
+
+def _give(call: _Call) -> None:
+    """Have an idle worker run the call, or a new one. Raises RuntimeError if none can start."""
+    for worker in list(_workers):
+        release = worker.gate.release
+        if worker.call is None:
+            worker.call, call.threads = call, [0]
+            release()
+            return
+    # In one step of C, so that no handler can raise between the start and the record of it.
+    call.threads.extend(map(start_new_thread, (_Worker(call).work,), ((),)))
 
 
 def run(work: Callable[[], T]) -> T:
     """Return work(), which no signal handler interrupts."""
     notice_fork()
     # At exit, a helper thread would never run.
-    if get_ident() != main_thread().ident or is_deferring or is_finalizing():
+    if get_ident() != main_thread().ident or is_deferring or is_finalizing() or is_patched():
         return work()
     call = _Call(work)
-    for worker in _workers:
-        if worker.call is None:
-            break
-    else:
-        worker = _Worker()
-        _workers.append(worker)
     interrupt: BaseException | None = None
     try:
-        # Handlers run only after calls, so none runs between assigning the call and the release.
-        release = worker.gate.release
-        worker.call = call
-        release()
+        _give(call)
     except BaseException as error:
+        if not call.threads:
+            raise
         interrupt = error
     while not call.is_over:
         try:

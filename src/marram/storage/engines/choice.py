@@ -1,8 +1,7 @@
 """Choosing the engine: which one a directory has, loading it, and creating a new store's files.
 
 An existing store's engine is recognised by its checkpoint file, which is a sorted table for the
-memory engine and a manifest for the lsm engine. The lsm engine is imported only when a store needs
-it, so that other stores open faster.
+memory engine and a manifest for the lsm engine.
 
 Not here: what an engine does (contract.py).
 Threading: one thread, which holds the directory's lock.
@@ -17,6 +16,10 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Engine, Origin
+from marram.storage.engines.lsm import manifest
+from marram.storage.engines.lsm import verify as tree
+from marram.storage.engines.lsm.engine import LsmEngine
+from marram.storage.engines.lsm.loading import write_store
 from marram.storage.engines.memory import checkpoint
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.sstable.block import Row
@@ -35,8 +38,6 @@ def engine_of(env: Env, directory: str, generation: int) -> str:
             return MEMORY
     finally:
         file.close()
-    from marram.storage.engines.lsm import manifest
-
     return manifest.engine_of(env, directory, generation)
 
 
@@ -56,8 +57,6 @@ def state_of(
             ), None
         finally:
             file.close()
-    from marram.storage.engines.lsm import verify as tree
-
     origin, tables, blobs = tree.listed(env, directory, generation, store_id)
     names = [f"{meta.number}.sst" for meta in tables] + [f"{ref.number}.blob" for ref in blobs]
     return origin, names
@@ -77,8 +76,6 @@ def load(
             "`marram convert` makes a copy with another engine"
         )
     if found == LSM:
-        from marram.storage.engines.lsm.engine import LsmEngine
-
         return LsmEngine.load(env, directory, generation, store_id, options)
     engine = MemoryEngine()
     origin = checkpoint.load_checkpoint(env, directory, generation, store_id, engine.spaces)
@@ -90,8 +87,6 @@ def write_first(
 ) -> None:
     """Write checkpoint.0, and the files it lists, from rows in table order. Raises OSError."""
     if options.engine == LSM:
-        from marram.storage.engines.lsm.loading import write_store
-
         write_store(env, directory, options, origin, slices)
     else:
         compression = options.compression

@@ -112,11 +112,15 @@ class GroupCommit:
             self.failure = self.failure or error
             self._wake()
 
-    def after_fork(self, error: Closed) -> None:
-        """Refuse everything in a forked child. It lacks the threads that had the lock or log."""
+    def after_fork(self, error: Closed | None) -> None:
+        """In a forked child, which lacks the threads that had the lock or the log.
+
+        error: what every use raises from now on, if anything.
+        """
         self.lock.reset()
         self._holder = None
-        self.closed = self.failure = error  # so that nothing is written to the parent's log
+        if error is not None:
+            self.closed = self.failure = error  # so that nothing is written to the parent's log
 
     # -- making batches durable ------------------------------------------------------------------
 

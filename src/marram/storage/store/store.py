@@ -57,11 +57,11 @@ from marram.storage.store.positions import LogPositions
 from marram.storage.store.random_numbers import Random
 from marram.storage.store.retention import Retention
 from marram.storage.store.upgrade import readable, upgrade
+from marram.storage.store.view import View
 from marram.storage.store.writer import Writer
 
 if TYPE_CHECKING:
     from marram.storage.bucket.continuous import ContinuousBackup
-    from marram.storage.store.view import View
 
 ARRIVES_KEY: Final = b"arrives"
 """The row of the store's own keyspace that says since when slots are imported: Store.serve()."""
@@ -301,8 +301,6 @@ class Store:
 
     def view(self, keyspace: int) -> View:
         """Return a view of a keyspace's newest state. Call its begin() for every command."""
-        from marram.storage.store.view import View  # a program that only gets and puts needs none
-
         random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
         return View(self.engine, self.writer, keyspace, random)
 
@@ -694,7 +692,13 @@ class Store:
             self.group_commit.check_not_failed()
 
     def after_fork(self) -> None:
-        """In a forked child: every use raises, and the parent's lock and files are left alone."""
+        """In a forked child: every use raises, and the parent's lock and files are left alone.
+
+        A store that was opened for reading goes on, because it has no threads and changes no file.
+        """
+        if self.options.read_only:
+            self.group_commit.after_fork(None)
+            return
         error = Forked(
             "the store was opened before fork(), and one process owns a directory: open it with "
             "shared=True, which works in all of them, or after the fork in one of them"

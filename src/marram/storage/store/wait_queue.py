@@ -23,9 +23,10 @@ ThreadListener.listen(). Listeners are added and removed without it.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
-from threading import Lock, get_ident, main_thread
+from threading import get_ident, main_thread
 from typing import Protocol
 
 from marram.errors import Forked, OutcomeUnknown
@@ -48,7 +49,7 @@ class ThreadListener:
     __slots__ = ("_silence",)
 
     def __init__(self) -> None:
-        self._silence = Lock()  # locked until there is a notification
+        self._silence = threading.Lock()  # locked until there is a notification
 
     def notify(self) -> None:
         """Wake the thread that is in listen(), or that calls it before the next clear()."""

@@ -14,9 +14,9 @@ Threading: any thread. The state is guarded by the store's lock.
 
 from __future__ import annotations
 
+import threading
 from collections import deque
 from collections.abc import Callable
-from threading import Lock
 
 from marram.errors import Locked
 from marram.foundation.arguments import WRITE_LOCKED
@@ -62,7 +62,7 @@ class WriteLock:
         Call give_back() in any case.
         """
         if not self.request(ticket):
-            gate = Lock()
+            gate = threading.Lock()
             gate.acquire()
             ticket.wake = gate.release  # before the next test, because another thread may grant it
             if not ticket.is_granted and not gate.acquire(True, timeout_s):

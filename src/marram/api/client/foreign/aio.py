@@ -49,6 +49,7 @@ from marram.api.handles.conditional import Outcome, checked_steps, checked_value
 from marram.api.handles.loading import Portion
 from marram.api.handles.opening import Chunks, Opening, ScanArguments
 from marram.api.handles.watch import parse_after
+from marram.api.recipes import leases
 from marram.api.recipes.counting import added
 from marram.api.recipes.jobs import JobSteps
 from marram.api.recipes.methods import AsyncRecipes
@@ -494,6 +495,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
 
     async def close(self) -> None:
         """Close the connections; idempotent."""
+        leases.forget(self)
         self._keys.engine.close()
 
     async def __aenter__(self) -> Self:
