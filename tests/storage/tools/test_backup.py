@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import marram
-from marram.errors import InvalidArgument, Locked, LogGone
+from marram.errors import Corruption, InvalidArgument, Locked, LogGone
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
@@ -338,6 +338,27 @@ def test_a_run_and_the_readers_of_a_scheduled_backup_wait_for_each_other(
         lock = DirectoryLock.acquire(machine, path, write=False)
         monkeypatch.setattr(MemoryEnv, "wait", lambda env, seconds, lock=lock: lock.release())
         assert works()
+
+
+def test_a_backup_that_has_lost_a_file_is_followed_by_a_whole_one(written: Written) -> None:
+    machine, series = written.machine, BackupSeries(written.store, "/backups", 3600)
+    written.write(3)
+    path = series.run().path
+    tables = machine.list_dir(f"{path}/tables") if machine.exists(f"{path}/tables") else []
+    machine.remove(f"{path}/tables/{tables[0]}" if tables else f"{path}/checkpoint.0")
+    written.write(1)
+    series.run()
+    assert written.restored(choose(machine, "/backups", None).path, None) == written.state
+
+
+def test_an_older_backup_is_not_passed_off_as_the_newest(written: Written) -> None:
+    machine, series = written.machine, BackupSeries(written.store, "/backups", 7 * 24 * 3600)
+    older = series.run()
+    written.write(1, every_ms=DAY_MS)
+    machine.remove(f"{series.run().path}/logfile.0")
+    with pytest.raises(Corruption, match=f"newest backup cannot be read.* restore {older.path}"):
+        choose(machine, "/backups", None)
+    assert choose(machine, "/backups", RestorePoint(0, 0, 0)).path == older.path
 
 
 def test_a_backup_leaves_room_for_the_store(written: Written) -> None:

@@ -28,7 +28,7 @@ from marram.errors import Corruption, InvalidArgument, Locked, LogGone, NotAStor
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
-from marram.storage.engines.choice import LSM
+from marram.storage.engines.choice import LSM, state_of
 from marram.storage.engines.contract import Progress
 from marram.storage.store.clock import read_ahead, wall_time
 from marram.storage.store.directory import remove_store
@@ -187,6 +187,7 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
             key=lambda each: (each.stop, each.begun_ms),
         )
         _check_unambiguous(newest, found, to)
+        _check_none_later(env, root, newest, found)
         return newest
     refusal: InvalidArgument | None = None
     for each in reversed(found):
@@ -207,6 +208,17 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
         for each in found[-3:]
     )
     raise InvalidArgument(f"no backup in {root} holds {to}; the newest hold {ranges}")
+
+
+def _check_none_later(env: Env, root: str, newest: Backup, found: Sequence[Backup]) -> None:
+    """Raise Corruption if a backup that cannot be read was begun after `newest`."""
+    for name in set(env.list_dir(root)) - {each.name for each in found}:
+        is_later = is_scheduled(name) and name > _name_of(newest.start_ms)
+        if is_later and env.exists(f"{root}/{name}/{layout.VERSION}"):
+            raise Corruption(
+                f"the newest backup cannot be read: for an earlier state, restore {newest.path}",
+                f"{root}/{name}",
+            )
 
 
 def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint | None) -> None:
@@ -263,6 +275,7 @@ class BackupSeries:
         path = "" if last is None else last.path
         if last is not None:
             try:
+                _check_files(env, last)
                 extend(self._store, last.path)
             except (LogGone, Corruption) as error:
                 _logger.warning("a whole backup follows: %s", error)
@@ -305,6 +318,17 @@ class BackupSeries:
         for name in env.list_dir(root) if env.exists(root) else []:
             if is_scheduled(name) and not env.exists(f"{root}/{name}/{layout.VERSION}"):
                 _remove(env, f"{root}/{name}")
+
+
+def _check_files(env: Env, backup: Backup) -> None:
+    """Raise Corruption if a backup lacks its checkpoint, or a table that this lists."""
+    env, path = readable(env, backup.path)[0], backup.path
+    try:
+        _, tables = state_of(env, path, layout.read_version(env, path), backup.store_id)
+        for name in tables or []:
+            layout.size_of(env, f"{layout.tables_path(path)}/{name}")
+    except FileNotFoundError as error:
+        raise Corruption("the file is missing", error.filename) from None
 
 
 def _remove(env: Env, path: str) -> None:
