@@ -218,6 +218,7 @@ class GatedEnv:
         self._changed = threading.Condition()
         self._open = True
         self._passes = 0
+        self.failed_threads: dict[str, str] = {}  # not those of other tests
         self.waiting = threading.Semaphore(0)  # released by each sync that finds the gate closed
 
     def close_gate(self) -> None:

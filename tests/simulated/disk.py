@@ -236,6 +236,11 @@ class MemoryEnv:
 
     # -- background work -------------------------------------------------------------------------
 
+    @property
+    def failed_threads(self) -> dict[str, str]:
+        """None: an exception in the background fails the test."""
+        return {}
+
     def start(self, name: str, work: Callable[[], None]) -> Task:
         if self._threads:
             return posix_env().start(name, work)

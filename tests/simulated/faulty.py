@@ -16,7 +16,7 @@ from __future__ import annotations
 import errno
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TypeVar
@@ -167,6 +167,10 @@ class FaultyEnv:
 
     def start(self, name: str, work: Callable[[], None]) -> Task:
         return self.inner.start(name, work)
+
+    @property
+    def failed_threads(self) -> Mapping[str, str]:
+        return self.inner.failed_threads
 
     def later(self, seconds: float, name: str, work: Callable[[], None]) -> Timer:
         return self.inner.later(seconds, name, work)

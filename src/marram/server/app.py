@@ -314,8 +314,9 @@ class Server:
         config = self.config
         loop = asyncio.get_running_loop()
         settings = self._node_settings(sockets["resp"].getsockname()[1] if "resp" in sockets else 0)
-        self.node = Node(self.store, settings, self.env, loop, self._commands())
-        self._committer = Committer(self.store, self.env, loop)
+        env = self.store.env  # so that the store reports the server's failed threads, too
+        self.node = Node(self.store, settings, env, loop, self._commands())
+        self._committer = Committer(self.store, env, loop)
         if not config.io_uring:
             self._committer.socket_batch.close()
         self.clients = ConnectionRegistry(self.node, self._committer, config, loop)

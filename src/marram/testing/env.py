@@ -138,6 +138,7 @@ class FakeEnv:
         self.keeps_writes = True
         self.ahead_ns = self.skipped_ns = 0
         self.has_work = False
+        self.failed_threads: dict[str, str] = {}  # stays empty: the caller gets the exception
         self._files: dict[str, _Contents] = {}
         self._directories = {"/"}
         self._soon: deque[Callable[[], None]] = deque()

@@ -19,7 +19,7 @@ Threading: every method may be called from any thread. Paths are str, separated 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Protocol, TypeVar
 
 T = TypeVar("T")
@@ -333,6 +333,15 @@ class Env(Protocol):
 
     def start(self, name: str, work: Callable[[], None]) -> Task:
         """Run `work` in the background. A simulated env may run it later, or never."""
+        ...
+
+    @property
+    def failed_threads(self) -> Mapping[str, str]:
+        """The work of start() and later() that an exception has ended: that exception, by name.
+
+        The env of a lock has a record of its own. So a store, and a server on it, start all their
+        threads through the store's env, and report this as a failure.
+        """
         ...
 
     def later(self, seconds: float, name: str, work: Callable[[], None]) -> Timer:

@@ -35,6 +35,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram import compiled
@@ -235,12 +236,13 @@ class PosixEnv:
     directories: a path at or below one of these is resolved from that directory's descriptor.
     """
 
-    __slots__ = ("_directories",)
+    __slots__ = ("_directories", "failed_threads")
 
     _rest_at = 0.0  # when a background thread of this process makes the next long pause
 
     def __init__(self, directories: tuple[_Directory, ...] = ()) -> None:
         self._directories = directories
+        self.failed_threads: dict[str, str] = {}
 
     # -- files ---------------------------------------------------------------------------------
 
@@ -417,10 +419,18 @@ class PosixEnv:
     # -- background work -------------------------------------------------------------------------
 
     def start(self, name: str, work: Callable[[], None]) -> Task:
-        return _start(name, work)
+        return _start(name, partial(self._run, name, work))
 
     def later(self, seconds: float, name: str, work: Callable[[], None]) -> Timer:
-        return _Timer(seconds, name, work)
+        return _Timer(seconds, name, partial(self._run, name, work))
+
+    def _run(self, name: str, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except BaseException as error:
+            # A new dict, because another thread may be iterating over the old one.
+            self.failed_threads = {**self.failed_threads, name: repr(error)}
+            raise  # for threading.excepthook, which prints the traceback
 
     if TYPE_CHECKING:
 

@@ -9,6 +9,8 @@ Threading: as the wrapped object.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from marram.foundation.env.api import Env, File, MappedRange
 
 
@@ -109,3 +111,8 @@ class EnvWrapper:
         self.pause = env.pause
         self.wait = env.wait
         self.spawn = env.spawn
+
+    @property
+    def failed_threads(self) -> Mapping[str, str]:
+        """See Env."""
+        return self._env.failed_threads
