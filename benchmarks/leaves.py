@@ -15,9 +15,8 @@ import gc
 import json
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from fnmatch import fnmatch
-from itertools import chain
 from random import Random
 from typing import NamedTuple
 
@@ -27,10 +26,11 @@ from marram.foundation.coding import batch
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
 from marram.foundation.protocol.resp import RequestParser, encode
-from marram.storage.engines.lsm.merge import Retention, compact, merge_versions
+from marram.storage.engines.lsm.chain import Chain, Part
+from marram.storage.engines.lsm.merge import Retention, compact
 from marram.storage.engines.lsm.order import KeyOrder
 from marram.storage.engines.memory.space import Space
-from marram.storage.engines.sstable.block import DataBlock, VersionRow, encode_rows
+from marram.storage.engines.sstable.block import DataBlock, encode_rows
 from marram.storage.engines.sstable.filter import Filter, FilterBuilder, probe_of
 from marram.storage.log.format import LogHeader
 from marram.storage.log.reader import LogReader
@@ -211,25 +211,24 @@ def bloom_probe() -> Callable[[], object]:
     return lambda: [ask(probe_of(0, key)) for key in absent]
 
 
-def sources(count: int) -> list[list[list[VersionRow]]]:
-    """Rows of `count` tables whose keys interleave, in lists as blocks give them."""
+def sources(count: int) -> list[list[Part]]:
+    """The blocks of `count` tables whose keys interleave."""
     some = sorted(keys())
-    made: list[list[list[VersionRow]]] = []
+    made: list[list[Part]] = [[] for _ in range(count)]
     for number in range(count):
-        rows: list[VersionRow] = [(0, key, VALUE, 0, 0, number + 1) for key in some[number::count]]
-        made.append([rows[at : at + BLOCK_ROWS] for at in range(0, len(rows), BLOCK_ROWS)])
+        own = some[number::count]
+        for at in range(0, len(own), BLOCK_ROWS):
+            part = own[at : at + BLOCK_ROWS]
+            size = len(part)
+            payload = encode_rows(0, part, [VALUE] * size, None, None, [number + 1] * size)
+            made[number].append((DataBlock(b"".join(payload)), 0, size))
     return made
-
-
-def rows_of(merged: Iterator[list[VersionRow]]) -> int:
-    """How many come out."""
-    return sum(1 for _ in chain.from_iterable(merged))
 
 
 def merge_read() -> Callable[[], object]:
     """A scan over four tables."""
     tables = sources(4)
-    return lambda: rows_of(merge_versions([iter(one) for one in tables], 1))
+    return lambda: Chain([iter(one) for one in tables], False, False).show(1, COUNT)
 
 
 def merge_compact() -> Callable[[], object]:

@@ -95,11 +95,8 @@ def view(
     )
 
 
-def chunked(
-    rows: list[VersionRow], sizes: list[int], *, reverse: bool
-) -> Iterator[list[VersionRow]]:
+def chunked(rows: list[VersionRow], sizes: list[int]) -> Iterator[list[VersionRow]]:
     """A source of these rows: lists of the given sizes, over and over, of one keyspace each."""
-    rows = rows[::-1] if reverse else rows
     turn = 0
     while rows:
         size = sizes[turn % len(sizes)]

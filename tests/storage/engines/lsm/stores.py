@@ -32,6 +32,13 @@ def flush(db: DB, **values: bytes) -> None:
     db.checkpoint()
 
 
+def freeze(db: DB) -> None:
+    """Freeze the active memtable, as a flush does. The next checkpoint flushes it."""
+    store = db.store
+    with store.lock:
+        engine_of(db).begin_generation(store.checkpointer.context, 0, store.last).end()
+
+
 def listed(db: DB) -> list[str]:
     """The names of the tables of the present version."""
     levels = engine_of(db).tree.version.levels

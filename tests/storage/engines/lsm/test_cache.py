@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 from marram.errors import Closed, Corruption, InvalidArgument
 from marram.foundation.coding.entry import Entry
 from marram.storage.engines.lsm.cache import BlockCache, RowCache, TableCache
-from marram.storage.engines.sstable.block import DataBlock, Row, encode_rows, stored_key
+from marram.storage.engines.sstable.block import DataBlock, Row, VersionRow, encode_rows, stored_key
 from marram.storage.engines.sstable.format import FileId
-from marram.storage.engines.sstable.reader import Table, block_id, table_of
+from marram.storage.engines.sstable.reader import Blocks, Table, block_id, table_of
 from tests.depth import deep
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.sstable.tables import STORE_ID, make_table
@@ -309,6 +309,14 @@ def test_a_key_that_was_read_is_read_again_without_the_file() -> None:
             assert [tables.get(number).get(0, row[1]) for row in ROWS] == ROWS
 
 
+def short_scan(
+    table: Table, start: bytes | None, stop: bytes | None, reverse: bool
+) -> Iterator[list[VersionRow]]:
+    blocks = Blocks(table, start, stop, reverse, 16)
+    while blocks.load():
+        yield blocks.block.versions(blocks.first, blocks.end)[:: -1 if reverse else 1]
+
+
 def test_short_scans_keep_their_first_blocks_and_long_ones_do_not() -> None:
     disk = Disk(range(1))
     blocks = BlockCache(8 * MIB)
@@ -317,14 +325,10 @@ def test_short_scans_keep_their_first_blocks_and_long_ones_do_not() -> None:
     assert sum(map(len, table.versions())) == len(ROWS)
     assert blocks.stats().entries == 0
     for reverse in (False, True):
-        first = next(table.versions(MIDDLE, short=True, reverse=reverse))
-        assert len(first) == 16
+        first = next(short_scan(table, MIDDLE, None, reverse))
         with no_reads(disk):
-            assert next(table.versions(MIDDLE, short=True, reverse=reverse)) == first
-    lists = list(map(len, table.versions(short=True)))
-    assert sum(lists) == len(ROWS)
-    assert lists[0] == 16
-    assert lists[-5:] == list(map(len, table.versions()))[-5:]  # soon whole blocks
+            assert next(short_scan(table, MIDDLE, None, reverse)) == first
+    assert sum(map(len, short_scan(table, None, None, False))) == len(ROWS)
     assert blocks.stats().entries <= 2 * 4 + 2
 
 
@@ -340,7 +344,7 @@ def test_a_short_scan_sees_what_a_long_one_does(
 
     long = [row for rows in table.versions(start, stop, reverse=reverse) for row in rows]
     for _ in range(2):  # from the file, then from where blocks are kept
-        short = table.versions(start, stop, reverse=reverse, short=True)
+        short = short_scan(table, start, stop, reverse)
         assert [row for rows in short for row in rows] == long
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import threading
 from contextlib import nullcontext
-from typing import Any
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,11 +17,9 @@ from marram.storage.engines.lsm.memtable import (
     RangeSet,
     SpaceColumns,
     Tally,
-    row_of,
-    space_rows,
 )
 from marram.storage.engines.lsm.recent import MemtableSpace
-from marram.storage.engines.sstable.block import TOMBSTONE, stored_key
+from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
 NO_LOCK = nullcontext()
@@ -148,34 +144,17 @@ def test_a_range_meets_another_where_they_share_a_key_and_it_came_later() -> Non
 # -- rows ------------------------------------------------------------------------------------------
 
 
-def test_rows_of_a_frozen_memtable_have_its_last_batch_and_tombstones() -> None:
-    memtable = Memtable(3)
-    memtable.spaces[2].put(b"a", b"1", 4, -1)
-    memtable.spaces[2].put(b"b", DELETED, 5, -1)
-    memtable.spaces[2].put(b"c", Entry(b"3", 99, 0), 6, -1)
-    memtable.last = 9
-
-    rows = [row for rows in memtable.rows(2, b"", None, NO_LOCK) for row in rows]
-
-    assert rows == [
-        (2, b"a", b"1", 0, 0, 9),
-        (2, b"b", b"", 0, TOMBSTONE, 9),
-        (2, b"c", b"3", 99, 0, 9),
-    ]
-    assert [row_of(2, b"a", b"1", 9)] == rows[:1]
-
-
-def test_rows_come_whole_and_once_over_many_slices_in_both_directions() -> None:
-    memtable = Memtable(0)
+def test_columns_come_whole_and_once_over_many_slices_in_both_directions() -> None:
+    space = MemtableSpace()
     keys = [b"%04d" % n for n in range(3 * SLICE_KEYS)]
     for key in keys:
-        memtable.spaces[0].put(key, b"", 1, -1)
+        space.put(key, b"", 1, -1)
 
-    forward = [r[1] for rows in memtable.rows(0, b"0002", b"0700", NO_LOCK) for r in rows]
-    backward = memtable.rows(0, b"0002", b"0700", NO_LOCK, reverse=True)
+    forward = SpaceColumns(space, b"0002", b"0700", None, NO_LOCK, False)
+    backward = SpaceColumns(space, b"0002", b"0700", None, NO_LOCK, True)
 
-    assert forward == keys[2:700]
-    assert [r[1] for rows in backward for r in rows] == keys[2:700][::-1]
+    assert [key for column, _ in forward for key in column] == keys[2:700]
+    assert [key for column, _ in backward for key in column[::-1]] == keys[2:700][::-1]
 
 
 def test_columns_come_whole_over_more_slices_than_a_size_can_double() -> None:
@@ -189,28 +168,22 @@ def test_columns_come_whole_over_more_slices_than_a_size_can_double() -> None:
     assert [key for column, _ in columns for key in column] == keys
 
 
-def test_the_lock_is_held_while_a_slice_is_taken_and_not_between() -> None:
-    memtable, lock, held = Memtable(0), threading.Lock(), []
-    for n in range(2 * SLICE_KEYS):
-        memtable.spaces[0].put(b"%04d" % n, b"", 1, -1)
+def test_the_lock_is_taken_for_each_slice_and_not_held_between() -> None:
+    space, events = MemtableSpace(), []
+    for n in range(SLICE_KEYS + 1):
+        space.put(b"%04d" % n, b"", 1, -1)
 
-    class Watched:
-        """Stands before the space, whose class cannot be changed where it is compiled."""
+    class Lock:
+        def __enter__(self) -> None:
+            events.append("taken")
 
-        def __init__(self, space: MemtableSpace) -> None:
-            self._space = space
+        def __exit__(self, *_: object) -> None:
+            events.append("released")
 
-        def __getattr__(self, name: str) -> Any:
-            if name == "map":
-                held.append(lock.locked())
-            return getattr(self._space, name)
+    for _ in SpaceColumns(space, b"", None, None, Lock(), False):
+        events.append("slice")
 
-    memtable.spaces[0] = Watched(memtable.spaces[0])
-    for _ in memtable.rows(0, b"", None, lock):
-        assert not lock.locked()
-
-    assert held
-    assert all(held)
+    assert events == ["taken", "released", "slice"] * 2
 
 
 def test_a_short_scan_looks_at_few_keys_first() -> None:
@@ -218,20 +191,9 @@ def test_a_short_scan_looks_at_few_keys_first() -> None:
     for n in range(100):
         space.put(b"%04d" % n, b"", 1, -1)
 
-    slices = space_rows(space, 0, b"", None, None, 1, NO_LOCK, first=3)
+    slices = SpaceColumns(space, b"", None, None, NO_LOCK, False, 3)
 
-    assert [len(rows) for rows in slices] == [3, 97]
-
-
-def test_rows_at_a_position_are_those_of_then() -> None:
-    space = MemtableSpace()
-    space.put(b"a", b"old", 1, -1)
-    space.put(b"a", b"new", 5, 4)
-    space.put(b"b", b"new", 5, 4)
-
-    rows = [row for rows in space_rows(space, 0, b"", None, 4, 77, NO_LOCK) for row in rows]
-
-    assert rows == [(0, b"a", b"old", 0, 0, 77)]
+    assert [len(keys) for keys, _ in slices] == [3, 8, 16, 32, 41]
 
 
 # -- tallies ---------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""A reader of merged sources sees the newest; a compaction changes what nobody can see."""
+"""A compaction keeps the newest row of each key, and changes nothing that a reader can see."""
 
 from __future__ import annotations
 
@@ -10,18 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.errors import InvalidArgument
-from marram.storage.engines.lsm.chain import Part
-from marram.storage.engines.lsm.coverage import Coverage
-from marram.storage.engines.lsm.merge import (
-    Retention,
-    by_chain,
-    by_lists,
-    compact,
-    kept_ranges,
-    merge_versions,
-)
+from marram.storage.engines.lsm.chain import Chain, Part
+from marram.storage.engines.lsm.merge import Retention, compact, kept_ranges
 from marram.storage.engines.lsm.version import stop_after
-from marram.storage.engines.lsm.window import RowWindow
+from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import (
     TOMBSTONE,
     DataBlock,
@@ -40,7 +32,6 @@ from tests.storage.engines.lsm.histories import (
     in_order,
     view,
 )
-from tests.storage.engines.sstable.tables import make_table, open_table
 
 EXAMPLES = deep(150)
 """How many random histories each property is tried on; more on request."""
@@ -56,15 +47,15 @@ def gone(key: bytes, sequence: int, *, keyspace: int = 0) -> VersionRow:
     return (keyspace, key, b"", 0, TOMBSTONE, sequence)
 
 
-def flat(parts: Iterable[list[VersionRow] | RowWindow]) -> list[VersionRow]:
-    found = [part if isinstance(part, list) else part.versions() for part in parts]
+def flat(parts: Iterable[RowWindow | CopiedWindow]) -> list[VersionRow]:
+    found = [part.versions() for part in parts]
     assert all(found), "none is empty"
     return list(chain.from_iterable(found))
 
 
 def stretches(rows: list[VersionRow], sizes: list[int]) -> Iterator[Part]:
     """A source of these rows: blocks, whose first and last row do not belong to it."""
-    for part in chunked(rows, sizes, reverse=False):
+    for part in chunked(rows, sizes):
         keyspace = part[0][0]
         around = [(keyspace, b"", b"x", 0, 0, 99), *part, (keyspace, b"\xff" * 9, b"x", 0, 0, 99)]
         payload = encode_rows(keyspace, *list(zip(*around, strict=True))[1:])
@@ -75,23 +66,17 @@ def stretches(rows: list[VersionRow], sizes: list[int]) -> Iterator[Part]:
 
 
 @settings(max_examples=EXAMPLES)
-@given(histories(), sizes, st.booleans())
-def test_the_newest_row_of_each_key_counts_however_they_are_merged(
-    history: History, sizes: list[int], in_blocks: bool
-) -> None:
+@given(histories(), sizes)
+def test_the_newest_row_of_each_key_counts(history: History, sizes: list[int]) -> None:
     newest: dict[bytes, VersionRow] = {}
     for found in chain(*reversed(history.sources)):
         newest[stored_key(*found[:2])] = found
-    lists = [chunked(rows, sizes, reverse=False) for rows in history.sources]
-    parts: list[Iterator[Part]] = [
-        stretches(rows, sizes) if in_blocks else chunked(rows, sizes, reverse=False)
-        for rows in history.sources
-    ]
+    merged = Chain([stretches(rows, sizes) for rows in history.sources], False, True)
 
-    by_list, chained = list(by_lists(lists)), list(by_chain(parts))
+    windows = list(iter(lambda: merged.window(512), None))
 
-    assert flat(by_list) == flat(chained) == in_order(newest.values())
-    for window in (*by_list, *chained):
+    assert flat(windows) == in_order(newest.values())
+    for window in windows:
         rows = window.versions()
         assert {row[0] for row in rows} == {window.keyspace}
         assert [window.key(at) for at in range(len(window))] == [row[1] for row in rows]
@@ -100,82 +85,11 @@ def test_the_newest_row_of_each_key_counts_however_they_are_merged(
             assert window.outlasts(now_ms) == lasting
 
 
-# -- reading -------------------------------------------------------------------------------------
-
-
-@settings(max_examples=EXAMPLES)
-@given(histories(), sizes, st.sampled_from([1, 60, 100]), st.booleans())
-def test_a_reader_sees_the_newest_of_each_key(
-    history: History, sizes: list[int], now_ms: int, reverse: bool
-) -> None:
-    sources = [chunked(rows, sizes, reverse=reverse) for rows in history.sources]
-    coverage = Coverage(history.ranges)
-
-    seen = flat(merge_versions(sources, now_ms, coverage=coverage, reverse=reverse))
-
-    expected = view(chain(*history.sources), history.ranges, now_ms)
-    assert seen == (expected[::-1] if reverse else expected)
-
-
-def test_a_memtable_is_a_source_above_all_tables() -> None:
-    # Its range deletion came between the writes of a and b, before those of c and d.
-    memtable = [gone(b"a", 30), row(b"c", 30), row(b"d", 30)]
-    newer, older = [row(b"b", 20), row(b"z", 20)], [row(key, 10) for key in (b"a", b"b", b"e")]
-    ranges = [RangeDeletion(0, b"b", b"f", 28), RangeDeletion(0, b"z", None, 20)]
-
-    seen = flat(
-        merge_versions(
-            [iter([memtable]), iter([newer]), iter([older])], 1, coverage=Coverage(ranges)
-        )
-    )
-
-    assert seen == [row(b"c", 30), row(b"d", 30), row(b"z", 20)]
-
-
 def test_sources_may_be_none_or_empty() -> None:
-    assert flat(merge_versions([], 1)) == []
-    assert flat(merge_versions([iter(()), iter([[row(b"a", 1)]]), iter(())], 1)) == [row(b"a", 1)]
+    sources = [iter(()), stretches([row(b"a", 1)], [1]), iter(())]
+
     assert flat(compact([], Retention())) == []
-
-
-@pytest.mark.parametrize("reverse", [False, True])
-def test_a_reader_that_stops_early_has_read_little(reverse: bool) -> None:
-    taken = 0
-
-    def source(number: int) -> Iterator[list[VersionRow]]:
-        nonlocal taken
-        rows = [row(b"%06d" % n, 1) for n in range(number, 40_000, 4)]
-        for part in chunked(rows, [10], reverse=reverse):
-            taken += len(part)
-            yield part
-
-    seen = next(merge_versions([source(number) for number in range(4)], 1, reverse=reverse))
-
-    assert seen[0][1] == (b"039999" if reverse else b"000000")
-    assert taken <= 80
-
-
-@pytest.mark.parametrize("reverse", [False, True])
-def test_tables_are_sources(reverse: bool) -> None:
-    new = [(0, b"%04d" % n, b"new", 0, 0) for n in range(0, 3000, 3)]
-    old = [(0, b"%04d" % n, b"old", 0, 0) for n in range(0, 3000, 2)]
-    tables = [
-        open_table(make_table(rows, [sequence] * len(rows), block_bytes=500)[0])
-        for rows, sequence in ((new, 9), (old, 5))
-    ]
-    bounds = stored_key(0, b"0100"), stored_key(0, b"2000")
-
-    seen = flat(
-        merge_versions(
-            [table.versions(*bounds, reverse=reverse, short=True) for table in tables],
-            1,
-            reverse=reverse,
-        )
-    )
-
-    values = {key: value for _, key, value, _, _ in old + new}
-    expected = [(k, values[k]) for k in sorted(values) if b"0100" <= k < b"2000"]
-    assert [(found[1], found[2]) for found in seen] == (expected[::-1] if reverse else expected)
+    assert flat(compact(sources, Retention())) == [row(b"a", 1)]
 
 
 # -- compaction ----------------------------------------------------------------------------------
@@ -206,7 +120,7 @@ def test_a_compaction_changes_what_no_reader_can_see(
     made: tuple[History, list[VersionRow], Retention], sizes: list[int], gone_limit: int
 ) -> None:
     history, below_rows, retention = made
-    sources = [chunked(rows, sizes, reverse=False) for rows in history.sources]
+    sources = [stretches(rows, sizes) for rows in history.sources]
 
     kept = flat(compact(sources, retention, history.ranges, [], gone_limit))
     ranges = kept_ranges(history.ranges, retention)
@@ -223,7 +137,7 @@ def test_to_m7_a_compaction_keeps_and_reports_what_the_rules_say(
     made: tuple[History, list[VersionRow], Retention], sizes: list[int], gone_limit: int | None
 ) -> None:
     history, _, retention = made
-    sources = [chunked(rows, sizes, reverse=False) for rows in history.sources]
+    sources = [stretches(rows, sizes) for rows in history.sources]
     reported: list[bytes] | None = None if gone_limit is None else []
 
     kept = flat(compact(sources, retention, history.ranges, reported, gone_limit or 1))
@@ -259,7 +173,7 @@ def test_what_cannot_be_reported_is_left_for_the_next_compaction() -> None:
     rounds = 0
     while rows:
         found: list[bytes] = []
-        rows = flat(compact([chunked(rows, [100], reverse=False)], retention, (), found, 300))
+        rows = flat(compact([stretches(rows, [100])], retention, (), found, 300))
         assert len(found) == min(300, 1000 - 300 * rounds)
         reported += found
         rounds += 1
@@ -275,7 +189,7 @@ def test_a_key_is_reported_only_where_the_newest_of_it_expired() -> None:
 
     kept = flat(
         compact(
-            [iter([new]), iter([old])],
+            [stretches(new, [9]), stretches(old, [9])],
             Retention(expired_ms=60),
             [RangeDeletion(0, b"d", b"e", 9)],
             reported,
@@ -291,7 +205,7 @@ def test_a_key_is_reported_only_where_the_newest_of_it_expired() -> None:
 def test_at_the_bottom_nothing_but_the_newest_values_is_left(
     history: History, sizes: list[int]
 ) -> None:
-    sources = [chunked(rows, sizes, reverse=False) for rows in history.sources]
+    sources = [stretches(rows, sizes) for rows in history.sources]
     retention = Retention(below=())
 
     kept = flat(compact(sources, retention, history.ranges))
@@ -338,18 +252,18 @@ def test_of_range_deletions_the_newest_is_left() -> None:
 
 
 def test_an_expired_row_hides_what_is_below_it() -> None:
-    source = [[row(b"a", 9, deadline_ms=50), row(b"b", 9, deadline_ms=51)]]
+    source = [row(b"a", 9, deadline_ms=50), row(b"b", 9, deadline_ms=51)]
 
-    kept = flat(compact([iter(source)], Retention(expired_ms=50)))
+    kept = flat(compact([stretches(source, [9])], Retention(expired_ms=50)))
 
     assert kept == [gone(b"a", 9), row(b"b", 9, deadline_ms=51)]
 
 
 def test_tombstones_are_dropped_only_beside_what_is_below() -> None:
-    source = [[gone(b"%d" % n, 9) for n in range(9)]]
+    source = [gone(b"%d" % n, 9) for n in range(9)]
     below = ((b"\x00" + b"2", b"\x00" + b"4"), (b"\x00" + b"7", b"\x00" + b"77"))
 
-    kept = flat(compact([iter(source)], Retention(below=below)))
+    kept = flat(compact([stretches(source, [9])], Retention(below=below)))
 
     assert [found[1] for found in kept] == [b"2", b"3", b"7"]
 
@@ -363,20 +277,9 @@ def test_a_range_deletion_hides_from_its_start_to_before_its_stop() -> None:
     left = [b"a", b"c", b"c\x00"]
 
     for source, expected in ((rows, left), (newer, keys), (same, keys)):
-        seen = flat(merge_versions([iter([source])], 1, coverage=Coverage(ranges)))
-        kept = flat(compact([iter([source])], Retention(), ranges))
+        kept = flat(compact([stretches(source, [9])], Retention(), ranges))
 
-        assert [found[1] for found in seen] == [found[1] for found in kept] == expected
-
-
-def test_the_lists_of_a_long_scan_grow() -> None:
-    rows = [row(b"%05d" % n, 1) for n in range(10_000)]
-    sources = [chunked(rows[turn::2], [5], reverse=False) for turn in (0, 1)]
-
-    lists = list(merge_versions(sources, 1))
-
-    assert len(lists[0]) < 20
-    assert len(lists) < 10_000 / 200
+        assert [found[1] for found in kept] == expected
 
 
 def test_lists_are_neither_long_nor_of_two_keyspaces() -> None:
@@ -384,13 +287,13 @@ def test_lists_are_neither_long_nor_of_two_keyspaces() -> None:
 
     lists = list(
         compact(
-            [chunked(rows[turn::2], [size], reverse=False) for turn, size in ((0, 100), (1, 90))],
+            [stretches(rows[turn::2], [size]) for turn, size in ((0, 100), (1, 90))],
             Retention(),
         )
     )
 
     assert {len({found[0] for found in part.versions()}) for part in lists} == {1}
-    assert max(map(len, lists)) < 1000
+    assert max(map(len, lists)) <= 4096  # what one FrozenRowsBuilder copies
     assert len(lists) < len(rows) / 100
 
 

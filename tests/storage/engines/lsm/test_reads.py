@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from itertools import chain
 from pathlib import Path
 from threading import current_thread, main_thread
 from typing import Any
@@ -15,15 +14,13 @@ import marram
 from marram.api.embedded.db import DB
 from marram.compiled import state
 from marram.errors import InvalidType
-from marram.foundation.coding.batch import Batch, put
-from marram.storage.engines.lsm.chain import Part
+from marram.foundation.coding.batch import Batch, delete_range, put
 from marram.storage.engines.lsm.engine import LsmEngine
-from marram.storage.engines.lsm.overlay import by_columns, by_rows
-from marram.storage.engines.lsm.pin import bounds
-from marram.storage.engines.lsm.tables import RunRows, Tables
+from marram.storage.engines.lsm.tables import Tables
 from marram.storage.engines.lsm.version import VersionEdit
 from marram.storage.engines.sstable.writer import TableOptions
 from tests.simulated.disk import MemoryEnv
+from tests.storage.engines.lsm.stores import freeze
 
 KEYS = [b"%04d" % n for n in range(3000)]
 
@@ -95,39 +92,44 @@ def test_a_scan_opens_tables_on_no_thread_that_runs_signal_handlers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     threads = []
-    get = Tables.ranges
+    get = Tables.parts
 
-    def ranges(*args: Any) -> Any:
+    def parts(*args: Any) -> Any:
         threads.append(current_thread())
         return get(*args)
 
     with marram.open(tmp_path / "db", engine="lsm", durability="none") as db:
         fill(db, ranges=True)
-        monkeypatch.setattr(Tables, "ranges", ranges)
+        monkeypatch.setattr(Tables, "parts", parts)
         assert list(db.scan(limit=5))
     assert threads
     assert main_thread() not in threads
 
 
-@pytest.mark.parametrize("reverse", [False, True])
-@pytest.mark.parametrize("wanted", [0, 5, 300])
-def test_runs_are_the_same_by_rows_as_by_columns(db: DB, reverse: bool, wanted: int) -> None:
-    fill(db, ranges=False)
-    tables, version = tables_of(db), db.store.engine.tree.version  # type: ignore[attr-defined]
-    for start, stop in [(b"", None), (b"0100", b"2000"), (b"2999", b"3"), (b"4", None)]:
-        low, high = bounds(0, start, stop)
-        runs = [run for run, _ in version.runs(low, high)]
-        rows: list[Iterator[Part]]
-        if state() == "compiled":
-            rows = tables.parts(version, low, high, reverse=reverse, first=wanted)
-        else:
-            rows = [RunRows(tables._cache, version, r, low, high, reverse, wanted) for r in runs]
-        columns = [tables._columns(version, run, low, high, reverse, wanted) for run in runs]
+def test_a_range_deletion_hides_only_what_is_older_wherever_it_is(db: DB) -> None:
+    chosen = random.Random(9)
+    keys, model = KEYS[:200], dict[bytes, bytes]()
+    for step in range(8):
+        for _ in range(3):
+            written = dict.fromkeys(chosen.sample(keys, 40), b"%d" % step)
+            start = chosen.randrange(170)
+            stop = start + chosen.randrange(1, 30)
+            db.put_many(written)
+            db.store.write(Batch(None, [delete_range(0, keys[start], keys[stop])]))
+            model = {k: v for k, v in (model | written).items() if k not in keys[start:stop]}
+        if step == 1:
+            db.compact()
+        elif step < 5:
+            db.checkpoint()
+        elif step < 7:
+            freeze(db)
+        rows = sorted(model.items())
+        part = [row for row in rows if b"0050" <= row[0] < b"0150"]
 
-        found = list(chain.from_iterable(by_rows(rows, 1, reverse, 100)))
-
-        assert found == list(chain.from_iterable(by_columns(columns, 1, reverse)))
-        assert found or start > b"2"
+        assert list(db.scan()) == rows
+        assert list(db.scan(reverse=True)) == rows[::-1]
+        assert list(db.scan(start=b"0050", stop=b"0150", limit=30)) == part[:30]
+        assert list(db.scan(start=b"0050", stop=b"0150", reverse=True)) == part[::-1]
 
 
 def test_a_kept_row_is_not_what_a_newer_version_says(db: DB) -> None:

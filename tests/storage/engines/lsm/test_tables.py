@@ -13,6 +13,7 @@ from marram import compiled
 from marram.errors import Corruption
 from marram.foundation.coding.batch import delete_range
 from marram.foundation.coding.entry import Entry
+from marram.storage.engines.lsm.key_ranges import NO_KEYS
 from marram.storage.engines.lsm.memtable import DELETED, stored_of
 from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
 from marram.storage.engines.lsm.version import Version, VersionEdit
@@ -69,7 +70,7 @@ def test_a_short_scan_asks_the_disk_for_the_blocks_of_all_tables_before_it_waits
     monkeypatch.setattr(_MemoryFile, "expect", expect)
 
     def scan() -> list[Any]:
-        return tables.parts(version, stored_key(0, b""), stored_key(1, b""), reverse, 10)
+        return tables.parts(version, stored_key(0, b""), stored_key(1, b""), reverse, 10, NO_KEYS)
 
     sources = scan()
     # The first one's only block is in memory: delete() looked there.
@@ -162,12 +163,12 @@ def test_a_scan_under_way_keeps_its_files() -> None:
         flush(db, **{f"{c}{n}": b"1" for c in "abcdef"})
     tables = engine_of(db).tables
     low, high = stored_key(0, b""), b"\1"
-    sources = tables.sources(engine_of(db).tree.version, low, high, reverse=False, short=False)
+    sources = tables.parts(engine_of(db).tree.version, low, high, False, 0, NO_KEYS)
 
     db.compact()
     tables.collect()
 
-    assert sum(len(rows) for source in sources for rows in source) == 18
+    assert sum(end - first for source in sources for _, first, end in source) == 18
 
 
 def test_a_file_that_is_in_a_live_version_is_not_removed_though_it_is_retired() -> None:

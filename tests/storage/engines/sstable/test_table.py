@@ -5,7 +5,7 @@ from __future__ import annotations
 import tracemalloc
 from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import chain, groupby, repeat
+from itertools import chain, groupby
 
 import pytest
 from hypothesis import given, settings
@@ -469,30 +469,6 @@ def test_a_tree_looks_up_the_newest_version_as_find_does(
 
     assert table.look_many(wanted, probes) == expected
     assert table.look_many(wanted[1::2], probes[1::2]) == expected[1::2]
-
-
-@settings(max_examples=deep(100))
-@given(histories(), st.integers(1, 2000), st.sampled_from([0, 1, 4]), st.booleans())
-def test_columns_are_the_rows_turned(
-    model: list[Version], block_bytes: int, first: int, reverse: bool
-) -> None:
-    table = build(model, block_bytes=block_bytes)
-    order = [stored(version) for version in model]
-    for start, stop in [
-        (b"\0", b"\xff" * 9),
-        (b"\1", b"\2a"),
-        *zip(order, order[5:], strict=False),
-    ]:
-        found = list(table.columns(start, stop, reverse=reverse, first=first))
-        if first and found:
-            assert len(found[0][0]) <= first
-        rows = [
-            turned
-            for keys, held, deadlines, types in (found[::-1] if reverse else found)
-            for turned in zip(keys, held, deadlines or repeat(0), types or repeat(0), strict=False)
-        ]
-        part = model[bisect_left(order, start) : bisect_left(order, stop)]
-        assert rows == [row[1:] for row, _ in part]
 
 
 def test_the_place_is_part_of_the_table() -> None:

@@ -36,10 +36,8 @@ Reading
     cache.py          the caches of blocks, rows and open tables
     kept_files.py     keeps the files of snapshots open after a hand-over
     pin.py            snapshots and range scans
-    overlay.py        the merge for a scan without range deletions
-    merge.py          the merge for other scans and for compactions: which rows survive
-    chain.py          the merging iterator that both use when compiled
-    coverage.py       finds the newest range deletion over a key
+    chain.py          the merging iterator of scans and compactions
+    key_ranges.py     the ranges of keys that a scan leaves out
 
 Writing tables
     generation.py     the steps of a flush
@@ -57,6 +55,8 @@ Choosing compactions: pure functions, without files, clock, randomness or thread
 Running compactions
     compactor.py      the background loop: pick, run, install
     compaction.py     runs one merge, from table files to table files
+    merge.py          decides which rows of a merge survive
+    coverage.py       finds the newest range deletion over a key
     worker.py         the helper process in which it runs
     idle.py           detects that the store is idle, to compact early
     read_priority.py  decides when a merge pauses for reads

@@ -13,7 +13,7 @@ cdef class SourceCursor:
     cdef object _source
     cdef bint _reverse
     cdef DataBlock _block
-    cdef list _keys, _entries, _rows
+    cdef list _keys, _entries
     cdef Py_ssize_t _row, _left
     cdef Py_ssize_t age, size
     cdef int keyspace
@@ -31,7 +31,6 @@ cdef class SourceCursor:
     @cython.locals(block=DataBlock, row=Py_ssize_t, start=Py_ssize_t, stop=Py_ssize_t)
     cdef bint copy_to(self, FrozenRowsBuilder copies) except -1
     cdef tuple version(self)
-    cdef tuple _version(self)
     @cython.locals(block=DataBlock, key=bytes, start=Py_ssize_t, stop=Py_ssize_t)
     cdef _point(self)
     @cython.locals(block=DataBlock)

@@ -1,19 +1,18 @@
-"""A merging iterator for compiled code: it compares each source's next row in place.
+"""The merging iterator: it compares each source's next row in place.
 
-The sources are given newest first. If several have a key, the first one's row wins. overlay.py uses
-a chain for scans, and merge.py for compactions.
+The sources are given newest first. If several have a key, the first one's row wins. pin.py uses a
+chain for scans, and merge.py for compactions. Objects are made only for the rows that it returns.
 
-A source yields *parts*, none of them empty, in one of three shapes:
+A source yields *parts*, none of them empty, in one of two shapes:
 
     (keys, entries)                 columns of a memtable; a deleted key has the entry DELETED
     (block, first row, end)         a stretch of a table's block, whose order was checked
-    [rows]                          VersionRows of one keyspace
 
 Keys strictly ascend within a part, and from one part to the next. A reverse source yields the later
 parts first, but each still ascends. Columns don't name their keyspace, so if any source yields
 columns, all sources must be of one keyspace.
 
-Interpreted, this is ten times slower than a merge of whole lists, and only the tests use it.
+Hot: compiled, a row of a scan takes 0.1 us from one source, and 0.2 us from four.
 
 Threading: a chain belongs to one thread.
 """
@@ -42,7 +41,7 @@ _WINDOW_BYTES = 4 * 1024 * 1024
 
 Column = tuple[list[bytes], list[Stored]]
 Stretch = tuple[DataBlock, int, int]
-Part = Column | Stretch | list[VersionRow]
+Part = Column | Stretch
 
 
 class SourceCursor:
@@ -53,8 +52,8 @@ class SourceCursor:
     """
 
     __slots__ = (
-        "_block", "_entries", "_keys", "_left", "_reverse", "_row", "_rows", "_source", "age",
-        "following", "key", "keyspace", "size",
+        "_block", "_entries", "_keys", "_left", "_reverse", "_row", "_source", "age", "following",
+        "key", "keyspace", "size",
     )  # fmt: skip
 
     key: bytes
@@ -67,11 +66,10 @@ class SourceCursor:
         self.age: int = age
         self.following: SourceCursor | None = None
         self.keyspace: int = 0
-        # One of the three shapes of a part; the others are None.
+        # One of the two shapes of a part; the other is None.
         self._block: DataBlock | None = None
         self._keys: list[bytes] | None = None
         self._entries: list[Stored] | None = None
-        self._rows: list[VersionRow] | None = None
         self._row = 0
         self._left = 0  # rows left in the part, the current one included
 
@@ -80,12 +78,8 @@ class SourceCursor:
         part = next(self._source, None)
         if part is None:
             return False
-        self._block = self._keys = self._entries = self._rows = None
-        if isinstance(part, list):
-            self._rows = part
-            self.keyspace = part[0][0]
-            low, high = 0, len(part)
-        elif len(part) == 2:
+        self._block = self._keys = self._entries = None
+        if len(part) == 2:
             self._keys, self._entries = part
             low, high = 0, len(part[0])
         else:
@@ -114,11 +108,9 @@ class SourceCursor:
             entry = (
                 block.value(self._row) if block.is_plain else stored_of(block.version(self._row))
             )
-        elif keys is not None and entries is not None:
-            key, entry = keys[self._row], entries[self._row]
         else:
-            version = self._version()
-            key, entry = version[1], stored_of(version)
+            assert keys is not None and entries is not None
+            key, entry = keys[self._row], entries[self._row]
         if type(entry) is bytes or is_visible(entry, now_ms):
             rows.append((key, entry))
 
@@ -182,12 +174,9 @@ class SourceCursor:
         )  # fmt: skip
 
     def version(self) -> VersionRow:
-        """Return the current row with all its fields."""
-        return self._version() if self._block is None else self._block.version(self._row)
-
-    def _version(self) -> VersionRow:
-        assert self._rows is not None
-        return self._rows[self._row]
+        """Return the current row of a block, with all its fields."""
+        assert self._block is not None
+        return self._block.version(self._row)
 
     def _precedes(self, row: int, other: SourceCursor) -> bool:
         """Whether a row of the block comes before another cursor's row."""
@@ -204,7 +193,8 @@ class SourceCursor:
             stop = block.key_ends[self._row]
             self.key, self.size = view(block.keys, start, stop), stop - start
         else:
-            key = self._version()[1] if self._keys is None else self._keys[self._row]
+            assert self._keys is not None
+            key = self._keys[self._row]
             self.key, self.size = view(key, 0, len(key)), len(key)
 
 
@@ -276,7 +266,7 @@ class Chain:
         return found
 
     def window(self, most: int) -> RowWindow | CopiedWindow | None:
-        """Return the next rows of one keyspace, or None at the end.
+        """Return the next rows of one keyspace, or None at the end. For sources of blocks only.
 
         It copies as many as it can, and stops at a row that is large or may not be a string. If the
         first row is such a one, it returns up to `most` rows of any kind, without copying.

@@ -32,7 +32,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
-from marram.compiled import state
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.env.api import Env, File, Task
 from marram.foundation.env.layout import table_path, tables_path
@@ -53,8 +52,6 @@ from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 STAMP = "stamp"
 """The property that holds a table's stamp: TableMeta.stamp, u64, little-endian."""
 
-# Whether merge.py is compiled. This module never is.
-_IS_COMPILED = state() == "compiled"
 # How much larger than the inputs numbers_needed() lets outputs be: compression may be off now.
 _GROWTH = 4
 # What a range deletion adds to a table beside its keys, bytes.
@@ -452,13 +449,12 @@ class _Merge:
         for meta in tables:
             table = self._open(meta)
             try:
-                parts = table.stretches() if _IS_COMPILED else table.versions()
                 read_bytes = 0
-                for part in parts:
+                for part in table.stretches():
                     if self._pace.read_bytes > read_bytes:  # many blocks come in one read
                         self._pace.step()
                         read_bytes = self._pace.read_bytes
-                    self.rows_read += part[2] - part[1] if isinstance(part, tuple) else len(part)
+                    self.rows_read += part[2] - part[1]
                     yield part
             finally:
                 table.close()

@@ -4,7 +4,7 @@ Each segment has the highest sequence number of the range deletions that cover i
 if that number is higher than its own. Segments ascend, and each lies within one keyspace. n range
 deletions make at most 2 n segments, in O(n log n). RocksDB calls this fragmenting range tombstones.
 
-Not here: their bytes (sstable/ranges.py), and leaving out the hidden rows (merge.py, tables.py).
+Not here: their bytes (sstable/ranges.py), and leaving out the hidden rows (merge.py).
 
 Threading: a Coverage does not change.
 """

@@ -83,9 +83,10 @@ from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compactor import Compactor
 from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.generation import LsmGeneration
+from marram.storage.engines.lsm.key_ranges import stored_range
 from marram.storage.engines.lsm.manifest import Listing, LoadedManifest
 from marram.storage.engines.lsm.memtable import DELETED, MAX_RANGES, Memtable, Tally, Tree
-from marram.storage.engines.lsm.pin import LsmPin, bounds, count_rows
+from marram.storage.engines.lsm.pin import LsmPin, count_rows
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.replacement import LsmReplacement
 from marram.storage.engines.lsm.sampling import live_bytes
@@ -556,7 +557,7 @@ class LsmEngine(EngineBase):
             self.compactor.compact(b"\0", None, progress)
             return
         keyspace, start, stop = where
-        self.compactor.compact(*bounds(self.spaces[keyspace].number, start, stop), progress)
+        self.compactor.compact(*stored_range(self.spaces[keyspace].number, start, stop), progress)
 
     def wait(self, timeout_s: float) -> None:
         """Wait for running compactions, for timeout_s seconds at most."""

@@ -284,13 +284,6 @@ class Memtable:
             for keys, entries in SpaceColumns(space, b"", None, None, lock, False):
                 yield keyspace, keys, entries
 
-    def rows(
-        self, keyspace: int, start: bytes, stop: bytes | None, lock: Lock, *, reverse: bool = False
-    ) -> Iterator[list[VersionRow]]:
-        """The rows of [start, stop) of a frozen memtable, in order, tombstones included."""
-        space = self.spaces[keyspace]
-        return space_rows(space, keyspace, start, stop, None, self.last, lock, reverse=reverse)
-
 
 class Tree:
     """All that there is to read, newest first. Of one key, each part is newer than the next.
@@ -377,43 +370,6 @@ class SpaceColumns:
         return None
 
 
-def space_rows(
-    space: MemtableSpace,
-    keyspace: int,
-    start: bytes,
-    stop: bytes | None,
-    position: int | None,
-    sequence: int,
-    lock: Lock,
-    *,
-    reverse: bool = False,
-    first: int = SLICE_KEYS,
-) -> Iterator[list[VersionRow]]:
-    """Yield the rows of a memtable's keyspace at a position, as a source for merge.py.
-
-    position: None for the newest. sequence: the rows' sequence number. lock: taken for each list.
-    first: how many keys to read for the first list, so that a short scan doesn't pay for more.
-    """
-    limit = first
-    while True:
-        with lock:
-            keys = space.order.chunk(start, stop, limit, reverse=reverse)
-            if position is None:
-                pairs = [(key, space.map.get(key)) for key in keys]
-            else:
-                pairs = [(key, space.get_at(key, position)) for key in keys]
-        rows = [row_of(keyspace, key, value, sequence) for key, value in pairs if value is not None]
-        if rows:
-            yield rows
-        if len(keys) < limit:
-            return
-        if reverse:
-            stop = keys[-1]
-        else:
-            start = keys[-1] + b"\0"
-        limit = SLICE_KEYS
-
-
 def stored_of(row: VersionRow) -> Stored:
     """Convert a table's row to a memtable's entry: a value, or DELETED."""
     if row[4] == TOMBSTONE:
@@ -456,11 +412,3 @@ def is_visible(entry: Stored, now_ms: int) -> bool:
     if isinstance(entry, bytes):
         return True
     return entry is not DELETED and not 0 < entry.deadline_ms <= now_ms
-
-
-def row_of(keyspace: int, key: bytes, entry: Stored, sequence: int) -> VersionRow:
-    """Convert a memtable's entry to a row for a scan. A live collection stays live."""
-    if isinstance(entry, bytes):
-        return keyspace, key, entry, 0, 0, sequence
-    value, deadline_ms, type_ = entry
-    return keyspace, key, value, deadline_ms, type_, sequence

@@ -1,18 +1,9 @@
-"""Merges sorted sources into one: the rows that a reader sees, or that a compaction keeps.
+"""Decides which rows a compaction keeps.
 
-A *source* is one table, the tables of one ordered level, or what a reader sees of one memtable. It
-yields lists as Table.versions() does: of VersionRow, not empty, of one keyspace, in table order.
-Keys ascend and never repeat; a reverse source yields exactly the opposite order. The results here
-are in the same order, in lists of some hundred rows.
-
-Sources are given newest first. So of the rows for one key, the first source's is the newest, and
-sequence numbers are not compared to find it.
-
-A reader sees the newest row of each key, unless that is a tombstone, has expired, or is hidden by a
-range deletion. A range deletion of any source hides the rows with a lower sequence number. A flush
-gives everything one number, so its range deletions hide none of its own rows. Likewise, the number
-of a memtable's rows is not below those of its range deletions, and all of these are above the
-numbers in older memtables and in tables.
+A *source* is one table, or the tables of one ordered level. Sources are given newest first, and
+chain.py merges them into the newest row of each key. A range deletion of any source hides the rows
+with a lower sequence number. A flush gives everything one number, so its range deletions hide none
+of its own rows.
 
 A compaction:
 
@@ -28,12 +19,6 @@ Deletions that are newer than Retention.kept_after always stay (rule keep-deleti
 The treatment of range deletions requires that the job takes every table that overlaps one of them:
 on its output level and, if it takes from level 0, among the older tables there.
 
-Hot: interpreted, each step takes the rows of all sources up to the lowest of their last keys, and
-sort() merges these runs, so only C code runs for each row. With four sources of 250000 rows of
-16 + 100 bytes, a row takes 0.11 us from lists in memory (heapq.merge takes 0.24), 0.45 us from
-tables, and 0.9 to 1.4 us from tables into a table with a filter. Compiled, a compaction takes the
-rows one by one from their blocks (chain.py).
-
 Not here: where the sources come from, and what is done with the rows.
 Threading: pure generators; each belongs to one thread.
 """
@@ -43,8 +28,8 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from itertools import chain, compress
-from operator import itemgetter, ne
+from itertools import compress
+from operator import itemgetter
 
 from marram.errors import InvalidArgument
 from marram.storage.engines.lsm.chain import Chain, Part
@@ -55,26 +40,13 @@ from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
-if False:  # seen by the compiler only
-    import cython
-else:
-    from marram.foundation import interpreted as cython
-
-Source = Iterator[list[VersionRow]]
-
 _KEY = itemgetter(1)
 _DEADLINE = itemgetter(3)
 _TYPE = itemgetter(4)
 _STOP = itemgetter(1)
 
-# How many rows a cursor loads from its source. With fewer, a row costs up to 20 ns more. A reader
-# may need only a few, so its first lists are shorter.
-_WINDOW_ROWS = 256
-# Compiled: how many rows go from the sources to a table before other threads may run.
+# How many rows go from the sources to a table before other threads may run.
 _CHAIN_ROWS = 512
-
-NOTHING = Coverage()
-"""No range deletions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,25 +80,6 @@ class Retention:
         return at < len(self.below) and (stop is None or self.below[at][0] < stop)
 
 
-def merge_versions(
-    sources: Iterable[Source],
-    now_ms: int,
-    *,
-    coverage: Coverage = NOTHING,
-    reverse: bool = False,
-) -> Iterator[list[VersionRow]]:
-    """Yield the rows of the sources that a reader sees, in lists that are not empty.
-
-    now_ms: the time by which deadlines are judged. coverage: the range deletions of all sources.
-    reverse: whether the sources are reverse ones.
-    """
-    for window in _windows(sources, reverse, 1):
-        rows = _uncovered(window, coverage)
-        seen = [row for row in rows if row[4] != TOMBSTONE and not 0 < row[3] <= now_ms]
-        if seen:
-            yield seen[::-1] if reverse else seen
-
-
 def compact(
     sources: Iterable[Iterator[Part]],
     retention: Retention,
@@ -136,7 +89,7 @@ def compact(
 ) -> Iterator[RowWindow | CopiedWindow]:
     """Yield the rows that a compaction of the sources keeps.
 
-    sources: they yield lists of rows; compiled, any of chain.py's parts except columns.
+    sources: they yield stretches of blocks (chain.py).
     ranges: the range deletions of all sources. kept_ranges() says which ones the outputs need.
     expired_keys: receives the stored keys of the expired rows as they pass, ascending; None if
         keys are not counted. A key whose newest row here is hidden by a range deletion is not
@@ -146,8 +99,8 @@ def compact(
         for a later compaction. If they were dropped unreported, they would be counted for ever.
     """
     coverage = Coverage(ranges)
-    windows = by_chain(sources) if cython.compiled else by_lists(sources)  # type: ignore[arg-type]
-    for window in windows:
+    chain = Chain(list(sources), False, True)
+    while (window := chain.window(_CHAIN_ROWS)) is not None:
         if not coverage and window.outlasts(retention.expired_ms):
             yield window
             continue
@@ -173,115 +126,6 @@ def kept_ranges(ranges: Iterable[RangeDeletion], retention: Retention) -> list[R
             stored_key(deletion.keyspace, deletion.start), stored_stop(deletion)
         )
     ]
-
-
-# -- windows --------------------------------------------------------------------------------------
-
-
-def by_chain(sources: Iterable[Iterator[Part]]) -> Iterator[RowWindow | CopiedWindow]:
-    """Yield the newest row of each key, in the way that is fast when compiled."""
-    chained = Chain(list(sources), False, True)
-    while (window := chained.window(_CHAIN_ROWS)) is not None:
-        yield window
-
-
-def by_lists(sources: Iterable[Source]) -> Iterator[RowWindow]:
-    """Like by_chain(), for lists of rows, in the way that is fast when interpreted."""
-    return map(RowWindow.of, _windows(sources, False, _WINDOW_ROWS))
-
-
-def _windows(
-    sources: Iterable[Source], reverse: bool, first_rows: int
-) -> Iterator[list[VersionRow]]:
-    """Yield the newest row of each key, one stretch of keys at a time, none of them empty.
-
-    Each list ascends, even if the stretches descend. first_rows: how many rows to load at first.
-    """
-    cursors = [_RowCursor(source, reverse) for source in sources]
-    choose = max if reverse else min
-    wanted = first_rows
-    while True:
-        cursors = [cursor for cursor in cursors if cursor.load(wanted)]
-        if not cursors:
-            return
-        keyspace = choose(cursor.keyspace for cursor in cursors)
-        active = [cursor for cursor in cursors if cursor.keyspace == keyspace]
-        # Stop at this key: beyond it, some source has rows that are not loaded yet.
-        bounds = [cursor.farthest() for cursor in active if cursor.more]
-        bound = choose(bounds) if bounds else None
-        if len(active) == 1:
-            yield active[0].take(bound)
-        else:
-            window = list(chain.from_iterable([cursor.take(bound) for cursor in active]))
-            # The sort is stable, so the rows of a key stay in the order of sources, newest first.
-            window.sort(key=_KEY)
-            keys = list(map(_KEY, window))
-            yield _compress(window, [True, *map(ne, keys[1:], keys)])
-        wanted = min(2 * wanted, _WINDOW_ROWS)
-
-
-class _RowCursor:
-    """A source's rows that are loaded but not merged yet: of one keyspace, always ascending."""
-
-    __slots__ = (
-        "_following",
-        "_reverse",
-        "_rows",
-        "_source",
-        "_start",
-        "_stop",
-        "keyspace",
-        "more",
-    )
-
-    def __init__(self, source: Source, reverse: bool) -> None:
-        self._source = source
-        self._reverse = reverse
-        self._following: list[VersionRow] | None = None  # of the next keyspace
-        self._rows: list[VersionRow] = []  # those at [_start, _stop) are left
-        self._start = self._stop = 0
-        self.keyspace = 0
-        self.more = False  # whether more rows of the keyspace may come
-
-    def load(self, wanted: int) -> bool:
-        """Load at least `wanted` rows, >= 1, or the rest of the keyspace; False at the end."""
-        while True:
-            while self.more and self._stop - self._start < wanted:
-                rows = next(self._source, None)
-                if rows is not None and rows[0][0] == self.keyspace:
-                    self._append(rows)
-                else:
-                    self._following = rows
-                    self.more = False
-            if self._start < self._stop:
-                return True
-            rows = self._following or next(self._source, None)
-            if rows is None:
-                return False
-            self._following = None
-            self.keyspace = rows[0][0]
-            self.more = True
-            self._append(rows)
-
-    def farthest(self) -> bytes:
-        """Return the loaded key that comes last in the source's order."""
-        return self._rows[self._start if self._reverse else self._stop - 1][1]
-
-    def take(self, bound: bytes | None) -> list[VersionRow]:
-        """Take the rows up to `bound`, in the order of the source; all of them for None."""
-        start, stop = self._start, self._stop
-        if bound is None:
-            self._start = stop
-        elif self._reverse:
-            start = self._stop = bisect_left(self._rows, bound, start, stop, key=_KEY)
-        else:
-            stop = self._start = bisect_right(self._rows, bound, start, stop, key=_KEY)
-        return self._rows[start:stop]
-
-    def _append(self, rows: list[VersionRow]) -> None:
-        left = self._rows[self._start : self._stop]
-        self._rows = rows[::-1] + left if self._reverse else left + rows
-        self._start, self._stop = 0, len(self._rows)
 
 
 # -- rules ----------------------------------------------------------------------------------------

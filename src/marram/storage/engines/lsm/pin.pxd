@@ -2,11 +2,11 @@
 
 cimport cython
 
+from marram.storage.engines.lsm.key_ranges cimport KeyRanges, plain_range, stored_range
 from marram.storage.engines.lsm.memtable cimport Memtable, RangeSet, SpaceColumns, Tree
 from marram.storage.engines.lsm.recent cimport MemtableSpace
 from marram.storage.engines.lsm.tables cimport Tables
 from marram.storage.engines.lsm.version cimport Version
-from marram.storage.engines.sstable.block cimport stored_key
 
 cdef Tree _RELEASED
 
@@ -23,13 +23,16 @@ cdef class LsmPin:
     @cython.locals(tree=Tree)
     cdef _get_older(self, Py_ssize_t physical, bytes key)
 
-@cython.locals(
-    low=bytes, high=bytes, first=Py_ssize_t, is_short=bint, is_plain=bint, memtable=Memtable,
-    spaces=list, space=MemtableSpace, older=MemtableSpace, ranges=RangeSet, version=Version,
-    largest=Py_ssize_t, share=Py_ssize_t, sources=list
-)
 cpdef scan_rows(
     Tables tables, Tree tree, LsmPin pin, Py_ssize_t physical, bytes start, bytes stop, now_ms,
     lock, Py_ssize_t wanted, bint reverse
 )
-cpdef tuple bounds(Py_ssize_t physical, bytes start, bytes stop)
+@cython.locals(
+    physical=Py_ssize_t, start=bytes, stop=bytes, is_short=bint, memtable=Memtable, memtables=list,
+    space=MemtableSpace, ranges=RangeSet, hidden=KeyRanges, largest=Py_ssize_t, share=Py_ssize_t,
+    sources=list
+)
+cdef list _sources(
+    Tables tables, Tree tree, LsmPin pin, bytes low, bytes high, lock, Py_ssize_t wanted,
+    bint reverse
+)

@@ -4,8 +4,8 @@ A pin holds on to the Tree of its time. Later flushes and compactions change not
 and the files of its tables stay. The price is memory and disk space for as long as it lives. The
 memtable that was active goes on changing, so there the pin reads the values as of its position.
 
-A scan gathers one sorted source for each memtable and each sorted run of tables. overlay.py merges
-them, or merge.py if range deletions are involved.
+A scan gathers one sorted source for each memtable and each sorted run of tables. Each leaves out
+what the range deletions of the newer ones hide (key_ranges.py), and chain.py merges them.
 
 Not here: lookups in tables (tables.py).
 Threading: a scan takes the lock that it is given for each slice that it reads from a memtable. A
@@ -16,45 +16,27 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
-from operator import itemgetter
+from functools import partial
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.blob import POINTER
-from marram.storage.engines.lsm.chain import Part
-from marram.storage.engines.lsm.coverage import Coverage
-from marram.storage.engines.lsm.memtable import (
-    DELETED,
-    Memtable,
-    RangeSet,
-    SpaceColumns,
-    Tree,
-    space_rows,
-)
-from marram.storage.engines.lsm.merge import NOTHING, Source, merge_versions
-from marram.storage.engines.lsm.overlay import in_lists, overlay
+from marram.storage.engines.lsm.chain import Chain, Part
+from marram.storage.engines.lsm.key_ranges import NO_KEYS, KeyRanges, plain_range, stored_range
+from marram.storage.engines.lsm.memtable import DELETED, Memtable, RangeSet, SpaceColumns, Tree
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.tables import Tables
 from marram.storage.engines.lsm.version import Version
-from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, VersionRow, stored_key
-from marram.storage.engines.sstable.ranges import RangeDeletion
 
 _NO_LOCK = contextlib.nullcontext()
 _RELEASED = Tree(Memtable(0), (), Version())  # what a released pin refers to
-
-# The sequence number for the rows of the active memtable. It has no last batch yet, and its range
-# deletions hide none of its own rows.
-_NEWEST = SEQUENCE_LIMIT - 1
 
 # A scan that asks for fewer rows at a time than this is treated as a short scan.
 _SHORT = SLICE_KEYS
 
 # The fewest keys that a short scan reads from a memtable at first.
 _SHARE_MIN = 8
-
-_DEADLINE = itemgetter(3)
-_TYPE = itemgetter(4)
 
 
 class LsmPin:
@@ -214,7 +196,7 @@ class LsmPin:
             while keys := order.chunk(at, stop, SLICE_KEYS):
                 yield from keys
                 at = keys[-1] + b"\0"
-        low, high = bounds(physical, start, stop)
+        low, high = stored_range(physical, start, stop)
         yield from self._tables.written_since(tree.version, low, high, pinned.last)
 
     def _changed_there(self, physical: int, key: bytes) -> bool:
@@ -316,42 +298,52 @@ def scan_rows(
     """
     if stop is not None and start >= stop:
         return iter(())
+    low, high = stored_range(physical, start, stop)
+    chain = Chain(_sources(tables, tree, pin, low, high, lock, wanted, reverse), reverse, False)
+    return iter(partial(chain.show, now_ms, wanted), [])
+
+
+def _sources(
+    tables: Tables, tree: Tree, pin: LsmPin | None, low: bytes, high: bytes, lock: Lock,
+    wanted: int, reverse: bool,
+) -> list[Iterator[Part]]:  # fmt: skip
+    """Return the sources of a scan of stored keys [low, high), newest first."""
+    physical = low[0]
+    start, stop = plain_range(low, high)
     position: int | None
     if pin is None:
         space, ranges, position = tree.active.spaces[physical], tree.active.ranges, None
     else:
         space, ranges, position = pin.spaces[physical], pin.ranges, pin.position
-    version = tree.version
-    low, high = bounds(physical, start, stop)
-    first = min(wanted, SLICE_KEYS)
-    is_short = wanted < _SHORT
-    spaces, largest = [space], max(1, version.rows, len(space))
-    is_plain = not ranges.deletions
+    memtables, largest = [(space, ranges)], max(1, tree.version.rows, len(space))
     for memtable in tree.frozen:
-        older = memtable.spaces[physical]
-        spaces.append(older)
-        largest = max(largest, len(older))
-        is_plain = is_plain and not memtable.ranges.deletions
-    if not is_plain or tables.ranges(version, low, high):
-        newest = space_rows(
-            space, physical, start, stop, position, _NEWEST, lock, reverse=reverse, first=first
-        )
-        merge = _merge_rows(
-            tables, tree, physical, start, stop, now_ms, lock,
-            first=newest, ranges=ranges.within(physical, start, stop), reverse=reverse,
-            short=is_short,
-        )  # fmt: skip
-        return in_lists(map(_rows, merge), wanted)
-    # A short scan reads from each memtable in proportion to the largest source, not to the sum of
-    # all sources, because they often have the same keys.
+        memtables.append((memtable.spaces[physical], memtable.ranges))
+        largest = max(largest, len(memtable.spaces[physical]))
+    is_short = wanted < _SHORT
     sources: list[Iterator[Part]] = []
-    for space in spaces:
-        share = max(_SHARE_MIN, wanted * len(space) // largest) if is_short else first
-        if space.order:
+    hidden: KeyRanges = NO_KEYS  # by the range deletions of the sources so far
+    for space, ranges in memtables:
+        # A short scan reads from each memtable in proportion to the largest source, not to the sum
+        # of all sources, because they often have the same keys.
+        share = max(_SHARE_MIN, wanted * len(space) // largest) if is_short else SLICE_KEYS
+        if hidden.bounds:
+            read = partial(_columns_within, space, lock, reverse, share)
+            sources.append(hidden.read_around(read, low, high, reverse))
+        elif space.order:
             sources.append(SpaceColumns(space, start, stop, position, lock, reverse, share))
+        if ranges.deletions:
+            hidden = hidden.with_deletions(ranges.within(physical, start, stop), low, high)
         position = None  # the frozen memtables don't change
-    sources += tables.parts(version, low, high, reverse, wanted if is_short else 0)
-    return overlay(sources, now_ms, reverse, wanted)
+    sources += tables.parts(tree.version, low, high, reverse, wanted if is_short else 0, hidden)
+    return sources
+
+
+def _columns_within(
+    space: MemtableSpace, lock: Lock, reverse: bool, first: int, low: bytes, high: bytes
+) -> SpaceColumns:
+    """Return the rows of a frozen memtable that have stored keys in [low, high)."""
+    start, stop = plain_range(low, high)
+    return SpaceColumns(space, start, stop, None, lock, reverse, first)
 
 
 def count_rows(
@@ -377,44 +369,6 @@ def count_rows(
     return keys, volatile
 
 
-def _merge_rows(
-    tables: Tables,
-    tree: Tree,
-    physical: int,
-    start: bytes,
-    stop: bytes | None,
-    now_ms: int,
-    lock: Lock,
-    *,
-    first: Source,
-    ranges: Sequence[RangeDeletion],
-    reverse: bool,
-    short: bool,
-) -> Iterator[list[VersionRow]]:
-    """Yield the visible rows of [start, stop), which is not empty, honouring range deletions.
-
-    first, ranges: the rows and range deletions of the active memtable, as the caller sees it.
-    """
-    frozen, version = tree.frozen, tree.version
-    low, high = bounds(physical, start, stop)
-    sources = [first]
-    sources += [memtable.rows(physical, start, stop, lock, reverse=reverse) for memtable in frozen]
-    sources += tables.sources(version, low, high, reverse=reverse, short=short)
-    # The rows of a frozen memtable get the number of its last batch. Its range deletions get the
-    # same, so that they hide only what is older.
-    deletions = [
-        *ranges,
-        *(
-            deletion._replace(sequence=memtable.last)
-            for memtable in frozen
-            for deletion in memtable.ranges.within(physical, start, stop)
-        ),
-        *tables.ranges(version, low, high),
-    ]
-    coverage = Coverage(deletions) if deletions else NOTHING
-    return merge_versions(sources, now_ms, coverage=coverage, reverse=reverse)
-
-
 def _with_values(
     tables: Tables, version: Version, found: Iterator[Rows], chunk: int
 ) -> Iterator[Rows]:
@@ -431,18 +385,3 @@ def _without_pointers(rows: Rows) -> Rows:
         else (key, entry)
         for key, entry in rows
     ]
-
-
-def bounds(physical: int, start: bytes, stop: bytes | None) -> tuple[bytes, bytes]:
-    """Return [start, stop) of a keyspace as stored keys."""
-    low = stored_key(physical, start)
-    return low, bytes((physical + 1,)) if stop is None else stored_key(physical, stop)
-
-
-def _rows(rows: list[VersionRow]) -> Rows:
-    """Convert the rows of a merge to the (key, entry) pairs that readers get."""
-    if any(map(_DEADLINE, rows)) or any(map(_TYPE, rows)):
-        return [
-            (row[1], Entry(row[2], row[3], row[4]) if row[3] or row[4] else row[2]) for row in rows
-        ]
-    return [(row[1], row[2]) for row in rows]

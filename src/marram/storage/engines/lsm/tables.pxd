@@ -3,6 +3,7 @@
 cimport cython
 
 from marram.storage.engines.lsm.cache cimport BlockCache, RowCache, TableCache
+from marram.storage.engines.lsm.key_ranges cimport KeyRanges
 from marram.storage.engines.lsm.version cimport Level, Version
 from marram.storage.engines.sstable.block cimport stored_key
 from marram.storage.engines.sstable.filter cimport probe_of
@@ -25,9 +26,9 @@ cdef class Tables:
     @cython.locals(found=list, run=tuple, rows=Py_ssize_t, whole=Py_ssize_t, share=Py_ssize_t,
                    rows_of_run=RunRows)
     cpdef list parts(
-        self, Version version, bytes start, bytes stop, bint reverse, Py_ssize_t first
+        self, Version version, bytes start, bytes stop, bint reverse, Py_ssize_t first,
+        KeyRanges hidden
     )
-    cpdef list ranges(self, Version version, bytes start, bytes stop)
 
 cdef class RunRows:
     cdef TableCache _cache

@@ -24,12 +24,11 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain, repeat
 from types import EllipsisType
 from weakref import WeakSet
 
 from marram.errors import Corruption
-from marram.foundation.coding.entry import Entry, Stored, entry_of
+from marram.foundation.coding.entry import Stored, entry_of
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, FileSource
 from marram.storage.engines.contract import Rows
@@ -46,18 +45,13 @@ from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.compaction import check_table
 from marram.storage.engines.lsm.coverage import clip
 from marram.storage.engines.lsm.kept_files import KeptFiles
+from marram.storage.engines.lsm.key_ranges import KeyRanges
 from marram.storage.engines.lsm.memtable import DELETED, stored_of
-from marram.storage.engines.lsm.merge import Source
 from marram.storage.engines.lsm.version import TableMeta, Version, stop_after
-from marram.storage.engines.sstable.block import TOMBSTONE, Columns, stored_key
+from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import Probe, probe_of
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Blocks, Table
-
-if False:  # seen by the compiler only
-    import cython
-else:
-    from marram.foundation import interpreted as cython
 
 # The row cache gets this fraction of the block cache's memory.
 _ROW_CACHE_SHARE = 4
@@ -459,25 +453,15 @@ class Tables:
             return True
         return table.find(row, probe_of(keyspace, key)) is not None
 
-    def sources(
-        self, version: Version, start: bytes, stop: bytes, *, reverse: bool, short: bool
-    ) -> list[Source]:
-        """Return the sources of stored keys [start, stop) for merge.py, newest first."""
-        return [
-            chain.from_iterable(
-                table.versions(start, stop, reverse=reverse, short=short)
-                for table in self._opened(version, run, reverse)
-            )
-            for run, _ in version.runs(start, stop)
-        ]
-
     def parts(
-        self, version: Version, start: bytes, stop: bytes, reverse: bool, first: int
-    ) -> list[Iterator[Part]]:
-        """Return the sources of stored keys [start, stop) for overlay.py, newest first.
+        self, version: Version, start: bytes, stop: bytes, reverse: bool, first: int,
+        hidden: KeyRanges,
+    ) -> list[Iterator[Part]]:  # fmt: skip
+        """Return the sources of stored keys [start, stop) for chain.py, newest first.
 
         first: how many rows a short scan probably needs in all; 0 for a long scan. The blocks for
         them are requested from the disk for all sources at once, so an uncached scan waits once.
+        hidden: the keys that the range deletions of the memtables hide.
         """
         runs = version.runs(start, stop)
         whole = sum([rows for _, rows in runs]) or 1
@@ -486,52 +470,29 @@ class Tables:
             share = first
             if first and len(runs) > 1:
                 share = max(_SHARE_MIN, -(-first * rows // whole))
-            if cython.compiled:
+            if hidden.bounds:
+                read = partial(self._rows_within, version, run, reverse, share)
+                found.append(hidden.read_around(read, start, stop, reverse))
+            else:
                 rows_of_run = RunRows(self._cache, version, run, start, stop, reverse, share)
                 if first and len(runs) > 1:
                     rows_of_run.expect()
                 found.append(rows_of_run)
-            else:
-                found.append(self._columns(version, run, start, stop, reverse, share))
+            if version.has_ranges:
+                for meta in run:
+                    if meta.range_deletions:
+                        hidden = hidden.with_deletions(self.get(meta).ranges, start, stop)
         return found
-
-    def ranges(self, version: Version, start: bytes, stop: bytes) -> list[RangeDeletion]:
-        """Return the range deletions of all tables that overlap stored keys [start, stop)."""
-        if not version.has_ranges:
-            return []
-        return [
-            deletion
-            for level in version.levels
-            if level.range_deletions
-            for meta in level.overlapping(start, stop)
-            if meta.range_deletions
-            for deletion in self._cache.get(meta.number).ranges
-        ]
 
     # -- private ---------------------------------------------------------------------------------
 
-    def _opened(
-        self,
-        version: Version,  # only referenced, so that the files stay (rule files-outlive-versions)
-        run: Sequence[TableMeta],
-        reverse: bool,
-    ) -> Iterator[Table]:
-        """Yield the tables of a run, opening each when it is reached."""
-        for meta in reversed(run) if reverse else run:
-            yield self._cache.get(meta.number)
-
-    def _columns(
-        self,
-        version: Version,
-        run: Sequence[TableMeta],
-        start: bytes,
-        stop: bytes,
-        reverse: bool,
-        first: int,
-    ) -> Iterator[Part]:
-        """Like RunRows, but in columns, which merge fastest when interpreted."""
-        for table in self._opened(version, run, reverse):
-            yield from map(_column, table.columns(start, stop, reverse=reverse, first=first))
+    def _rows_within(
+        self, version: Version, run: Sequence[TableMeta], reverse: bool, wanted: int,
+        start: bytes, stop: bytes,
+    ) -> RunRows:  # fmt: skip
+        """Return the rows of a run in [start, stop), which some of its tables may not overlap."""
+        tables = tuple([meta for meta in run if meta.overlaps(start, stop)])
+        return RunRows(self._cache, version, tables, start, stop, reverse, wanted)
 
     def _path(self, number: int) -> str:
         """Return the path of a table or a blob. Only tables are in _metas."""
@@ -605,22 +566,6 @@ class RunRows:
         table = self._cache.get(meta.number)
         self._blocks = blocks = Blocks(table, self._start, self._stop, self._reverse, self._wanted)
         return blocks
-
-
-def _column(columns: Columns) -> Part:
-    """Convert a table's columns to (keys, entries); a tombstone becomes DELETED."""
-    keys, values, deadlines, types = columns
-    if deadlines is None and types is None:
-        return keys, values  # type: ignore[return-value]
-    entries: list[Stored] = [
-        (DELETED if type_ == TOMBSTONE else Entry(value, deadline, type_))
-        if deadline or type_
-        else value
-        for value, deadline, type_ in zip(
-            values, deadlines or repeat(0), types or repeat(0), strict=False
-        )
-    ]
-    return keys, entries
 
 
 def _unfound(

@@ -24,7 +24,6 @@ from marram.storage.engines.sstable.block import (
     ENDS_SIZE,
     TOMBSTONE,
     CacheEntry,
-    Columns,
     DataBlock,
     Index,
     Row,
@@ -67,8 +66,6 @@ _FIRST_READ_BYTES = 64 * 1024
 _TAIL_BYTES = 64 * 1024
 # A short scan caches its first blocks, this many, because it is likely to be repeated.
 _SHORT_BLOCKS = 8
-_SHORT_ROWS = 16
-_ALL_ROWS = 2**32
 
 # Memory estimates, in bytes: a range deletion without its keys, and a Table object.
 _RANGE_MEMORY = 240
@@ -266,46 +263,17 @@ class Table(CacheEntry):
         stop: bytes | None = None,
         *,
         reverse: bool = False,
-        short: bool = False,
     ) -> Iterator[list[VersionRow]]:
         """Yield the versions with stored keys in [start, stop), in order, a list for each block.
 
         start, stop: stored keys, or None for no bound. reverse: the exact opposite order, so the
         versions of a key come oldest first. All rows of a list are of one keyspace.
-
-        short: the scan is likely to end early. The first lists are then short, of 16 rows, 64 and
-        so on, and the first blocks go through the cache.
         """
-        for block, number, first, end in self._stretches(start, stop, reverse, short):
-            rows = self._source.checked(self._index.offset(number), block.versions, first, end)
-            yield rows[::-1] if reverse else rows
-
-    def columns(
-        self, start: bytes, stop: bytes, *, reverse: bool = False, first: int = 0
-    ) -> Iterator[Columns]:
-        """Like versions(), but yield columns, and no sequence numbers.
-
-        In reverse the slices come last to first, but the rows within each one still ascend.
-        first: for a short scan, the rows of the first slice; each further one has four times as
-        many. 0 for whole blocks.
-        """
-        most = first or _ALL_ROWS
-        blocks = Blocks(self, start, stop, reverse, first)
+        blocks = Blocks(self, start, stop, reverse, 0)
         while blocks.load():
-            block, low, high = blocks.block, blocks.first, blocks.end
-            while low < high:
-                if reverse:
-                    begin, end = max(low, high - most), high
-                    high = begin
-                else:
-                    begin, end = low, min(high, low + most)
-                    low = end
-                try:
-                    found = block.columns(begin, end)
-                except ValueError as error:
-                    raise self._source.error_at(self._index.offset(blocks.number), error) from error
-                yield found
-                most = min(4 * most, _ALL_ROWS)
+            offset = self._index.offset(blocks.number)
+            rows = self._source.checked(offset, blocks.block.versions, blocks.first, blocks.end)
+            yield rows[::-1] if reverse else rows
 
     def stretches(
         self, start: bytes | None = None, stop: bytes | None = None
@@ -389,23 +357,6 @@ class Table(CacheEntry):
     def _check_open(self) -> None:
         if self._closed:
             raise Closed(f"{self._file.path} was closed")
-
-    def _stretches(
-        self, start: bytes | None, stop: bytes | None, reverse: bool, short: bool
-    ) -> Iterator[tuple[DataBlock, int, int, int]]:
-        """The rows with keys in [start, stop): (block, its place in the index, first row, end)."""
-        most = _SHORT_ROWS if short else _ALL_ROWS
-        blocks = Blocks(self, start, stop, reverse, _SHORT_ROWS if short else 0)
-        while blocks.load():
-            block, number, first, end = blocks.block, blocks.number, blocks.first, blocks.end
-            while first < end:
-                if reverse:
-                    upper, end = end, max(first, end - most)
-                    yield block, number, end, upper
-                else:
-                    lower, first = first, min(end, first + most)
-                    yield block, number, lower, first
-                most = min(4 * most, _ALL_ROWS)
 
     def _group_stop(self, first: int, end: int, read_bytes: int) -> int:
         """Return the n for which one read gets blocks [first, n): read_bytes, or one block."""

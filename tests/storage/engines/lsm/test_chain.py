@@ -1,4 +1,4 @@
-"""Sources laid over each other show what the newest of them says, either way round."""
+"""A chain shows the newest entry of each key, in both directions."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from marram.foundation.coding.entry import Entry, Stored
-from marram.storage.engines.lsm.chain import Column, Part, Stretch
-from marram.storage.engines.lsm.memtable import DELETED, SpaceColumns, row_of
-from marram.storage.engines.lsm.overlay import by_columns, by_rows, overlay
+from marram.foundation.coding.entry import Entry, Stored, entry_of
+from marram.storage.engines.contract import Rows
+from marram.storage.engines.lsm.chain import Chain, Column, Part, Stretch
+from marram.storage.engines.lsm.memtable import DELETED, SpaceColumns
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.sstable.block import DataBlock, encode_rows
 
@@ -49,29 +49,16 @@ def expected(sources: list[Said], reverse: bool) -> list[tuple[bytes, Stored]]:
     return seen[::-1] if reverse else seen
 
 
-@given(
-    st.lists(SAID, min_size=1, max_size=5),
-    st.lists(st.integers(1, 9), min_size=1, max_size=4),
-    st.booleans(),
-)
-def test_the_newest_source_is_what_is_seen(
-    sources: list[Said], sizes: list[int], reverse: bool
-) -> None:
-    for laid in (
-        overlay([columns(said, sizes, reverse) for said in sources], NOW_MS, reverse=reverse),
-        by_columns([columns(said, sizes, reverse) for said in sources], NOW_MS, reverse),
-        by_rows([columns(said, sizes, reverse) for said in sources], NOW_MS, reverse, 256),
-    ):
-        found = list(laid)
-        assert [row for rows in found for row in rows] == expected(sources, reverse)
-        assert all(found)
+def shown(sources: list[Iterator[Part]], reverse: bool, most: int) -> Iterator[Rows]:
+    chain = Chain(sources, reverse, False)
+    return iter(lambda: chain.show(NOW_MS, most), [])
 
 
 def stretches(said: Said, sizes: list[int], reverse: bool) -> Iterator[Stretch]:
     """columns(), in blocks of a table, of which the first and the last row do not belong to it."""
     parts = []
     for keys, held in columns(said, sizes, False):
-        rows = [row_of(3, key, value, 1) for key, value in zip(keys, held, strict=True)]
+        rows = [(3, key, *entry_of(value), 1) for key, value in zip(keys, held, strict=True)]
         rows = [(3, b"", b"before", 0, 0, 1), *rows, (3, b"\xff" * 3, b"after", 0, 0, 1)]
         payload = encode_rows(3, *list(zip(*rows, strict=True))[1:])
         parts.append((DataBlock(b"".join(payload)), 1, len(rows) - 1))
@@ -92,14 +79,25 @@ def test_blocks_and_columns_are_laid_over_each_other(
         for said, is_table in sources
     ]
 
-    found = list(by_rows(parts, NOW_MS, reverse, most))
+    found = list(shown(parts, reverse, most))
 
     assert [row for rows in found for row in rows] == expected([s for s, _ in sources], reverse)
     assert all(len(rows) == most for rows in found[:-1])
 
 
 def test_no_source_has_no_rows() -> None:
-    assert list(overlay([], NOW_MS, reverse=False)) == []
+    assert list(shown([], False, 1)) == []
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_reader_that_stops_early_has_read_little(reverse: bool) -> None:
+    said: list[Said] = [{b"%04d" % n: b"" for n in range(first, 4000, 4)} for first in range(4)]
+    sources = [columns(each, [10], reverse) for each in said]
+
+    rows = next(shown(list(sources), reverse, 5))
+
+    assert rows == expected(said, reverse)[:5]
+    assert [len(list(source)) for source in sources] == [99] * 4
 
 
 @pytest.mark.parametrize("reverse", [False, True])

@@ -1,0 +1,12 @@
+# The types of key_ranges.py.
+
+cimport cython
+
+from marram.storage.engines.sstable.block cimport stored_key
+
+@cython.final
+cdef class KeyRanges:
+    cdef readonly list bounds
+
+cpdef tuple stored_range(Py_ssize_t physical, bytes start, bytes stop)
+cpdef tuple plain_range(bytes start, bytes stop)

@@ -1,0 +1,89 @@
+"""A set of stored keys, as disjoint ranges: the keys that a scan leaves out without reading them.
+
+A range deletion hides only older memtables and tables. So a scan opens each source just on the gaps
+between the range deletions of the newer sources, and needs no sequence numbers.
+
+Not here: range deletions with their sequence numbers, which compactions need (coverage.py).
+Threading: a KeyRanges does not change.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
+
+from marram.storage.engines.sstable.block import stored_key
+from marram.storage.engines.sstable.ranges import RangeDeletion
+
+T = TypeVar("T")
+
+
+class KeyRanges:
+    """Half-open ranges that neither overlap nor touch. bounds: their starts and stops, ascending.
+
+    A key is in a range if an odd number of bounds are at or below it.
+
+    >>> KeyRanges([b"b", b"d"]).with_range(b"c", b"f").with_range(b"x", b"y").bounds
+    [b'b', b'f', b'x', b'y']
+    """
+
+    __slots__ = ("bounds",)
+
+    def __init__(self, bounds: list[bytes]) -> None:
+        self.bounds: list[bytes] = bounds
+
+    def with_range(self, start: bytes, stop: bytes) -> KeyRanges:
+        """Return these ranges and [start, stop), which is not empty."""
+        bounds = list(self.bounds)
+        _set(bounds, start, stop, True)
+        return KeyRanges(bounds)
+
+    def with_deletions(
+        self, deletions: Iterable[RangeDeletion], start: bytes, stop: bytes
+    ) -> KeyRanges:
+        """Return these ranges, and those of the range deletions that overlap [start, stop)."""
+        bounds = list(self.bounds)
+        for keyspace, first, end, _ in deletions:
+            low, high = stored_range(keyspace, first, end)
+            if low < stop and start < high:
+                _set(bounds, low, high, True)
+        return KeyRanges(bounds)
+
+    def pieces(
+        self, start: bytes, stop: bytes, reverse: bool
+    ) -> Iterator[tuple[bytes, bytes, bool]]:
+        """Cut [start, stop) at the bounds; yield (start, stop, whether that is in a range)."""
+        bounds = self.bounds
+        first, last = bisect_right(bounds, start), bisect_left(bounds, stop)
+        for at in range(last, first - 1, -1) if reverse else range(first, last + 1):
+            low = start if at == first else bounds[at - 1]
+            yield low, stop if at == last else bounds[at], at % 2 == 1
+
+    def read_around(
+        self, read: Callable[[bytes, bytes], Iterator[T]], start: bytes, stop: bytes, reverse: bool
+    ) -> Iterator[T]:
+        """Yield from read(low, high) for each part of [start, stop) that is not in a range."""
+        for low, high, is_inside in self.pieces(start, stop, reverse):
+            if not is_inside:
+                yield from read(low, high)
+
+
+NO_KEYS = KeyRanges([])
+
+
+def stored_range(physical: int, start: bytes, stop: bytes | None) -> tuple[bytes, bytes]:
+    """Return [start, stop) of a keyspace as stored keys. stop: None for no bound."""
+    low = stored_key(physical, start)
+    return low, bytes((physical + 1,)) if stop is None else stored_key(physical, stop)
+
+
+def plain_range(start: bytes, stop: bytes) -> tuple[bytes, bytes | None]:
+    """The reverse of stored_range()."""
+    return start[1:], stop[1:] if stop[0] == start[0] else None
+
+
+def _set(bounds: list[bytes], start: bytes, stop: bytes, is_inside: bool) -> None:
+    """Change the bounds so that all of [start, stop) is in a range, or none of it."""
+    first, end = bisect_left(bounds, start), bisect_right(bounds, stop)
+    bounds[first:end] = [key for key, at in ((start, first), (stop, end)) if at % 2 != is_inside]
