@@ -27,6 +27,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
 from marram.foundation.protocol.resp import RequestParser, encode
 from marram.storage.engines.lsm.chain import Chain, Part
+from marram.storage.engines.lsm.emptied import TombstoneRuns
 from marram.storage.engines.lsm.merge import Retention, compact
 from marram.storage.engines.lsm.order import KeyOrder
 from marram.storage.engines.memory.space import Space
@@ -228,7 +229,7 @@ def sources(count: int) -> list[list[Part]]:
 def merge_read() -> Callable[[], object]:
     """A scan over four tables."""
     tables = sources(4)
-    return lambda: Chain([iter(one) for one in tables], False, False).show(1, COUNT)
+    return lambda: Chain(list(map(iter, tables)), False, False).show([], 1, COUNT, TombstoneRuns())
 
 
 def merge_compact() -> Callable[[], object]:

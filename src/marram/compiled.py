@@ -112,6 +112,7 @@ MODULES: Final = (
     "marram.storage.engines.lsm.blob",
     "marram.storage.engines.lsm.cache",
     "marram.storage.engines.lsm.chain",
+    "marram.storage.engines.lsm.emptied",
     "marram.storage.engines.lsm.engine",
     "marram.storage.engines.lsm.key_ranges",
     "marram.storage.engines.lsm.memtable",

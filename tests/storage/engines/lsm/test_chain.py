@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from marram.foundation.coding.entry import Entry, Stored, entry_of
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.chain import Chain, Column, Part, Stretch
+from marram.storage.engines.lsm.emptied import TombstoneRuns
 from marram.storage.engines.lsm.memtable import DELETED, SpaceColumns
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.sstable.block import DataBlock, encode_rows
@@ -51,7 +52,12 @@ def expected(sources: list[Said], reverse: bool) -> list[tuple[bytes, Stored]]:
 
 def shown(sources: list[Iterator[Part]], reverse: bool, most: int) -> Iterator[Rows]:
     chain = Chain(sources, reverse, False)
-    return iter(lambda: chain.show(NOW_MS, most), [])
+    while True:
+        rows: Rows = []
+        chain.show(rows, NOW_MS, most, TombstoneRuns())
+        if not rows:
+            return
+        yield rows
 
 
 def stretches(said: Said, sizes: list[int], reverse: bool) -> Iterator[Stretch]:

@@ -38,6 +38,7 @@ Reading
     pin.py            snapshots and range scans
     chain.py          the merging iterator of scans and compactions
     key_ranges.py     the ranges of keys that a scan leaves out
+    emptied.py        remembers where scans found only tombstones
 
 Writing tables
     generation.py     the steps of a flush

@@ -2,6 +2,7 @@
 
 cimport cython
 
+from marram.storage.engines.lsm.emptied cimport TombstoneRuns
 from marram.storage.engines.lsm.window cimport CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block cimport DataBlock
 from marram.storage.engines.sstable.frozen cimport FrozenRowsBuilder
@@ -24,9 +25,9 @@ cdef class SourceCursor:
     cdef bint load(self) except -1
     cdef bint advance(self) except -1
     @cython.locals(block=DataBlock, keys=list, entries=list)
-    cdef show(self, list rows, now_ms)
+    cdef show(self, list rows, now_ms, TombstoneRuns runs)
     @cython.locals(left=Py_ssize_t)
-    cdef bint show_rest(self, list rows, now_ms, Py_ssize_t most) except -1
+    cdef bint show_rest(self, list rows, now_ms, Py_ssize_t most, TombstoneRuns runs) except -1
     cdef bint is_plain(self) except -1
     @cython.locals(block=DataBlock, row=Py_ssize_t, start=Py_ssize_t, stop=Py_ssize_t)
     cdef bint copy_to(self, FrozenRowsBuilder copies) except -1
@@ -46,8 +47,8 @@ cdef class Chain:
 
     @cython.locals(first=SourceCursor, second=SourceCursor, ordered=int)
     cdef SourceCursor next(self)
-    @cython.locals(found=list, row=SourceCursor, following=SourceCursor, count=Py_ssize_t)
-    cpdef list show(self, now_ms, Py_ssize_t most)
+    @cython.locals(row=SourceCursor, following=SourceCursor, count=Py_ssize_t)
+    cpdef show(self, list found, now_ms, Py_ssize_t most, TombstoneRuns runs)
     @cython.locals(row=SourceCursor, keyspace=int, copies=FrozenRowsBuilder, rows=list, version=tuple, size=Py_ssize_t)
     cpdef window(self, Py_ssize_t most)
     @cython.locals(first=SourceCursor)

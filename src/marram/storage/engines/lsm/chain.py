@@ -23,7 +23,8 @@ from collections.abc import Iterator
 
 from marram.foundation.coding.entry import Stored
 from marram.storage.engines.contract import Rows
-from marram.storage.engines.lsm.memtable import is_visible, stored_of
+from marram.storage.engines.lsm.emptied import TombstoneRuns
+from marram.storage.engines.lsm.memtable import DELETED, is_visible, stored_of
 from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import DataBlock, VersionRow
 from marram.storage.engines.sstable.frozen import FrozenRowsBuilder
@@ -99,7 +100,7 @@ class SourceCursor:
         self._point()
         return True
 
-    def show(self, rows: Rows, now_ms: int) -> None:
+    def show(self, rows: Rows, now_ms: int, runs: TombstoneRuns) -> None:
         """Append the current row to `rows`, unless it is DELETED or has expired."""
         block, keys, entries = self._block, self._keys, self._entries
         entry: Stored
@@ -113,14 +114,18 @@ class SourceCursor:
             key, entry = keys[self._row], entries[self._row]
         if type(entry) is bytes or is_visible(entry, now_ms):
             rows.append((key, entry))
+        elif entry is DELETED:
+            runs.add(key, key + b"\0", 1, len(rows))
+        else:  # an expired key is still there for other scans
+            runs.end()
 
-    def show_rest(self, rows: Rows, now_ms: int, most: int) -> bool:
+    def show_rest(self, rows: Rows, now_ms: int, most: int, runs: TombstoneRuns) -> bool:
         """show() and advance() until there are `most` rows or the part ends; False at the end."""
         if self.is_plain() and not self._reverse:
             return self.show_some(rows, min(most - len(rows), self._left))
         left = self._left
         while left > 0 and len(rows) < most:
-            self.show(rows, now_ms)
+            self.show(rows, now_ms, runs)
             if not self.advance():
                 return False
             left -= 1
@@ -243,9 +248,11 @@ class Chain:
         self._is_taken = True
         return first
 
-    def show(self, now_ms: int, most: int) -> Rows:
-        """Return the next `most` rows that a reader sees; fewer at the end."""
-        found: Rows = []
+    def show(self, found: Rows, now_ms: int, most: int, runs: TombstoneRuns) -> None:
+        """Append the next rows that a reader sees, until `found` has `most`, or the sources end.
+
+        runs: gets the tombstones that are passed.
+        """
         while len(found) < most:
             row = self.next()
             if row is None:
@@ -253,17 +260,16 @@ class Chain:
             following = row.following
             if following is None:
                 self._is_taken = False
-                if not row.show_rest(found, now_ms, most):
+                if not row.show_rest(found, now_ms, most, runs):
                     self._first = None
                 continue
             count = 1 if self._several else row.lead(following, most - len(found))
             if count == 1:
-                row.show(found, now_ms)
+                row.show(found, now_ms, runs)
                 continue
             self._is_taken = False
             if not row.show_some(found, count):
                 self._first = following
-        return found
 
     def window(self, most: int) -> RowWindow | CopiedWindow | None:
         """Return the next rows of one keyspace, or None at the end. For sources of blocks only.

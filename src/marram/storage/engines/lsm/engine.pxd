@@ -3,6 +3,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
+from marram.storage.engines.lsm.emptied cimport limited
 from marram.storage.engines.lsm.memtable cimport Memtable, Tally, Tree
 from marram.storage.engines.lsm.pin cimport LsmPin
 from marram.storage.engines.lsm.space cimport LsmSpace

@@ -82,6 +82,7 @@ from marram.storage.engines.lsm import census, counts, manifest
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compactor import Compactor
 from marram.storage.engines.lsm.editor import TreeEditor
+from marram.storage.engines.lsm.emptied import limited
 from marram.storage.engines.lsm.generation import LsmGeneration
 from marram.storage.engines.lsm.key_ranges import stored_range
 from marram.storage.engines.lsm.manifest import Listing, LoadedManifest
@@ -486,7 +487,7 @@ class LsmEngine(EngineBase):
             if active.pins:
                 self._pinned.append((position, active.pins))
             frozen = (active, *frozen)
-            self.tree = Tree(Memtable(position), frozen, version)
+            self.tree = Tree(Memtable(position, active.emptied), frozen, version)
         asked, self.count_asked = self.count_asked, False
         spaces = tuple(space.number for space in self.spaces)
         return LsmGeneration(self, context, number, position, frozen, spaces, asked)
@@ -651,6 +652,8 @@ class LsmEngine(EngineBase):
         memtable = self.tree.active
         space: MemtableSpace = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
+        if memtable.emptied.bounds and entry is not DELETED:
+            memtable.emptied = limited(memtable.emptied.without(physical, key))
         tally.note(key, space.put(key, entry, sequence, memtable.pins.newest), entry)
         if self.hashes or type(entry) is Entry:
             self.expect_fields(physical, key, entry)
@@ -686,6 +689,9 @@ class LsmEngine(EngineBase):
         memtable = self.tree.active
         space: MemtableSpace = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
+        if memtable.emptied.bounds:
+            for key in keys:
+                memtable.emptied = limited(memtable.emptied.without(physical, key))
         before = space.put_many(keys, values, sequence, memtable.pins.newest)
         for at in range(len(keys)):
             entry = values[at]

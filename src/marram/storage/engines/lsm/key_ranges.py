@@ -1,7 +1,8 @@
 """A set of stored keys, as disjoint ranges: the keys that a scan leaves out without reading them.
 
 A range deletion hides only older memtables and tables. So a scan opens each source just on the gaps
-between the range deletions of the newer sources, and needs no sequence numbers.
+between the range deletions of the newer sources, and needs no sequence numbers. All sources
+leave out the ranges that are known to have no keys (emptied.py).
 
 Not here: range deletions with their sequence numbers, which compactions need (coverage.py).
 Threading: a KeyRanges does not change.
@@ -48,6 +49,15 @@ class KeyRanges:
             low, high = stored_range(keyspace, first, end)
             if low < stop and start < high:
                 _set(bounds, low, high, True)
+        return KeyRanges(bounds)
+
+    def without(self, physical: int, key: bytes) -> KeyRanges:
+        """Return these ranges without one key of a keyspace."""
+        wanted = stored_key(physical, key)
+        if bisect_right(self.bounds, wanted) % 2 == 0:
+            return self
+        bounds = list(self.bounds)
+        _set(bounds, wanted, wanted + b"\0", False)
         return KeyRanges(bounds)
 
     def pieces(

@@ -2,6 +2,7 @@
 
 cimport cython
 
+from marram.storage.engines.lsm.key_ranges cimport KeyRanges
 from marram.storage.engines.lsm.recent cimport MemtableSpace
 from marram.storage.engines.lsm.version cimport Version
 from marram.storage.engines.memory.pins cimport Pins
@@ -28,6 +29,7 @@ cdef class Memtable:
     cdef readonly Pins pins
     cdef public list spaces, tallies
     cdef public RangeSet ranges
+    cdef public KeyRanges emptied
 
     cpdef get(self, Py_ssize_t keyspace, bytes key)
     cpdef shared_until(self)

@@ -27,6 +27,7 @@ from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import NEVER_MS, Entry, Pause, Stored, deadline_of, flat_values
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.coverage import Coverage
+from marram.storage.engines.lsm.key_ranges import NO_KEYS, KeyRanges
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.version import Version
 from marram.storage.engines.lsm.window import RowWindow
@@ -218,14 +219,16 @@ class Memtable:
     base_sequence: the last batch before it. last: its last batch, once it is frozen.
     needed_until_ms: the earliest deadline of the older rows that its changes depend on.
     carried_bytes: the size of the largest collection that it took over from older data.
+    emptied: ranges in which neither it nor the older data has a key (emptied.py).
     """
 
     __slots__ = (
-        "base_sequence", "carried_bytes", "last", "needed_until_ms", "pins", "ranges", "spaces",
-        "tallies",
+        "base_sequence", "carried_bytes", "emptied", "last", "needed_until_ms", "pins", "ranges",
+        "spaces", "tallies",
     )  # fmt: skip
 
-    def __init__(self, base_sequence: int) -> None:
+    def __init__(self, base_sequence: int, emptied: KeyRanges = NO_KEYS) -> None:
+        self.emptied: KeyRanges = emptied
         self.base_sequence: int = base_sequence
         self.last: int = base_sequence
         self.needed_until_ms: int = NEVER_MS

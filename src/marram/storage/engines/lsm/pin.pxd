@@ -2,6 +2,7 @@
 
 cimport cython
 
+from marram.storage.engines.lsm.emptied cimport TombstoneRuns
 from marram.storage.engines.lsm.key_ranges cimport KeyRanges, plain_range, stored_range
 from marram.storage.engines.lsm.memtable cimport Memtable, RangeSet, SpaceColumns, Tree
 from marram.storage.engines.lsm.recent cimport MemtableSpace
@@ -12,7 +13,8 @@ cdef Tree _RELEASED
 
 cdef class LsmPin:
     cdef readonly Tree _tree  # tests look whether it was let go
-    cdef RangeSet ranges
+    cdef readonly RangeSet ranges
+    cdef readonly KeyRanges emptied
     cdef Tables _tables
     cdef readonly Memtable memtable
     cdef readonly tuple numbers, spaces
@@ -23,10 +25,7 @@ cdef class LsmPin:
     @cython.locals(tree=Tree)
     cdef _get_older(self, Py_ssize_t physical, bytes key)
 
-cpdef scan_rows(
-    Tables tables, Tree tree, LsmPin pin, Py_ssize_t physical, bytes start, bytes stop, now_ms,
-    lock, Py_ssize_t wanted, bint reverse
-)
+cdef _end_run(TombstoneRuns runs, Tables tables, memtable, physical, space, lock)
 @cython.locals(
     physical=Py_ssize_t, start=bytes, stop=bytes, is_short=bint, memtable=Memtable, memtables=list,
     space=MemtableSpace, ranges=RangeSet, hidden=KeyRanges, largest=Py_ssize_t, share=Py_ssize_t,

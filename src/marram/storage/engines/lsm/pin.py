@@ -23,6 +23,7 @@ from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.blob import POINTER
 from marram.storage.engines.lsm.chain import Chain, Part
+from marram.storage.engines.lsm.emptied import LONG_RUN, TombstoneRuns, remember
 from marram.storage.engines.lsm.key_ranges import NO_KEYS, KeyRanges, plain_range, stored_range
 from marram.storage.engines.lsm.memtable import DELETED, Memtable, RangeSet, SpaceColumns, Tree
 from marram.storage.engines.lsm.recent import MemtableSpace
@@ -43,13 +44,15 @@ class LsmPin:
     """A snapshot: the state at one position; a contract.Pin. Release it with LsmEngine.release().
 
     numbers: the physical keyspace of each logical one. memtable: the one that was active.
-    spaces, ranges: that memtable's keyspaces and range deletions. incarnation: the engine's.
+    spaces, ranges, emptied: that memtable's keyspaces, range deletions and emptied ranges.
+    incarnation: the engine's.
     All of these are as they were at the position.
     """
 
     __slots__ = (
         "_tables",
         "_tree",
+        "emptied",
         "incarnation",
         "memtable",
         "numbers",
@@ -66,6 +69,7 @@ class LsmPin:
         self._tables = tables
         self._tree = tree
         self.ranges: RangeSet = active.ranges
+        self.emptied: KeyRanges = active.emptied
         self.memtable: Memtable = active
         self.spaces: tuple[MemtableSpace, ...] = tuple(active.spaces)
         self.numbers: tuple[int, ...] = numbers
@@ -297,10 +301,40 @@ def scan_rows(
     A reader that wants few rows does not pay for many.
     """
     if stop is not None and start >= stop:
-        return iter(())
-    low, high = stored_range(physical, start, stop)
-    chain = Chain(_sources(tables, tree, pin, low, high, lock, wanted, reverse), reverse, False)
-    return iter(partial(chain.show, now_ms, wanted), [])
+        return
+    memtable: Memtable = tree.active
+    space = memtable.spaces[physical] if pin is None else pin.spaces[physical]
+    emptied: KeyRanges = memtable.emptied if pin is None else pin.emptied
+    runs: TombstoneRuns = TombstoneRuns()
+    rows: Rows = []
+    for low, high, is_emptied in emptied.pieces(*stored_range(physical, start, stop), reverse):
+        if is_emptied:  # so it is joined with the tombstones beside it, or with the next such range
+            runs.add(low[1:], high[1:], LONG_RUN // 2, len(rows))
+            continue
+        sources = _sources(tables, tree, pin, low, high, lock, wanted, reverse)
+        chain: Chain = Chain(sources, reverse, False)
+        chain.show(rows, now_ms, wanted, runs)
+        while len(rows) == wanted:
+            _end_run(runs, tables, memtable, physical, space, lock)
+            yield rows
+            rows = []
+            chain.show(rows, now_ms, wanted, runs)
+    _end_run(runs, tables, memtable, physical, space, lock)
+    if rows:
+        yield rows
+
+
+def _end_run(
+    runs: TombstoneRuns, tables: Tables, memtable: Memtable, physical: int, space: MemtableSpace,
+    lock: Lock,
+) -> None:  # fmt: skip
+    """End a scan's current run of tombstones, and have the memtable remember the long ones."""
+    runs.end()
+    tables.passed_tombstones += runs.passed
+    runs.passed = 0
+    while runs.found:
+        with lock:
+            remember(memtable, physical, space, *runs.found.pop())
 
 
 def _sources(

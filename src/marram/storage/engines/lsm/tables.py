@@ -67,11 +67,14 @@ _logger = logging.getLogger("marram.lsm")
 
 
 class Tables:
-    """All tables that live versions name, and the obsolete ones that are yet to be removed."""
+    """All tables that live versions name, and the obsolete ones that are yet to be removed.
+
+    passed_tombstones: about how many tombstones scans have stepped over, also in memtables.
+    """
 
     __slots__ = (
         "_blocks", "_cache", "_directory", "_env", "_lock", "_metas", "_obsolete", "_open_blobs",
-        "_removing", "_row_cache", "_versions", "_written",
+        "_removing", "_row_cache", "_versions", "_written", "passed_tombstones",
     )  # fmt: skip
 
     def __init__(
@@ -85,6 +88,7 @@ class Tables:
         max_open_tables: int,
     ) -> None:
         """max_open_tables: the most table files to keep open; as many blobs may be open too."""
+        self.passed_tombstones: int = 0
         self._env = env
         self._directory = directory
         self._metas: dict[int, TableMeta] = {}  # of all table files that exist
