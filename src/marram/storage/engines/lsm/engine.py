@@ -654,6 +654,8 @@ class LsmEngine(EngineBase):
         tally: Tally = memtable.tallies[physical]
         if memtable.emptied.bounds and entry is not DELETED:
             memtable.emptied = limited(memtable.emptied.without(physical, key))
+        if self.tree.frozen:
+            self.tree.note_hidden(physical, key)
         tally.note(key, space.put(key, entry, sequence, memtable.pins.newest), entry)
         if self.hashes or type(entry) is Entry:
             self.expect_fields(physical, key, entry)
@@ -692,6 +694,9 @@ class LsmEngine(EngineBase):
         if memtable.emptied.bounds:
             for key in keys:
                 memtable.emptied = limited(memtable.emptied.without(physical, key))
+        if self.tree.frozen:
+            for key in set(keys):
+                self.tree.note_hidden(physical, key)
         before = space.put_many(keys, values, sequence, memtable.pins.newest)
         for at in range(len(keys)):
             entry = values[at]
@@ -705,6 +710,8 @@ class LsmEngine(EngineBase):
         memtable = self.tree.active
         space, tally = memtable.spaces[physical], memtable.tallies[physical]
         is_all = start == b"" and stop is None
+        if not is_all:
+            self.tree.note_hidden_range(physical, start, stop)
         memtable.ranges = memtable.ranges.with_range(RangeDeletion(physical, start, stop, sequence))
         if is_all:
             # Snapshots hold on to the old MemtableSpace, so clearing copies nothing.

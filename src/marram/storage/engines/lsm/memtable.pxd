@@ -12,7 +12,7 @@ cdef class RangeSet:
     cdef object _coverage
 
 cdef class Tally:
-    cdef public Py_ssize_t keys, volatile, tombstones, tombstone_bytes
+    cdef public Py_ssize_t keys, volatile, tombstones, tombstone_bytes, hidden_keys, hidden_bytes
     cdef dict _map
     cdef set _sure
     cdef public bint cleared, is_unknown
@@ -38,6 +38,9 @@ cdef class Tree:
     cdef readonly Memtable active
     cdef readonly tuple frozen
     cdef readonly Version version
+
+    @cython.locals(memtable=Memtable, tally=Tally)
+    cpdef note_hidden(self, Py_ssize_t keyspace, bytes key)
 
 cdef class SpaceColumns:
     cdef MemtableSpace _space

@@ -24,7 +24,15 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from marram.foundation.coding.batch import KEYSPACES
-from marram.foundation.coding.entry import NEVER_MS, Entry, Pause, Stored, deadline_of, flat_values
+from marram.foundation.coding.entry import (
+    NEVER_MS,
+    Entry,
+    Pause,
+    Stored,
+    deadline_of,
+    entry_of,
+    flat_values,
+)
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.coverage import Coverage
 from marram.storage.engines.lsm.key_ranges import NO_KEYS, KeyRanges
@@ -121,6 +129,8 @@ class Tally:
     cleared: the keyspace was cleared, so the older data counts for nothing.
     vague: what to add is unknown, because a range deletion hides an unknown number of older keys.
     tombstones, tombstone_bytes: how many keys of the map are DELETED, and the size of those keys.
+    hidden_keys, hidden_bytes: in a frozen memtable, how many of its values newer memtables have
+        overwritten or deleted, and their size with their keys.
 
     A key that was counted as new without a lookup in the older data is *unsure*. Usually all keys
     are, so the tally records the others, in `_sure`. A new key then costs no extra memory.
@@ -130,6 +140,8 @@ class Tally:
         "_map",
         "_sure",
         "cleared",
+        "hidden_bytes",
+        "hidden_keys",
         "is_unknown",
         "keys",
         "tombstone_bytes",
@@ -143,6 +155,8 @@ class Tally:
         self.volatile: int = 0
         self.tombstones: int = 0
         self.tombstone_bytes: int = 0
+        self.hidden_keys: int = 0
+        self.hidden_bytes: int = 0
         self.cleared: bool = cleared
         self.is_unknown: bool = False
         self._map = entries
@@ -309,6 +323,26 @@ class Tree:
     def memtables(self) -> tuple[Memtable, ...]:
         """All memtables, newest first."""
         return (self.active, *self.frozen)
+
+    def note_hidden(self, keyspace: int, key: bytes) -> None:
+        """Before the active memtable changes a key, count the frozen value that this will hide."""
+        for memtable in self.frozen:
+            entry = memtable.get(keyspace, key)
+            if entry is not None:
+                if entry is not DELETED and self.active.get(keyspace, key) is None:
+                    tally = memtable.tallies[keyspace]
+                    tally.hidden_keys += 1
+                    tally.hidden_bytes += len(key) + len(entry_of(entry).value)
+                return
+
+    def note_hidden_range(self, keyspace: int, start: bytes, stop: bytes | None) -> None:
+        """note_hidden() for all keys of [start, stop), before that range is deleted."""
+        keys: set[bytes] = set()
+        for memtable in self.frozen:
+            order = memtable.spaces[keyspace].order
+            keys.update(order.chunk(start, stop, len(order)))
+        for key in keys:
+            self.note_hidden(keyspace, key)
 
 
 class SpaceColumns:

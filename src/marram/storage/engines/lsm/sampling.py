@@ -1,8 +1,9 @@
 """What eviction needs from the lsm engine: an estimate of the live bytes, and random keys.
 
-The size of the memtables is known. For the tables, the estimate is their number of live keys
-(counts.py) times the average size of a row. So garbage that compactions have yet to remove doesn't
-count, and the result is as good as that average.
+The size of the memtables is known, and so is the part of a frozen one that newer memtables hide.
+So an eviction lowers the estimate during a flush, too. For the tables, the estimate is their number
+of live keys (counts.py) times the average size of a row. So garbage that compactions have yet to
+remove doesn't count, and the result is as good as that average.
 
 A sample picks among the rows of all memtables and tables with equal probability, and skips keys
 that are deleted. So a key that has older rows in the tables is picked more often.
@@ -41,8 +42,8 @@ def live_bytes(engine: LsmEngine) -> int:
         in_memory = 0
         for memtable in tree.memtables:
             own, tally = memtable.spaces[space.number], memtable.tallies[space.number]
-            found += own.data_bytes - tally.tombstone_bytes
-            in_memory += len(own.map) - tally.tombstones
+            found += own.data_bytes - tally.tombstone_bytes - tally.hidden_bytes
+            in_memory += len(own.map) - tally.tombstones - tally.hidden_keys
             if tally.cleared:
                 break
         else:
@@ -67,7 +68,7 @@ def weigh(engine: LsmEngine, physical: int, key: bytes) -> tuple[int, int] | Non
     entry = _entry(engine, tree, physical, key)
     if entry is None:
         return None
-    if key in tree.active.spaces[physical].map:
+    if any(key in memtable.spaces[physical].map for memtable in tree.memtables):
         return len(key) + len(entry_of(entry).value), deadline_of(entry)
     return row_bytes(tree.version), deadline_of(entry)
 
