@@ -12,6 +12,9 @@ A reader is in one of two states:
 
 A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with its session.
 
+A store with replica_log_bytes keeps that much log for all readers. One without, such as a shared
+directory's, keeps what the connected readers have not read yet.
+
 Not here: a feed's events (storage/store/feed.py), the command (server/commands/changes.py).
 Threading: the node's thread, except for the background reads of the log.
 """
@@ -36,6 +39,8 @@ if TYPE_CHECKING:
 
 _INLINE_BYTES: Final = 1 << 20
 """A feed at most this far behind the end of the log is read on the node's thread."""
+
+_HOLDER: Final = "following feeds"
 
 
 T = TypeVar("T")
@@ -112,6 +117,7 @@ class Feeds:
         self._behind: dict[_Reader, None] = {}  # with a pending reply, and reading the log
         self._following: ByPrefix[_Reader] = ByPrefix()  # with a pending reply, and caught up
         self._recent = RecentChanges(node.store)
+        self._holds = not node.store.options.replica_log_bytes
         self._numbers = count(1)
         self._work = Work(node.env, node.loop, "marram-changes")
 
@@ -141,6 +147,7 @@ class Feeds:
             if request.position is None or not self._recent.covers(request.position):
                 self._fall_behind(reader, request.position)
             self._readers[session] = reader
+            self._hold_log()
             self._node.replication.look_for_audience()
         reader.request = request
         reader.must_reply = request.wait_ms is None or self.is_stopping
@@ -160,6 +167,7 @@ class Feeds:
         if reader.feed is not None:
             self._work.do(reader.feed.close, lambda _: None)  # after any read in flight
         if not self._readers:
+            self._hold_log()
             self._recent.stop()
             self._node.replication.look_for_audience()
 
@@ -194,6 +202,7 @@ class Feeds:
     def tick(self) -> None:
         """Call every 100 ms. Ends initial copies that have exceeded the age limit of snapshots."""
         self.advanced()
+        self._hold_log()
         age_ms = 1000 * self._node.settings.snapshot_age_s
         for session, reader in list(self._readers.items()):
             is_old = self._node.now_ms - reader.began_ms > age_ms
@@ -201,6 +210,22 @@ class Feeds:
                 self.drop(session)
 
     # -- private -----------------------------------------------------------------------------------
+
+    def _hold_log(self) -> None:
+        """Keep the log for the following reader that is furthest behind. A Feed keeps its own."""
+        if not self._holds:
+            return
+        waiting = set(self._following)  # they have all their events up to the shared end
+        positions = [
+            self._recent.end if reader in waiting else reader.position
+            for reader in self._readers.values()
+            if reader.feed is None
+        ]
+        if positions:
+            after = min(position.sequence - bool(position.part) for position in positions)
+            self._node.store.history.hold(_HOLDER, after)
+        else:
+            self._node.store.history.unhold(_HOLDER)
 
     def _has_reached(self, position: FeedPosition) -> bool:
         """Whether there is no point in waiting for a position.
@@ -293,6 +318,7 @@ class Feeds:
             del self._behind[reader]
             feed, reader.feed, reader.position = reader.feed, None, position
             assert feed is not None
+            self._hold_log()
             feed.close()
             self._try_reply_following(reader)
 
@@ -320,7 +346,9 @@ class Feeds:
         """Give a reader a Feed of its own. position: None to begin with a copy of all keys."""
         self._stop_waiting(reader)
         request = reader.request
-        reader.feed = Feed(self._node.store, request.scope, position, may_copy=request.may_copy)
+        reader.feed = Feed(
+            self._node.store, request.scope, position, may_copy=request.may_copy, holds=self._holds
+        )
 
     def _answer(self, reader: _Reader, outcome: list[Event] | Exception, cursor: bytes) -> None:
         """Resolve the pending reply with a cursor and the events, or with the error."""

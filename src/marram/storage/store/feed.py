@@ -139,6 +139,8 @@ class _Cursor:
         """Generate all events, without end. Raises what Feed.read() raises."""
         pin = self._pin() if after is None else None
         try:
+            if self._holds and after is not None:  # now: a checkpoint may precede the first read
+                self._store.history.hold(self._name, after.sequence - bool(after.part))
             yield None  # for Feed's constructor
             while True:
                 if after is None:
