@@ -40,6 +40,9 @@ _GIB: Final = 1 << 30
 _SLOW_SYNC_US: Final = 20_000
 _DAY_S: Final = 24 * 3600
 _TRIES: Final = 5
+_UNFINISHED_CHECKPOINTS: Final = 3  # each leaves one more log
+_DEEP_LEVEL0: Final = 12  # three times what makes a compaction due
+_LONG_LOG_BYTES: Final = 256 << 20  # twice what makes a checkpoint due by default, on either engine
 
 Figures = dict[str, dict[str, Any]]
 """INFO's fields by section. The section "cluster" also has the reply of CLUSTER STATUS."""
@@ -121,6 +124,25 @@ def unreclaimed_log(figures: Figures) -> Finding | None:
         f"the last checkpoint failed, and the log has {size}: {error}",
         "fix the cause, then run `marram checkpoint`",
     )
+
+
+def backlog(figures: Figures) -> Finding | None:
+    """Checkpoints or compactions are far behind, which slows openings or reads."""
+    own = figures["marram"]
+    unfinished = own.get("log_number", 0) - own.get("generation", 0)
+    log_bytes, depth = own.get("log_bytes", 0), figures["lsm"].get("level0_depth", 0)
+    replayed = f"an opening replays {size_text(log_bytes)} of log"
+    if own.get("checkpoint_last_error"):  # unreclaimed_log() has the cause
+        return None
+    if unfinished >= _UNFINISHED_CHECKPOINTS:
+        problem = f"the last {unfinished} checkpoints were not finished, and {replayed}"
+        return Finding(Level.SOON, "backlog", problem, "run `marram checkpoint`")
+    if depth >= _DEEP_LEVEL0:
+        problem = f"compactions are behind: a read may have to ask {depth} tables of level 0"
+        return Finding(Level.SOON, "backlog", problem, "run `marram compact`")
+    if log_bytes > max(_LONG_LOG_BYTES, 2 * own.get("data_bytes", 0)):
+        return Finding(Level.ADVICE, "backlog", replayed, "run `marram checkpoint`")
+    return None
 
 
 def held_log(figures: Figures) -> Finding | None:
@@ -422,10 +444,10 @@ def slow_code(figures: Figures) -> Finding | None:
 
 
 CHECKS: Final[tuple[Check, ...]] = (
-    damage, failed_store, full_disk, unreclaimed_log, held_log, weak_durability, old_backup,
-    bad_archive, backup_key, exposed_data, diverged_files, leftovers, shard_of_two, lagging_replica,
-    short_memory, few_files, expiring_certificate, wrong_clock, slow_disk, swapped, small_pages,
-    slow_code,
+    damage, failed_store, full_disk, unreclaimed_log, backlog, held_log, weak_durability,
+    old_backup, bad_archive, backup_key, exposed_data, diverged_files, leftovers, shard_of_two,
+    lagging_replica, short_memory, few_files, expiring_certificate, wrong_clock, slow_disk, swapped,
+    small_pages, slow_code,
 )  # fmt: skip
 
 
@@ -438,7 +460,7 @@ _NAMES: Final = {
 
 def examine(figures: Figures) -> list[Finding]:
     """Return the server's problems and the findings of all checks, the worst and oldest first."""
-    names = ("marram", "machine", "server", "memory", "replication", "cluster", "problems")
+    names = ("marram", "machine", "server", "memory", "lsm", "replication", "cluster", "problems")
     whole = {name: figures.get(name, {}) for name in names}
     found = [
         Finding(
@@ -548,8 +570,7 @@ def _of_directory(directory: str) -> Figures:
     for name in ("swapped_bytes", "resident_bytes", "files_limit"):  # these are about this process
         machine.pop(name, None)
     own: dict[str, Any] = {"clock_ahead_ms": read_ahead(env, directory)}
-    own["data_bytes"] = os.path.getsize(layout.checkpoint_path(
-        directory, layout.read_version(env, directory)))  # fmt: skip
+    own |= _of_generation(env, directory)
     try:
         lock = DirectoryLock.acquire(env, directory, write=False)
     except Locked as error:
@@ -570,6 +591,17 @@ def _of_directory(directory: str) -> Figures:
     if ballot is not None and ballot.removed_by:
         cluster["details"] = [problem("removed", removal(ballot.removed_by), HOW_TO_REJOIN)]
     return {"marram": own, "machine": machine, "cluster": cluster}
+
+
+def _of_generation(env: Env, directory: str) -> dict[str, int]:
+    """Return the numbers and sizes of a directory's checkpoint and live logs, by INFO's names."""
+    generation = layout.read_version(env, directory)
+    logs = [n for n in layout.numbered(env.list_dir(directory))["logfile"] if n >= generation]
+    own = {"generation": generation, "log_number": max(logs, default=generation)}
+    with suppress(FileNotFoundError):  # the store is in use, or verifying it reports that
+        own["data_bytes"] = os.path.getsize(layout.checkpoint_path(directory, generation))
+        own["log_bytes"] = sum(os.path.getsize(layout.log_path(directory, n)) for n in logs)
+    return own
 
 
 def _sync_us(env: Env, directory: str) -> int:
