@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 import marram
-from tests.wear.measures import MB, rounds
+from marram.diskcache import Cache
+from tests.wear.measures import MB, on_both_engines, rounds
 
 
 @pytest.fixture(autouse=True)
@@ -30,6 +31,12 @@ def collected_bytes() -> int:
     return before - tracemalloc.get_traced_memory()[0]
 
 
+def held_bytes() -> int:
+    """The memory in use that was allocated during the test, without that of imported modules."""
+    traces = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(False, "<frozen *")])
+    return sum(trace.size for trace in traces.traces)
+
+
 def overwrite(db: marram.DB, value_bytes: int) -> None:
     """Write 4 MB, as keys of their own and as the fields of a hash."""
     count = 2 * MB // value_bytes
@@ -44,3 +51,31 @@ def test_flushed_memtables_do_not_wait_for_the_collector(tmp_path: Path, value_b
             overwrite(db, value_bytes)
             db.checkpoint()
         assert collected_bytes() < MB // 2
+
+
+@on_both_engines
+def test_a_store_frees_its_data_through_checkpoints_compactions_and_close(
+    tmp_path: Path, engine: str
+) -> None:
+    db = marram.open(tmp_path / "db", engine=engine, durability="none")
+    for work in (db.checkpoint, db.compact, db.clear, db.compact, db.sync):
+        with db.snapshot() as snapshot:
+            overwrite(db, 10_000)
+            overwrite(db, 1000)
+            assert len(list(snapshot.scan(limit=300))) <= 300
+        assert list(db.scan(limit=300))
+        work()
+        assert collected_bytes() < MB // 2
+
+    db.close()
+
+    assert collected_bytes() < MB // 2
+    assert held_bytes() < 2 * MB  # although the handle is still there
+
+
+def test_a_cache_frees_its_data_when_it_is_closed(tmp_path: Path) -> None:
+    with Cache(tmp_path, size_limit=20 * MB) as cache:
+        for number in range(rounds(1500)):
+            cache.set(number, bytes(10_000))
+        assert collected_bytes() < MB // 2
+    assert collected_bytes() < MB // 2

@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, Final, Self
 
 from marram.diskcache import importing, policy
@@ -21,10 +22,11 @@ from marram.diskcache.culling import HANDS, Culler
 from marram.diskcache.ends import Order
 from marram.diskcache.importing import ImportReport
 from marram.diskcache.items import SETTINGS, USES, Change, after, from_row, to_row
-from marram.diskcache.names import DEFAULT_SETTINGS, ENOVAL, METADATA, POLICIES
+from marram.diskcache.names import DEFAULT_SETTINGS, ENOVAL, METADATA, NO_EVICTION, POLICIES
 from marram.diskcache.old_files import old_folders
 from marram.diskcache.rows import Rows
-from marram.errors import Corruption, InvalidArgument, InvalidType, ReadOnly
+from marram.errors import Corruption, InvalidArgument, InvalidType, ReadOnly, StoreFull
+from marram.storage.store.checkpointer import LIMIT_KEY
 
 Directory = str | bytes | os.PathLike[str] | None
 
@@ -110,6 +112,7 @@ class Settings:
                 rows.commit(change, retry=True)
             elif update:
                 self._save({key: value})
+                self._save_limit(DEFAULT_SETTINGS | self._stored())
         elif key in METADATA:
             value = rows.number(counter)
         else:
@@ -173,6 +176,7 @@ class Settings:
             self._disk._policy = allowed
             rows.remove_file = self._disk.remove
             self._save(given)
+            self._save_limit(settings)
             for name, value in settings.items():
                 self._show(name, value)
             if importing.is_importing(rows):
@@ -220,6 +224,17 @@ class Settings:
             change.writes.update(dict.fromkeys([HANDS, *stale]))
         if change.writes:
             rows.commit(change, retry=True)
+
+    def _save_limit(self, settings: dict[str, Any]) -> None:
+        """Tell the store what to size its files for. During a transaction, a later open does."""
+        limit = settings["size_limit"] * settings.get("shards", 1)
+        is_limited = limit < math.inf and settings["eviction_policy"] != NO_EVICTION
+        row = b"%d" % max(1, limit) if is_limited else None
+        if self._rows.get(LIMIT_KEY) != row:
+            change = Change()
+            change.writes[LIMIT_KEY] = row
+            with suppress(ReadOnly, StoreFull):  # the cache must open all the same
+                self._rows.offer(change)
 
     def _show(self, name: str, value: Any) -> None:
         if name == "shards" or not (name.startswith("_") or hasattr(type(self), name)):

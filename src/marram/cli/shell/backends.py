@@ -40,6 +40,7 @@ from marram.server.commands.table import TABLE
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
+from marram.storage.store.catch_up import catch_up
 from marram.storage.store.store import Store
 
 CONNECT_TIMEOUT_S = 10.0
@@ -156,6 +157,7 @@ class Embedded:
         self.goodbye = "Shutting down..."
         self.on_push: Callable[[Push], None] = lambda push: None
         self._store = Store.open(path, env, Options(create=create, engine=engine))
+        catch_up(self._store)
         self._loop = _EventLoop(env)
         self._node = Node(
             self._store, Settings(busy_script_ms=100), env, self._loop, TABLE.values()

@@ -67,6 +67,9 @@ SLICE_KEYS = 256
 COUNTED_KEYS = 2048
 """How many keys a count reads between two pauses."""
 
+SMALLEST_LIMIT_BYTES = 16 * 1024 * 1024
+"""A store with a lower limit is sized for this one, because each checkpoint has a fixed cost."""
+
 CountingStep = Callable[[Lock, Callable[[], None]], None]
 """step(lock, pause): a long part of counting. It takes the store's lock briefly and often, and
 calls pause() in between, which may raise to cancel it."""
@@ -97,11 +100,12 @@ class Origin(NamedTuple):
 
 
 class EngineContext(NamedTuple):
-    """What the store gives its engine: the directory, the options, its lock and three callbacks.
+    """What the store gives its engine: the directory, the options, its lock and four callbacks.
 
     now_ms(): rows with deadlines up to this time have expired for every reader.
     written_bytes(): how much was written to the log since the store was opened; it only grows.
     flush(): start a new generation in the background, even if none is due; False if it cannot.
+    backlog_bytes(): the size of the live logs while a background checkpoint is running; else 0.
     """
 
     env: Env
@@ -111,6 +115,7 @@ class EngineContext(NamedTuple):
     now_ms: Callable[[], int]
     written_bytes: Callable[[], int]
     flush: Callable[[], bool]
+    backlog_bytes: Callable[[], int]
 
 
 class DueFields(NamedTuple):
@@ -389,6 +394,10 @@ class BackgroundWork(Protocol):
         """Retry work that failed for lack of disk space, if its retry delay has passed."""
         ...
 
+    def catch_up(self) -> None:
+        """Wait for the work that is due, as far as it is short or overdue."""
+        ...
+
     def pause(self) -> None:
         """Cancel the running work, and start no more."""
         ...
@@ -524,6 +533,13 @@ class Engine(Protocol):
         """Return the disk space that new data must leave free, so that the engine can free more."""
         ...
 
+    def size_for(self, limit_bytes: int) -> None:
+        """Size the log and the files so that they take at most three times this limit; 0 for none.
+
+        If the engine has more data than that, it sizes them for its data. Called now and then.
+        """
+        ...
+
     def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
         """Whether it is time for a new generation. log_bytes: the size of the live logs."""
         ...
@@ -587,7 +603,7 @@ class Engine(Protocol):
         ...
 
     def close(self) -> None:
-        """Stop the background work and close the files; idempotent."""
+        """Stop the background work, close the files, and break all reference cycles; idempotent."""
         ...
 
     def hand_over(self) -> None:

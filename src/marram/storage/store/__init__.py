@@ -28,6 +28,7 @@ A read, and time:
 Checkpoints and opening:
 
     checkpointer.py    when a checkpoint is made, and how writers are held back for it
+    catch_up.py        finishes the checkpoint and the compactions that are due at an opening
     generations.py     the steps from one checkpoint to the next
     log_files.py       syncing, switching and ending the current log
     retention.py       removes old logs

@@ -2,6 +2,7 @@
 
 The engine says when a checkpoint is due, from the size of the log. It then runs in a background
 thread. If the engine cannot keep up with the writes, writers are slowed down, and finally blocked.
+The engine sizes all of that by the store's limit, if there is one.
 
 A checkpoint that finds no room (contract.SPACE_ERRORS), or that a bug ends, leaves the old
 generation in use, and is tried again after a pause that doubles each time. An interrupt leaves the
@@ -13,12 +14,13 @@ Threading: any thread. One checkpoint runs at a time, with Generations.held().
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Callable
 from errno import EDQUOT, ENOSPC
-from typing import Any
+from typing import Any, Final
 
-from marram.errors import Closed, ReadOnly, StoreFull
+from marram.errors import Closed, Error, ReadOnly, StoreFull
 from marram.foundation.env.api import Env, Task
 from marram.foundation.options import Options
 from marram.storage.engines.contract import SPACE_ERRORS, Engine, EngineContext, Progress
@@ -29,6 +31,12 @@ from marram.storage.store.log_files import LogFiles
 from marram.storage.store.retention import Retention
 
 _logger = logging.getLogger("marram.store")
+
+LIMIT_KEY: Final = b"\0marram/limit"
+"""The key in keyspace 0 under which a cache that evicts by itself stores its limit, in decimal.
+
+It is a key and not an option because the limit is stored in the cache, and any process changes it.
+"""
 
 _FAR_BEHIND = 4  # times as long a log
 _LATE_WAIT_S = 0.001  # the most by which a write is slowed down before it is blocked
@@ -43,6 +51,7 @@ class Checkpointer:
     context: what the engine gets of the store.
     is_far_behind: this is a replica with much to catch up with. It lets its log grow longer between
     checkpoints: it catches up sooner so, and a quick restart is of no use to it yet.
+    max_bytes: the limit of the store; 0 for none.
     last_ms: when the last checkpoint ended, by the wall clock; 0 if there was none since opening.
     last_took_s: how long it took, in whole seconds; -1 if there was none.
     """
@@ -67,9 +76,10 @@ class Checkpointer:
         self._retention = retention
         self.context: EngineContext = EngineContext(
             env, directory, options, group_commit.lock, expiry.passed_ms, logs.written_bytes,
-            self._start_unless_failing,
+            self._start_unless_failing, self._backlog_bytes,
         )  # fmt: skip
         self.is_far_behind: bool = False
+        self.max_bytes: int = 0
         self._delete_expired: Callable[[], None] | None = None  # from open() on
         self._tasks: list[Task] = []
         self._is_started = False  # a background checkpoint was started, and has not ended
@@ -108,6 +118,7 @@ class Checkpointer:
             return False
 
     def _is_due(self) -> bool:
+        self.engine.size_for(self.max_bytes or self._stored_limit())
         self._logs.disk.watch(self._group_commit.log)
         log_bytes = self._logs.live_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
         if self._is_started or not self.engine.generation_due(log_bytes, self.context):
@@ -117,6 +128,18 @@ class Checkpointer:
             or 2 * self.engine.generation_bytes() < self._tried_bytes
             or self._env.monotonic_ns() >= self._retry_at_ns
         )
+
+    def _stored_limit(self) -> int:
+        """Return the limit under LIMIT_KEY; 0 if there is none, or it cannot be read."""
+        with contextlib.suppress(Error, OSError, ValueError):
+            found = self.engine.spaces[0].get(LIMIT_KEY)
+            if isinstance(found, bytes):
+                return max(0, int(found))
+        return 0
+
+    def _backlog_bytes(self) -> int:
+        """See EngineContext. After a failure it is 0, because waiting is unlikely to help."""
+        return self._logs.live_bytes() if self._is_started and not self._last_error else 0
 
     def start_if_due(self) -> None:
         """Start a checkpoint if one is due; else let the engine watch for a pause in the writes."""

@@ -37,8 +37,8 @@ from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.foundation.native.guard import Guard
 from marram.foundation.options import Options
+from marram.storage.engines.closed import ClosedEngine
 from marram.storage.engines.contract import Absent, Engine, Origin, Pin, Progress, Range, rows_of
-from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
 from marram.storage.store import recovery
@@ -399,6 +399,7 @@ class Store:
         """Use this memory limit and these eviction rules from now on."""
         with self.lock:
             self.eviction.follow(rules)
+            self.checkpointer.max_bytes = rules.max_bytes
             self.writer.refuse(self.read_only)
 
     def evict(self) -> bool:
@@ -585,10 +586,11 @@ class Store:
                 self._leave_note(note)
         finally:
             self.engine.close()
-            self.writer.engine = _ClosedEngine(Closed("the store is closed"))
+            self.writer.engine = ClosedEngine(Closed("the store is closed"))
             if self.writer.version_writer is not None:
                 self.writer.version_writer.close()
             self._directory_lock.release()
+            self._drop_engine()
 
     def hand_over(self) -> None:
         """Like close(), while other threads use the store, so that another process can open it.
@@ -609,7 +611,7 @@ class Store:
             engine = self.engine
             self.writer.release_dropped()
             self.group_commit.closed = Moved()
-            self.writer.engine = _ClosedEngine(Moved())
+            self.writer.engine = ClosedEngine(Moved())
             self._shared_views.clear()
             self.group_commit.wait_queue.notify_listeners()
         try:
@@ -623,16 +625,17 @@ class Store:
             finally:
                 self._directory_lock.release()
         self.history.close_tails()
-        self._drop_engine(engine)
+        self._drop_engine()
+        if engine.memory_bytes() > _QUICKLY_FREED_BYTES:
+            with contextlib.suppress(RuntimeError):  # no more threads: it is freed right here
+                self.env.later(_FREE_DELAY_S, "marram-free", [engine].clear)
 
-    def _drop_engine(self, engine: Engine) -> None:
+    def _drop_engine(self) -> None:
         """Remove all references to the engine. Snapshots keep the parts of it that they read."""
         self.recovered.engine = self.checkpointer.engine = self.generations.engine = self.engine
         self.logs.engine = self.logs.disk.engine = self.engine
         self.writer.dropped.clear()
-        if engine.memory_bytes() > _QUICKLY_FREED_BYTES:
-            with contextlib.suppress(RuntimeError):  # no more threads: it is freed right here
-                self.env.later(_FREE_DELAY_S, "marram-free", [engine].clear)
+        self._shared_views.clear()
 
     def _end_writing(self, engine: Engine) -> None:
         """Stop all that writes to the directory, and leave it as a clean close does if possible."""
@@ -704,7 +707,7 @@ class Store:
             "shared=True, which works in all of them, or after the fork in one of them"
         )
         self.group_commit.after_fork(error)
-        self.writer.engine = _ClosedEngine(error)
+        self.writer.engine = ClosedEngine(error)
         # These have locks of their own, which a thread of the parent may have held at the fork.
         absent: Any = Absent(error)
         self.history = self.logs = self.generations = self.checkpointer = absent
@@ -785,14 +788,3 @@ def _after_fork_in_child() -> None:
 
 
 in_child(_after_fork_in_child)
-
-
-class _ClosedEngine(MemoryEngine):
-    """Replaces the engine of a closed store, so that a late reader gets an error, not an answer."""
-
-    def __init__(self, error: Closed) -> None:
-        self._error = error
-
-    @property
-    def spaces(self) -> Any:  # type: ignore[override]
-        raise type(self._error)(str(self._error))  # a new one, or its traceback would grow

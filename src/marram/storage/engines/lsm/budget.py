@@ -4,6 +4,9 @@ There can be two full memtables: one is flushed while the next fills, and writer
 when that one is full too. What the shares leave over is for memory that no cache accounts for: the
 rows in flight in flushes and scans, and the helper process that compacts.
 
+In a store with a limit, a memtable is at most a sixteenth of that. The log, the tables and the
+levels follow the memtable's size, so this keeps what they add on disk in proportion to the limit.
+
 Not here: keeping to a share, which each part does itself.
 
 Threading: frozen values.
@@ -20,21 +23,27 @@ DEFAULT_BYTES = 512 * MIB
 
 _MEMTABLE_MAX = 64 * MIB
 _MEMTABLE_MIN = 1 * MIB
+_MEMTABLES_PER_LIMIT = 16
 
 
 class Budget(NamedTuple):
-    """The shares, in bytes. memtable_bytes: the size at which the active memtable is flushed."""
+    """The shares, in bytes. memtable_bytes: the size at which the active memtable is flushed.
+
+    limit_bytes: the size of the data that the store is limited to; 0 if it has no limit.
+    """
 
     total_bytes: int
     memtable_bytes: int
     block_cache_bytes: int
     table_cache_bytes: int
+    limit_bytes: int
 
     @classmethod
-    def of(cls, options: Options) -> Self:
-        """Compute the shares from a store's options."""
+    def of(cls, options: Options, limit_bytes: int = 0) -> Self:
+        """Compute the shares from a store's options and its limit."""
         total = options.memory_limit or DEFAULT_BYTES
         memtable = options.memtable_bytes
         if not memtable:
-            memtable = max(_MEMTABLE_MIN, min(total // 8, _MEMTABLE_MAX))
-        return cls(total, memtable, total * 3 // 8, total // 4)
+            most = min(limit_bytes // _MEMTABLES_PER_LIMIT or _MEMTABLE_MAX, _MEMTABLE_MAX)
+            memtable = max(_MEMTABLE_MIN, min(total // 8, most))
+        return cls(total, memtable, total * 3 // 8, total // 4, limit_bytes)

@@ -34,13 +34,12 @@ from marram.errors import (
     Closed,
     Corruption,
     Interrupted,
-    Moved,
     StoreFailed,
     StoreFull,
     UnsupportedFormat,
 )
 from marram.foundation.env.api import Task
-from marram.storage.engines.contract import SPACE_ERRORS, Absent, EngineContext, Progress
+from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
 from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask, numbers_needed
 from marram.storage.engines.lsm.flush import remove_tables, table_options
 from marram.storage.engines.lsm.idle import IdleDetector
@@ -61,6 +60,12 @@ _HELD_WAIT_S = 0.01  # how often compact() checks whether a stopped() block has 
 _RETRY_NS = 10 * 10**9  # the delay after a job failed, for example on a full disk
 _TIDY_NS = PROGRESS_MS * 10**6 // 2  # how long to tidy between two of the helper's messages
 _FLUSHED_SHARE = 8  # an idle store flushes a memtable that has this fraction of its budget
+_CATCH_UP_BYTES = 256 << 20  # what catch_up() lets compactions read: a few seconds' worth
+
+# In a store with a limit, writers wait for compactions while the tables and blobs take this many
+# times the limit. The rest of three times is for the outputs of a job, a flush, and the logs.
+_STOP_FACTOR = 1.6
+_LIMITED_BLOB_GARBAGE = 1 / 3  # LevelOptions.blob_garbage_ratio there
 
 
 @dataclass(slots=True)
@@ -128,6 +133,25 @@ class Compactor:
                     raise
                 _logger.error("compaction could not be started: %s", error)
 
+    def follow_budget(self) -> None:
+        """Size the next jobs by the engine's budget, which has changed."""
+        budget = self._engine.budget
+        options = LevelOptions.for_memtable(budget.memtable_bytes)
+        if budget.limit_bytes:
+            options = replace(options, blob_garbage_ratio=_LIMITED_BLOB_GARBAGE)
+        self.options, self._pressure = options, None
+
+    def catch_up(self) -> None:
+        """Wait for the jobs that are due, unless they take long and level 0 is not too deep."""
+        most_bytes = 0 if self._engine.options.compaction_rate else _CATCH_UP_BYTES
+        self.poke()
+        while self._busy:
+            job = self.running
+            is_long = job is not None and self.totals.read_bytes + job.input_bytes > most_bytes
+            if is_long and self.pressure().level0_depth < self.options.level0_soft:
+                return
+            self.wait(_HELD_WAIT_S)
+
     def poke_when_idle(self) -> None:
         """poke() once the store is idle."""
         self._idle.watch()
@@ -187,10 +211,8 @@ class Compactor:
         with self._job_lock:
             self._runner.close()
 
-    def hand_over(self) -> None:
-        """close(), and drop the reference to the engine, so that it can be freed at once."""
-        self.close()
-        absent: Any = Absent(Moved())
+    def drop_engine(self, absent: Any) -> None:
+        """After close(), replace the reference to the engine, so that it can be freed at once."""
         self._engine = absent
 
     def compact(self, start: bytes, stop: bytes | None, progress: Progress | None = None) -> None:
@@ -247,12 +269,12 @@ class Compactor:
 
     def pressure(self) -> Pressure:
         """Return how far compactions have fallen behind; cached for each version."""
-        version = self._engine.tree.version
-        if self._pressure is None or self._pressure[0]() is not version:
+        version, cached = self._engine.tree.version, self._pressure
+        if cached is None or cached[0]() is not version:
             # Weakly, or the cache would keep obsolete files (rule files-outlive-versions).
             expired_ms = self._engine.purge_before_ms(self._now_ms())
-            self._pressure = (ref(version), pressure(version, self.options, expired_ms))
-        return self._pressure[1]
+            cached = self._pressure = (ref(version), pressure(version, self.options, expired_ms))
+        return cached[1]
 
     def throttle(self) -> float:
         """Return how much to slow writers down so that compactions can catch up, 0.0 to 1.0.
@@ -262,8 +284,8 @@ class Compactor:
         if self.error or self._is_stopped():
             return 0.0
         try:
-            return self.pressure().throttle
-        except Moved:  # just now; the caller's batch may be applied, and must not seem to fail
+            return 1.0 if self._busy and self._is_oversized() else self.pressure().throttle
+        except Closed:  # just now; the caller's batch may be applied, and must not seem to fail
             return 0.0
 
     # -- in the background -------------------------------------------------------------------------
@@ -401,7 +423,7 @@ class Compactor:
             return self._is_stopped() or (task.job.reason == "rest" and not self._idle.is_idle())
 
         def should_yield() -> bool:
-            is_awaited = progress is not None or self.pressure().throttle > 0  # compact(), writers
+            is_awaited = progress is not None or self.throttle() > 0  # compact(), writers
             return not is_awaited and self._read_priority.should_yield()
 
         return self._runner.run(task, progress, is_cancelled, self._tidy_a_while, should_yield)
@@ -454,6 +476,13 @@ class Compactor:
         self._retry_at_ns = self._context.env.monotonic_ns() + _RETRY_NS
         self._broken = isinstance(error, Corruption | UnsupportedFormat | StoreFailed)
         _logger.error("compaction failed: %s", error)
+
+    def _is_oversized(self) -> bool:
+        """Whether the store has a limit, and its files leave just room for a compaction."""
+        limit_bytes, version = self._engine.budget.limit_bytes, self._engine.tree.version
+        return limit_bytes > 0 and (
+            version.size_bytes + version.blob_bytes > _STOP_FACTOR * limit_bytes
+        )
 
     def _is_stopped(self) -> bool:
         return self._closing or self.paused or self._holds > 0

@@ -21,7 +21,7 @@ cdef class LsmEngine(EngineBase):
     cdef readonly dict hashes
     cdef public Tables tables
     cdef public Tree tree
-    cdef object _kept_since_ms, _pinned, _prepared
+    cdef object _backlog_bytes, _kept_since_ms, _pinned, _prepared
     cdef tuple _numbers
 
     cpdef int64_t prepare(self, Batch batch) except -1

@@ -33,7 +33,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence, Set, Sized
 from typing import Any
 
-from marram.errors import Moved
+from marram.errors import Closed, Moved
 from marram.foundation.coding.batch import (
     DELETE,
     EDIT,
@@ -68,6 +68,7 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.contract import (
+    SMALLEST_LIMIT_BYTES,
     Absent,
     CountingStep,
     EngineContext,
@@ -94,7 +95,7 @@ from marram.storage.engines.lsm.sampling import live_bytes
 from marram.storage.engines.lsm.space import LsmSpace
 from marram.storage.engines.lsm.stats import describe
 from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
-from marram.storage.engines.lsm.version import Counts
+from marram.storage.engines.lsm.version import LAST_LEVEL, Counts
 from marram.storage.engines.memory.hashes import Hashes
 from marram.storage.engines.memory.keyspace import Link
 from marram.storage.engines.memory.pins import Pins
@@ -110,6 +111,7 @@ class LsmEngine(EngineBase):
     """A contract.Engine: a tree of tables, and the memtables that were not flushed to it yet."""
 
     __slots__ = (
+        "_backlog_bytes",
         "_kept_since_ms",
         "_numbers",
         "_pinned",
@@ -155,6 +157,7 @@ class LsmEngine(EngineBase):
         self.incarnation: int = 0  # how often the whole state was replaced or rolled back
         self.editor: TreeEditor = TreeEditor(self, generation, loaded)
         self.now_ms: Callable[[], int] = env.wall_ms
+        self._backlog_bytes: Callable[[], int] = int
         self._kept_since_ms = NEVER_MS
         self.compactor: Compactor | None = None
         self.counting: threading.Lock = threading.Lock()
@@ -185,29 +188,37 @@ class LsmEngine(EngineBase):
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
         """Start compacting. fail: makes the store read-only after an error (P4)."""
-        self.now_ms = context.now_ms
+        self.now_ms, self._backlog_bytes = context.now_ms, context.backlog_bytes
         self.compactor = Compactor(self, context, fail)
         self.compactor.poke()
 
     def close(self) -> None:
         """End compactions and close all files; idempotent."""
+        if isinstance(self.editor, Absent):
+            return
         if self.compactor is not None:
             self.compactor.close()
         with self.editor.editing():
             self.editor.close()
             self.tables.close()
+        self._break_cycles(Closed("the store is closed"))
 
     def hand_over(self) -> None:
         """See contract.Engine."""
         if self.compactor is not None:
-            self.compactor.hand_over()
+            self.compactor.close()
         is_pinned = bool(self.tree.active.pins) or any(pins for _, pins in self._pinned)
         with self.editor.editing():
             self.tables.hand_over(is_pinned)
             self.editor.close()
-        # These refer back to the engine. The tree and the tables stay, for reads in flight.
-        absent: Any = Absent(Moved())
+        self._break_cycles(Moved())
+
+    def _break_cycles(self, error: Closed) -> None:
+        """Drop what refers back to the engine. Its tree and tables stay, for reads in flight."""
+        absent: Any = Absent(error)
         self.editor, self.spaces, self.hashes = absent, [absent] * KEYSPACES, {}
+        if self.compactor is not None:
+            self.compactor.drop_engine(absent)
 
     # -- changing ----------------------------------------------------------------------------------
 
@@ -464,6 +475,16 @@ class LsmEngine(EngineBase):
         """Return the disk space for the next log and manifest, a flush, and a compaction."""
         return _RESERVE_MIN + 2 * self.generation_bytes()
 
+    def size_for(self, limit_bytes: int) -> None:
+        """See contract.Engine. The last level stands for the data: it has nearly all of it."""
+        if limit_bytes:
+            tables = self.tree.version.levels[LAST_LEVEL].tables
+            data_bytes = sum([table.size_bytes + table.blob_bytes for table in tables])
+            limit_bytes = max(limit_bytes, data_bytes, SMALLEST_LIMIT_BYTES)
+        if limit_bytes != self.budget.limit_bytes and self.compactor is not None:
+            self.budget = Budget.of(self.options, limit_bytes)
+            self.compactor.follow_budget()
+
     def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
         """Whether the memtable should be flushed: it is full, or the disk will soon be."""
         memtable = self.tree.active
@@ -601,6 +622,8 @@ class LsmEngine(EngineBase):
         tree = self.tree
         if tree.frozen and tree.active.filled_bytes() >= self.budget.memtable_bytes:
             return 1.0
+        if self.budget.limit_bytes and self._backlog_bytes() >= 4 * self.budget.memtable_bytes:
+            return 1.0  # the next flush is due already, by the size of its log
         return 0.0 if self.compactor is None else self.compactor.throttle()
 
     @contextlib.contextmanager

@@ -36,7 +36,13 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.coding.entry import stored
 from marram.foundation.native.packed import KEY_BYTES
-from marram.storage.engines.contract import EngineContext, Origin, Progress, Range
+from marram.storage.engines.contract import (
+    SMALLEST_LIMIT_BYTES,
+    EngineContext,
+    Origin,
+    Progress,
+    Range,
+)
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
 from marram.storage.engines.memory.checkpoint import MemoryGeneration, MemoryReplacement
 from marram.storage.engines.memory.keyspace import Link
@@ -49,11 +55,17 @@ _ROW_BYTES = 0 if state() == "compiled" else 100
 
 _LOGGED_BYTES = 16  # what a key takes in the log besides its data, in a large batch; rounded up
 
+# With a limit, the disk has two checkpoints of that size for a while, so the logs must stay below
+# it, with the space that they reserve ahead. As shares of the limit:
+_DUE_SHARE = 0.4  # with this much log a checkpoint starts
+_STOP_SHARE = 0.7  # with this much, writers wait for its end
+_STEPS = 32  # the log grows by this fraction
+
 
 class MemoryEngine(EngineBase):
     """The whole map in memory. pinned: the newest live snapshot's position, or -1."""
 
-    __slots__ = ("_pins", "pinned", "spaces")
+    __slots__ = ("_backlog_bytes", "_pins", "_sized_bytes", "pinned", "spaces")
 
     name = "memory"
     compactor = None
@@ -64,6 +76,8 @@ class MemoryEngine(EngineBase):
         self.spaces: list[Space] = [Space() for _ in range(KEYSPACES)]
         self._pins = Pins()
         self.pinned: int = -1
+        self._sized_bytes = 0  # what the log is sized for; 0 without a limit
+        self._backlog_bytes: Callable[[], int] = int
 
     # -- changing --------------------------------------------------------------------------------
 
@@ -215,7 +229,8 @@ class MemoryEngine(EngineBase):
         return []
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
-        """Do nothing: this engine has no background work of its own."""
+        """See contract.Engine. This engine has no background work of its own."""
+        self._backlog_bytes = context.backlog_bytes
 
     def begin_generation(
         self, context: EngineContext, number: int, position: int
@@ -249,17 +264,25 @@ class MemoryEngine(EngineBase):
         """Reserve nothing: a checkpoint rewrites all data, so it would take half of the disk."""
         return 0
 
+    def size_for(self, limit_bytes: int) -> None:
+        """See contract.Engine."""
+        self._sized_bytes = limit_bytes and max(
+            limit_bytes, self.data_bytes(), SMALLEST_LIMIT_BYTES
+        )
+
     def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
         """Whether the log exceeds checkpoint_log_bytes, and checkpoint_log_ratio times the data.
 
         The data counts as large as the log would hold it. A log of nothing but large batches of new
         keys is therefore never due: its checkpoint would be a copy of it.
 
-        It is due earlier if the disk will soon have no room for a checkpoint, and writing one now
-        would free some.
+        It is due earlier in a store with a limit. So it is if the disk will soon have no room for a
+        checkpoint, and writing one now would free some.
         """
         options = context.options
         minimum = options.checkpoint_log_bytes
+        if minimum and 0 < _DUE_SHARE * self._sized_bytes <= log_bytes:
+            return True
         data_bytes = self.data_bytes()
         if not minimum or log_bytes < min(minimum, data_bytes + GROW_MIN):
             return False
@@ -293,8 +316,8 @@ class MemoryEngine(EngineBase):
 
     @property
     def log_step_bytes(self) -> int:
-        """The log's largest step, which is the cheapest for it."""
-        return GROW_MAX
+        """The log's largest step, which is the cheapest for it, unless the store has a limit."""
+        return min(self._sized_bytes // _STEPS or GROW_MAX, GROW_MAX)
 
     def bounded_bytes(self) -> int:
         """Return memory_bytes(), because all data is in memory."""
@@ -305,8 +328,9 @@ class MemoryEngine(EngineBase):
         return False
 
     def throttle(self) -> float:
-        """Return 0.0: this engine never slows writers down."""
-        return 0.0
+        """Return 1.0 while the log of a store with a limit is too long to grow further."""
+        is_long = self._sized_bytes and self._backlog_bytes() >= _STOP_SHARE * self._sized_bytes
+        return 1.0 if is_long else 0.0
 
     def hold_files(self) -> AbstractContextManager[None]:
         """Do nothing: its files change only with a new generation."""
