@@ -15,8 +15,10 @@ Threading: under the store's lock, or on the one thread that writes.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
+from weakref import WeakKeyDictionary
 
 from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.storage.engines.contract import ANY
@@ -30,7 +32,35 @@ if TYPE_CHECKING:
 
 _DRAWS = 8  # how many rows are tried for each key that is wanted
 
-_Place = tuple[range, MemtableSpace | TableMeta]  # the numbers of a keyspace's rows, and where
+
+class _Places(NamedTuple):
+    """Where the rows of a keyspace are.
+
+    places: each memtable or table, with the numbers of those rows in it.
+    starts: how many rows come before each place, and last how many there are.
+    """
+
+    places: list[tuple[range, MemtableSpace | TableMeta]]
+    starts: list[int]
+
+    def add(self, rows: range, place: MemtableSpace | TableMeta) -> None:
+        """Append a place."""
+        self.places.append((rows, place))
+        self.starts.append(self.starts[-1] + len(rows))
+
+    def key_at(self, tables: Tables, at: int) -> bytes:
+        """Return the key of row `at`, counting through one place after the other."""
+        number = bisect_right(self.starts, at) - 1
+        rows, place = self.places[number]
+        row = rows[at - self.starts[number]]
+        if isinstance(place, TableMeta):
+            return tables.get(place).key_at(row)[1:]
+        return place.order.at(row)
+
+
+# For each version, the tables of the keyspaces that were sampled. A cache samples for every write,
+# and its version changes only with a flush or a compaction.
+_in_tables: WeakKeyDictionary[Version, dict[int, _Places]] = WeakKeyDictionary()
 
 
 def live_bytes(engine: LsmEngine) -> int:
@@ -79,10 +109,10 @@ def sample(
     """See contract.Space.sample(). If few keys have a deadline, it may find none of them."""
     tree = engine.tree
     places = _places(tree, engine.tables, physical)
-    total = sum([len(rows) for rows, _ in places])
+    total = places.starts[-1]
     found: dict[bytes, int] = {}
     for at in range(total) if total <= count else _drawn(total, count, random_below):
-        key = _key_at(places, engine.tables, at)
+        key = places.key_at(engine.tables, at)
         if key not in found:
             entry = _entry(engine, tree, physical, key)
             if entry is not None and (among == ANY or deadline_of(entry)):
@@ -95,36 +125,30 @@ def sample(
 def pick_key(tree: Tree, tables: Tables, physical: int, index: int) -> bytes:
     """Return the key of row `index`, counting through one memtable or table after the other."""
     places = _places(tree, tables, physical)
-    total = sum([len(rows) for rows, _ in places])
-    return _key_at(places, tables, index % total) if total else b""
+    total = places.starts[-1]
+    return places.key_at(tables, index % total) if total else b""
 
 
 def _drawn(total: int, count: int, random_below: Callable[[int], int]) -> Sequence[int]:
     return [random_below(total) for _ in range(_DRAWS * count)]
 
 
-def _places(tree: Tree, tables: Tables, physical: int) -> list[_Place]:
-    """Return the memtables' and tables' parts of a keyspace."""
-    places: list[_Place] = []
+def _places(tree: Tree, tables: Tables, physical: int) -> _Places:
+    """Return the tables' and memtables' parts of a keyspace."""
+    known = _in_tables.setdefault(tree.version, {})
+    if physical not in known:
+        found = _Places([], [0])
+        for level in tree.version.occupied:
+            for meta in level.overlapping(bytes([physical]), bytes([physical + 1])):
+                is_shared = meta.start[0] != meta.stop[0]  # with other keyspaces
+                rows = tables.get(meta).rows_of(physical) if is_shared else range(meta.rows)
+                found.add(rows, meta)
+        known[physical] = found
+    found = _Places(list(known[physical].places), list(known[physical].starts))
     for memtable in tree.memtables:
         space: MemtableSpace = memtable.spaces[physical]
-        places.append((range(len(space.order)), space))
-    for level in tree.version.occupied:
-        for meta in level.overlapping(bytes([physical]), bytes([physical + 1])):
-            is_shared = meta.start[0] != meta.stop[0]  # with other keyspaces
-            rows = tables.get(meta).rows_of(physical) if is_shared else range(meta.rows)
-            places.append((rows, meta))
-    return places
-
-
-def _key_at(places: list[_Place], tables: Tables, at: int) -> bytes:
-    for rows, place in places:
-        if at < len(rows):
-            if isinstance(place, TableMeta):
-                return tables.get(place).key_at(rows[at])[1:]
-            return place.order.at(at)
-        at -= len(rows)
-    raise IndexError(at)
+        found.add(range(len(space.order)), space)
+    return found
 
 
 def _entry(engine: LsmEngine, tree: Tree, physical: int, key: bytes) -> Stored | None:
