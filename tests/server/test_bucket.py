@@ -21,6 +21,7 @@ from marram.server.config import ServerConfig
 from marram.storage.bucket import archive, continuous
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.continuous import ContinuousBackup
+from marram.storage.tools.series import backups_in
 from tests.cli.running import Cli
 from tests.server.serving import DEADLINE_S, Running, serving
 from tests.storage.bucket.unreliable import Unreliable
@@ -289,3 +290,26 @@ def test_the_commands_take_a_url(tmp_path: Path, monkeypatch: Any, capfdbinary: 
     cli.ok("backup", "--dir", data, *key, url)
     cli.ok("restore", "--dir", tmp_path / "whole", *key, url)
     assert cli.ok("get", "--dir", tmp_path / "whole", "a").strip() == "2"
+
+
+@pytest.mark.parametrize("place", ["backup_dir", "backup_to"])
+def test_a_restart_keeps_the_log_that_no_backup_has_yet(
+    tmp_path: Path, objects: Unreliable, place: str
+) -> None:
+    root, small = str(tmp_path / "backups"), {"replica_log_bytes": 1000, "backup_every": "1h"}
+    with serving(tmp_path, **{place: root}, **small) as running:
+        until(lambda: figures(running)["backup"]["last_ms"])
+        objects.fault = lambda *_: "refused"
+        for number in range(3):
+            ask(running, b"SET", b"k", b"%d" % number * 100_000)
+            ask(running, b"SAVE")
+    objects.fault = lambda *_: None
+    with serving(tmp_path, **{place: root}, **small) as running:
+        wait_uploaded(running)
+        history = running.server.store.history
+        until(lambda: list(history.stats()["followers"].values()) == [3])
+    if place == "backup_dir":
+        assert [(each.start, each.stop) for each in backups_in(posix_env(), root)] == [(0, 3)]
+    else:
+        (series,), _ = Archive.open(posix_env(), URL).series()
+        assert (series.copies[0].sequence, series.end.mark.sequence) == (0, 3)

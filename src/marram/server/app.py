@@ -60,6 +60,7 @@ from marram.server.target import Target
 from marram.server.tls import GOODBYE_S, HANDSHAKE_S, Files, Tls
 from marram.storage.engines.choice import LSM
 from marram.storage.store.store import Store
+from marram.storage.tools.series import HOLDER
 from marram.version import __version__
 
 if TYPE_CHECKING:
@@ -161,7 +162,9 @@ class Server:
             files = Files(config.tls_cert, config.tls_key, config.tls_client_ca, config.tls_ca)
             self.tls = Tls(files)
         _restore_if_empty(config, self.env, self.directory)
-        self.store = Store.open(self.directory, self.env, config.store_options())
+        is_backed_up = config.backup_to or (config.backup_dir and config.backup_every)
+        holder = HOLDER if is_backed_up else ""
+        self.store = Store.open(self.directory, self.env, config.store_options(), holder)
         sockets: dict[str, socket.socket] = {}
         local_address = f"unix:{self.directory}/{OWNER_SOCKET}"
         if self._local is not None:

@@ -6,6 +6,7 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -51,6 +52,7 @@ def store_figures(sections: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
         "unsettled_batches": own.get("unsettled_batches"),
         "expired_keys": sections.get("stats", {}).get("expired_keys"),
         "failure": own.get("store_failure") or None,
+        "failed_threads": json.loads(own.get("failed_threads", "{}")),
         "keyspaces": keyspaces,
         "eviction": _eviction_figures(sections.get("memory", {}), sections.get("stats", {})),
         **grouped,

@@ -70,7 +70,8 @@ def open_store(
     if source is not None:
         purpose = Purpose.TAKE_OVER if is_home else Purpose.NEW_HISTORY
         restore_if_empty(source, path, purpose, options.engine)
-    store = env.uninterrupted(partial(Store.open, path, env, options))
+    holder = "" if target is None else HOLDER
+    store = env.uninterrupted(partial(Store.open, path, env, options, holder))
     if target is None:
         return store
     try:

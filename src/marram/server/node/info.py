@@ -11,6 +11,7 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
+import json
 import platform
 import sys
 from collections.abc import Callable, Sequence
@@ -247,6 +248,7 @@ def _marram(node: Node) -> Fields:
         "stall_ms": stalls.total_ms,
         "stalled": int(stalls.is_on),
         "store_failure": str(store.failure or "").replace("\n", " "),
+        "failed_threads": json.dumps(dict(store.env.failed_threads)),
     }
 
 

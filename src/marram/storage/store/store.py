@@ -157,9 +157,10 @@ class Store:
     # -- opening ---------------------------------------------------------------------------------
 
     @classmethod
-    def open(cls, directory: str, env: Env, options: Options) -> Store:
+    def open(cls, directory: str, env: Env, options: Options, holder: str = "") -> Store:
         """Open the store in `directory`, an absolute path; create it if the options say so.
 
+        holder: a reader for which the old logs are kept, until it moves its hold (History.hold).
         Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError.
         """
         prepare_directory(env, directory, options)
@@ -201,6 +202,8 @@ class Store:
         if since is not None:  # before anything is compacted
             store.serve(None, int(entry_of(since).value))
         store.watch_clocks()
+        if holder:
+            store.history.hold(holder, store.history.oldest)
         store.generations.open()
         store.logs.open()
         store.checkpointer.open(store.writer.delete_expired)
@@ -774,6 +777,7 @@ class Store:
                 "cut_bytes": self.recovered.cut_bytes,
             },
             "failure": None if self.failure is None else str(self.failure),
+            "failed_threads": dict(self.env.failed_threads),
             **({} if self.backup is None else {"backup": self.backup.figures()}),
             **engine.stats(),
         }
