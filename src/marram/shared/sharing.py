@@ -22,15 +22,18 @@ from __future__ import annotations
 import atexit
 import os
 import socket
+import sys
 import threading
 from contextlib import suppress
 from typing import Any, Final, Protocol
 from weakref import WeakSet, WeakValueDictionary, ref
 
 from marram.api.embedded.db import open_db
+from marram.api.embedded.preloading import load_for_stores
 from marram.errors import Closed, Locked, Moved, Unsupported
 from marram.foundation.env import posix_env
-from marram.foundation.env.forks import in_child, may_fork_without_gil, notice_fork
+from marram.foundation.env.forks import in_child, notice_fork
+from marram.foundation.env.green import is_patched
 from marram.foundation.env.layout import OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.presence import Presence
 from marram.foundation.options import Options, options_from
@@ -99,6 +102,7 @@ class Sharing(OwnerConnector):
     ) -> None:
         """Nothing is opened before find()."""
         notice_fork()
+        load_for_stores()  # the renewal of a lease may be what opens the store here
         super().__init__(directory, options, linger_s, near_bytes)
         self.handles: WeakSet[Handle] = WeakSet()
         self.limits: Options = options_from(options)
@@ -200,6 +204,8 @@ class Sharing(OwnerConnector):
                 directory.owner.check()
             if self.store() is not None:
                 raise Moved("the store is in this process")
+            # An owner hands the store back only to a client with this name.
+            self.library = SHARING_LIBRARY if _host_suits_threads() else OwnerConnector.library
             found = super()._reach()
             self._was_client = True
             return found
@@ -207,9 +213,9 @@ class Sharing(OwnerConnector):
     def _start(self, options: dict[str, Any]) -> None:
         """Open the store here and raise Moved; or start a background owner, if that is better."""
         # A killed owner's other clients are about to come, and opening the store here would only
-        # make them wait for two recoveries. And a store here has threads.
+        # make them wait for two recoveries.
         was_killed = self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}")
-        if was_killed or may_fork_without_gil():
+        if was_killed or not _host_suits_threads():
             with suppress(Unsupported):
                 return super()._start(options)
         try:
@@ -237,6 +243,18 @@ class Sharing(OwnerConnector):
                 posix_env().remove(f"{self.name}/{OWNER_SOCKET}")
             listener.close()
             raise
+
+
+def _host_suits_threads() -> bool:
+    """Whether this process can have the store, which needs threads that run.
+
+    uWSGI's master forks without the GIL. If a thread has it then, the worker waits for it for ever.
+    gunicorn's master never yields, so if it is patched for gevent, no greenlet lets its workers in.
+    """
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    if worker_id is not None and worker_id() == 0:
+        return False
+    return not (is_patched() and "gunicorn.arbiter" in sys.modules)
 
 
 def _forget_in_child() -> None:

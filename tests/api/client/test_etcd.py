@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import subprocess
 import sys
 import threading
 import time
@@ -26,11 +27,11 @@ from marram.api.client.foreign.keys import Changes
 from marram.api.client.foreign.url import parse_foreign_url
 from marram.api.client.sync import RemoteDB
 from marram.cli.prove.relay import Relay
-from marram.foundation.env.posix import PosixEnv
 from marram.grpc import etcd_pb2 as messages
 from tests.api.client.dict_engine import DictEngine
 from tests.api.client.etcd_server import Etcd, etcd, shared, shared_url
 from tests.depth import DEPTH
+from tests.hookless import HOOKLESS
 from tests.server.serving import DEADLINE_S
 
 
@@ -467,14 +468,38 @@ def test_over_tls_a_certificate_that_is_not_trusted_is_refused(tmp_path):
             marram.connect(f"etcds://{server.address}?ca={tmp_path / 'other.pem'}")
 
 
-def test_a_handle_is_not_for_a_forked_child_and_pickles_to_its_url(db, monkeypatch):
+def test_a_handle_pickles_to_its_url(db):
     db.put(b"k", b"v")
     with pickle.loads(pickle.dumps(db)) as other:
         assert other.get(b"k") == b"v"
-    with monkeypatch.context() as patch:
-        patch.setattr(PosixEnv, "pid", lambda self: 1)
-        with pytest.raises(marram.Forked):
-            db.get(b"k")
+
+
+FORKS = """
+import marram, signal, sys
+db = marram.connect(sys.argv[1])
+watch = db.watch(b"n", timeout=30)
+for fork in os.fork, hookless_fork:
+    if not (pid := fork()):
+        signal.alarm(60)
+        try:
+            print(db.increment(b"n"), flush=True)
+            db.close()
+        except marram.Forked:
+            print("refused", flush=True)
+        os._exit(0)
+    os.waitpid(pid, 0)
+print(db.increment(b"n"), int(next(watch).value))
+watch.close()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("support", "said"), [(None, "1 2 3 1"), ("0", "refused refused 1 1")])
+def test_a_forked_child_connects_by_itself_unless_grpc_forbids_it(monkeypatch, support, said):
+    if support is not None:
+        monkeypatch.setenv("GRPC_ENABLE_FORK_SUPPORT", support)
+    command = [sys.executable, "-c", HOOKLESS + FORKS, shared_url()]
+    assert subprocess.check_output(command, text=True).split() == said.split()
 
 
 def test_without_grpc_the_error_says_what_to_install(monkeypatch):

@@ -142,3 +142,25 @@ db.put(b"w", b"1")
 assert next(watch).key == b"w"
 """
         check_runs(closing, fork, url)
+
+
+@FORKS
+def test_the_lock_of_a_read_only_handle_ends_with_the_parents_close_alone(tmp_path, fork):
+    program = """
+marram.open(place).close()
+db = marram.open(place, read_only=True)
+waits, opens = os.pipe()
+def is_locked():
+    try:
+        marram.open(place)
+    except marram.Locked:
+        return True
+join(start(db.close))
+join(start(lambda: is_locked() or os._exit(1)))
+pid = start(lambda: (len(db), os.read(waits, 1)))
+db.close()
+marram.open(place).close()
+os.write(opens, b".")
+join(pid)
+"""
+    check_runs(program, fork, tmp_path / "db")

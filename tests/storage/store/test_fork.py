@@ -1,4 +1,4 @@
-"""fork(): in the child every use of a store raises Forked at once, whatever other threads had."""
+"""fork(): in the child every use of a store raises Forked, or reads; whatever other threads had."""
 
 from __future__ import annotations
 
@@ -133,11 +133,38 @@ async def awaited(use):
 check({name: lambda use=use: loop.run_until_complete(awaited(use)) for name, use in uses.items()})
 """
 
+READ_ONLY = """
+import faulthandler, pickle
+path, engine = sys.argv[1:]
+with marram.open(path, engine=engine) as db:
+    db.keyspace(1).put_many({b"a": b"1", b"long": bytes(100_000)})
+    db.checkpoint()
+db = marram.open(path, read_only=True).keyspace(1)
+snapshot = db.snapshot()
+hold(db.store, db, snapshot)
+
+def reads():
+    assert (db[b"a"], db[b"long"], len(list(db.scan()))) == (b"1", bytes(100_000), 2)
+    assert snapshot.get(b"a") == b"1" and db.stats()["read_only"] and db.verify().ok
+    with pickle.loads(pickle.dumps(db)) as copy:
+        assert copy[b"a"] == b"1" and copy.stats()["read_only"]
+    os._exit(0)
+
+for fork in os.fork, hookless_fork:
+    if not (pid := fork()):
+        faulthandler.dump_traceback_later(20, exit=True)
+        reads()
+    assert os.waitpid(pid, 0)[1] == 0
+os._exit(0)
+"""
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-@pytest.mark.parametrize("program", [THREADS, ASYNCIO], ids=["threads", "asyncio"])
-def test_p5_after_fork_every_use_raises_whatever_other_threads_had(
+@pytest.mark.parametrize(
+    "program", [THREADS, ASYNCIO, READ_ONLY], ids=["threads", "asyncio", "read-only"]
+)
+def test_p5_after_fork_every_use_raises_or_only_reads_whatever_other_threads_had(
     tmp_path: pathlib.Path, program: str, engine: str
 ) -> None:
     program = HOOKLESS + HOLD_AND_FORK + program

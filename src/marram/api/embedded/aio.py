@@ -26,8 +26,9 @@ from typing import Any, ParamSpec, Self, TypeVar, overload
 
 from marram.api.embedded.aio_key_methods import AsyncDBKeyMethods
 from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
-from marram.api.embedded.db import DB, open_db
+from marram.api.embedded.db import BACKUP_ARGUMENTS, DB, open_db
 from marram.api.embedded.key_methods import no_replicas_error
+from marram.api.embedded.preloading import load_for_buckets, load_for_stores
 from marram.api.embedded.snapshot import Snapshot
 from marram.api.embedded.transaction import ExclusiveTransaction, Transaction, WriteBatch
 from marram.api.embedded.worker import LoopCommitter, Worker, run_in_thread
@@ -82,6 +83,9 @@ def open_async(
     """
 
     async def opened() -> AsyncDB:
+        load_for_stores()
+        if not BACKUP_ARGUMENTS.isdisjoint(options):
+            load_for_buckets()
         worker = Worker(env or posix_env(), "marram-commit")
         made: list[DB] = []
 
@@ -443,6 +447,8 @@ class AsyncDB(
     ) -> Position:  # fmt: skip
         """Write a consistent copy into the new directory `target`, or to a URL, as DB.backup()."""
         blocking = self._blocking
+        if key_file is not None or "://" in str(target):
+            load_for_buckets()
         return await self._in_thread(lambda: blocking.backup(target, progress, key_file=key_file))
 
     async def verify(self, progress: Progress | None = None) -> Report:

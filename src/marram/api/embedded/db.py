@@ -37,6 +37,7 @@ from marram.api.embedded.key_methods import (
     no_replicas_error,
     signal_safe,
 )
+from marram.api.embedded.preloading import load_for_buckets, load_for_stores
 from marram.api.embedded.snapshot import Snapshot
 from marram.api.embedded.transaction import DBBatch, ExclusiveTransaction, Transaction, WriteBatch
 from marram.api.handles.collections import Elements
@@ -123,9 +124,11 @@ def open_db(
     if isinstance(path, bytes):
         raise InvalidArgument("give the directory as str")
     chosen = {"engine": engine, "durability": durability, "create": create, **options}
+    load_for_stores()
     if BACKUP_ARGUMENTS.isdisjoint(options):
         store = env.uninterrupted(partial(Store.open, path, env, options_from(chosen)))
     else:
+        load_for_buckets()
         from marram.api.embedded.bucket import open_store
 
         store = open_store(path, env, **chosen)
@@ -627,6 +630,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         Writers are not blocked. Returns the position of the copy.
         """
         if key_file is not None or (isinstance(target, str) and "://" in target):
+            load_for_buckets()
             from marram.api.embedded.bucket import upload
 
             return self._env.uninterrupted(partial(upload, self._store, target, key_file, progress))

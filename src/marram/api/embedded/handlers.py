@@ -46,6 +46,7 @@ class Handlers:
     __slots__ = ("_keyspace", "_position", "_store", "_wait")
 
     def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
+        _rows()  # on the caller's thread (rule threads-import-nothing)
         self._store = store
         self._keyspace = keyspace
         self._wait = wait

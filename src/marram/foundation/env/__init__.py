@@ -32,15 +32,25 @@ tests/simulated/faulty.py, which injects errors.
 from __future__ import annotations
 
 import sys
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from marram.foundation.env.api import Env, File, LockedDirectory, Task
 
 if TYPE_CHECKING:
     from marram.foundation.env import linux as system
-    from marram.foundation.env.posix import PosixEnv, posix_env
+    from marram.foundation.env.posix import PosixEnv
 
 __all__ = ["Env", "File", "LockedDirectory", "PosixEnv", "Task", "posix_env", "system"]
+
+
+@cache
+def posix_env() -> Env:
+    """The real env: the default for code that was not given one."""
+    from marram.foundation.env import posix
+
+    return posix.posix_env()
+
 
 if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any name
 
@@ -49,7 +59,7 @@ if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any nam
             from importlib import import_module
 
             return import_module(f"{__name__}.{'macos' if sys.platform == 'darwin' else 'linux'}")
-        if name not in ("PosixEnv", "posix_env"):
+        if name != "PosixEnv":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from marram.foundation.env import posix
 

@@ -17,11 +17,12 @@ Threading: any thread. While one thread runs the functions, the others wait in n
 from __future__ import annotations
 
 import os
-import sys
+import threading
 from _thread import RLock
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final
+from weakref import WeakSet
 
 from marram.foundation.native.fork_mark import mark
 
@@ -29,6 +30,7 @@ notice_fork: Final[Callable[[], None]] = mark.notice
 """Run the functions of in_child() if this process is a child in which they have not run yet."""
 
 _resets: Final[list[Callable[[], None]]] = []
+_freed_locks: Final[WeakSet[threading.Lock]] = WeakSet()
 _count = 0
 _is_resetting_in = 0  # the pid of the process in which _reset() is running; guarded by postponed()
 # By pid, so that a child never meets a lock that was held at the fork. These locks are CPython's
@@ -52,13 +54,14 @@ def fork_count() -> int:
     return _count
 
 
-def may_fork_without_gil() -> bool:
-    """Whether this is uWSGI's master, which forks its workers while other threads run.
+def freed_lock() -> threading.Lock:
+    """Return a new lock that is free in a forked child, whichever thread held it at the fork.
 
-    If one of those has the GIL at that instant, the worker waits for it for ever.
+    It is for what a child goes on using, which may be left in the middle of a change.
     """
-    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
-    return worker_id is not None and worker_id() == 0
+    lock = threading.Lock()
+    _freed_locks.add(lock)
+    return lock
 
 
 def postponed() -> AbstractContextManager[bool]:
@@ -83,6 +86,8 @@ def _reset() -> None:
             _count += 1
             for ancestor in _locks.keys() - {pid}:
                 del _locks[ancestor]
+            for lock in _freed_locks:
+                lock._at_fork_reinit()  # type: ignore[attr-defined]
             for reset in _resets:
                 reset()
             mark.clear()

@@ -7,8 +7,11 @@ Threading: any thread.
 from __future__ import annotations
 
 import os
-import resource
 import sys
+from contextlib import suppress
+
+with suppress(ImportError):  # Windows has none, and only stores in memory, which open no files
+    import resource
 
 
 def free_descriptors() -> int:

@@ -28,6 +28,7 @@ from collections.abc import Iterator
 from marram.errors import Closed
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.foundation.env.forks import freed_lock
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.group_commit import GroupCommit
@@ -68,7 +69,7 @@ class Generations:
         self._logs = logs
         self._retention = retention
         self.closing = threading.Event()
-        self._lock = threading.Lock()
+        self._lock = freed_lock()
         # Changed with held():
         self.number: int = recovered.generation
         self.named: int = recovered.generation

@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
@@ -35,6 +34,7 @@ from marram.errors import Corruption, InvalidArgument, LogGone
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
+from marram.foundation.env.forks import freed_lock
 from marram.foundation.options import Options
 from marram.storage.log.format import LogHeader
 from marram.storage.log.reader import FrameSource
@@ -106,7 +106,7 @@ class History:
         self._limit_bytes = options.replica_log_bytes
         self._limit_ms = options.replica_log_age_s * 1000
         self._positions = positions
-        self._lock = threading.Lock()
+        self._lock = freed_lock()
         self._logs: list[KeptLog] = []  # guarded by _lock, like all that follows
         self._holds: dict[str, int] = {}
         self._tails: WeakSet[LogTail] = WeakSet()
@@ -485,7 +485,7 @@ class LogTail:
     ) -> None:
         """scan: at `after`, or before the frame that `after` lies within."""
         self._history = history
-        self._lock = threading.Lock()  # guards all below: a log may be removed meanwhile
+        self._lock = freed_lock()  # guards all below: a log may be removed meanwhile
         self._log = log
         self._scan = scan
         self._file: FrameSource | None = scan.file

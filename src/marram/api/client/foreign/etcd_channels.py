@@ -6,7 +6,7 @@
   pauses first, and gives up at its timeout. After a learner's refusal it asks the next member.
   After a refused token it logs in again.
 * While etcd's authentication is off, the URL's user and password are not used.
-* A forked child can't use its parent's channels, because gRPC's threads don't exist there.
+* A forked child opens its own channels. That relies on gRPC's support for fork(), its default.
 
 Not here: which requests are sent (etcd.py).
 Threading: any thread, any event loop.
@@ -14,6 +14,7 @@ Threading: any thread, any event loop.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -36,7 +37,7 @@ from marram.errors import (
     ServerError,
     StoreFull,
 )
-from marram.foundation.env import posix_env
+from marram.foundation.env.forks import fork_count
 from marram.grpc import etcd_pb2 as messages
 
 T = TypeVar("T")
@@ -46,6 +47,7 @@ _Metadata = tuple[tuple[str, str], ...]
 
 _OPTIONS: Final = [
     ("grpc.enable_http_proxy", 0),
+    ("grpc.use_local_subchannel_pool", 1),  # else a forked child would get its parent's connection
     ("grpc.max_receive_message_length", -1),
     # A member that comes back is found at once.
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -57,6 +59,10 @@ _OPTIONS: Final = [
     ("grpc.http2.max_pings_without_data", 0),  # else pings stop after two on a quiet watch
 ]
 
+_inherited: Final[list[grpc.Channel | None]] = []
+"""The channels of parent processes. Freeing one would close it, for the parent too."""
+
+_FORK_SUPPORT: Final = "GRPC_ENABLE_FORK_SUPPORT"
 _NOT_SENT: Final = "failed to connect to all addresses"
 _LOGIN_OVER: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
 _NO_LOGINS: Final = "authentication is not enabled"
@@ -129,7 +135,7 @@ class EtcdChannels:
         self._target = target
         self._timeout_s = timeout_s
         self._credentials = None if target.tls is None else _credentials(target.tls)
-        self._pid = posix_env().pid()
+        self._forks = fork_count()
         self._member = 0
         self._channels: list[grpc.Channel | None] = [None] * len(target.hosts)
         self._login: _Metadata | None = None if target.user else ()  # None: log in first
@@ -181,16 +187,19 @@ class EtcdChannels:
         return answers, lambda error: self._failure(member, error, writes=False)
 
     def check_open(self) -> None:
-        """Raise Closed or Forked if the channels can't be used."""
+        """Raise Closed or Forked if it can't be used. In a forked child, start afresh."""
         if self._is_closed:
             raise Closed("the handle was closed")
-        if self._pid != posix_env().pid():
-            raise Forked("this handle belongs to the parent: connect() again after fork()")
+        if self._forks != fork_count():
+            if os.environ.get(_FORK_SUPPORT, "1").lower() in ("0", "false", "no"):
+                raise Forked(f"gRPC would hang in this forked child: unset {_FORK_SUPPORT}")
+            _inherited.extend(self._channels)
+            self._channels, self._forks = [None] * len(self._channels), fork_count()
 
     def close(self) -> None:
         """Close the connections; idempotent."""
         self._is_closed = True
-        if self._pid == posix_env().pid():
+        if self._forks == fork_count():
             for channel in filter(None, self._channels):
                 channel.close()
 

@@ -18,7 +18,6 @@ Threading: OpenBlobs from any thread; each of the others belongs to one thread.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from types import EllipsisType
@@ -26,6 +25,7 @@ from types import EllipsisType
 from marram.errors import Closed, Corruption
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, Entry, Stored, entry_of, stored
 from marram.foundation.env.api import File, FileSource
+from marram.foundation.env.forks import freed_lock
 from marram.foundation.env.layout import blob_path
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.blob import (
@@ -73,7 +73,7 @@ class OpenBlobs:
         self._store_id = store_id
         self._max_open = max_open
         self._wrapped = wrapped
-        self._lock = threading.Lock()
+        self._lock = freed_lock()
         self._blobs: dict[int, Blob] = {}  # changed under _lock
         self._closed = False  # guarded by _lock
 

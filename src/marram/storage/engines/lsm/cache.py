@@ -36,7 +36,6 @@ since counting them exactly would need the lock.
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -46,6 +45,7 @@ from marram.errors import Closed, Corruption, InvalidArgument
 from marram.foundation.coding.entry import Stored
 from marram.foundation.coding.live import DECODED
 from marram.foundation.env.api import FileSource
+from marram.foundation.env.forks import freed_lock
 from marram.storage.engines.lsm.blob import pointer_of
 from marram.storage.engines.sstable.block import CacheEntry, DataBlock
 from marram.storage.engines.sstable.reader import BlockStore, Table, table_of
@@ -87,7 +87,7 @@ class BlockCache(BlockStore):
             raise InvalidArgument(f"a cache of {capacity_bytes} bytes")
         self.capacity_bytes: int = capacity_bytes
         self._own_bytes = capacity_bytes
-        self._lock = threading.Lock()
+        self._lock = freed_lock()
         self._clock = _Clock()  # guarded by _lock
         self._blocks: dict[int, DataBlock] = self._clock.entries  # for get(), without the lock
         self._ends: dict[int, int] = {}  # by table: the id after its highest cached block
@@ -182,7 +182,7 @@ class RowCache:
         self.old: dict[bytes, Stored] = {}
         self.hits: int = 0
         self.misses: int = 0
-        self._lock = threading.Lock()
+        self._lock = freed_lock()
         self._bytes = 0  # of the young ones, guarded by _lock
         self._old_bytes = 0  # guarded by _lock
 
@@ -263,7 +263,7 @@ class TableCache:
         self._check_table = check
         self._store_id = store_id
         self._block_cache = blocks
-        self._lock = threading.Lock()
+        self._lock = freed_lock()
         self._clock = _Clock()  # guarded by _lock
         self._tables: dict[int, Table] = self._clock.entries  # for get(), without the lock
         self.open_tables: dict[int, Table] = self._tables

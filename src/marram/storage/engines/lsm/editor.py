@@ -15,11 +15,11 @@ the store's.
 from __future__ import annotations
 
 import contextlib
-import threading
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.env.forks import freed_lock
 from marram.storage.engines.contract import Lock
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.manifest import Listing, LoadedManifest, Manifest, Record
@@ -47,7 +47,7 @@ class TreeEditor:
         self.forget_drifts()
         self.recounting: set[int] = set()
         self._engine = engine
-        self._lock = threading.Lock()
+        self._lock = freed_lock()
         self._loaded: LoadedManifest | None = loaded  # until resume()
         self._manifest: Manifest | None = None  # from resume() on
         self._origin = loaded.origin  # as the manifest lists it

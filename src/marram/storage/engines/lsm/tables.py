@@ -19,7 +19,6 @@ Threading: any thread.
 from __future__ import annotations
 
 import logging
-import threading
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -31,6 +30,7 @@ from marram.errors import Corruption
 from marram.foundation.coding.entry import Stored, entry_of
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, FileSource
+from marram.foundation.env.forks import freed_lock
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.blob import is_pointed
 from marram.storage.engines.lsm.blobs import OpenBlobs
@@ -107,8 +107,8 @@ class Tables:
         self._open_blobs = OpenBlobs(
             env, directory, store_id, max_open_tables, cache_bytes=block_cache_bytes // 3
         )
-        self._removing = threading.Lock()  # one collect() at a time
-        self._lock = threading.Lock()
+        self._removing = freed_lock()  # one collect() at a time
+        self._lock = freed_lock()
         self._versions: WeakSet[Version] = WeakSet()  # guarded by _lock
         self._obsolete: set[int] = set()  # guarded by _lock
         # For each table that warm() has yet to load: the next block. Guarded by _lock.

@@ -44,8 +44,6 @@ from typing import Any
 from marram import errors
 from marram.errors import Closed, Corruption, Error
 from marram.foundation.env.api import Channel, Child, Env, ParentChannel
-from marram.foundation.env.children import parent_channel
-from marram.foundation.env.posix import parent_env
 from marram.storage.engines.lsm import compaction
 from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
@@ -265,6 +263,10 @@ class MergeRunner:
 
 def main() -> None:
     """The helper process: run tasks until the parent has exited."""
+    # Only here, because a store in memory also runs on systems that these modules refuse.
+    from marram.foundation.env.children import parent_channel
+    from marram.foundation.env.posix import parent_env
+
     channel = parent_channel()
     with suppress(_Died):
         serve(parent_env(), channel)
