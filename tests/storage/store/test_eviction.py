@@ -10,7 +10,7 @@ import pytest
 
 import marram
 from marram.api.embedded.db import DB
-from marram.api.recipes.lock import LOCKS
+from marram.api.recipes.lock_keys import LOCKS
 from marram.api.recipes.queue_keys import QUEUES
 from marram.errors import Conflict, StoreFull
 from marram.foundation.coding.batch import put_of

@@ -14,6 +14,7 @@ Building blocks
     leases.py       keeps a key with a TTL alive while its owner lives
 
 Locks, queues and memoization
+    lock_keys.py    the keys of locks, and the sweep that deletes those of unused names
     lock.py         lock(): a fair lock with fencing tokens
     queue_keys.py   the keys of a queue
     queue.py        queue(): adds jobs and hands them to workers

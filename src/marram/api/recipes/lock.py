@@ -3,9 +3,6 @@
 To acquire the lock, a client appends a key to the lock's queue. The client with the first key holds
 the lock. Each of the others watches only the key before its own, so a release wakes one waiter.
 
-    marram-locks/{name}            the highest token so far; never deleted
-    marram-locks/{name}/TOKEN      an entry in the queue, with a TTL; the value is its owner's id
-
 * An entry is renewed while its owner lives. If the process dies, the entry expires with its TTL.
 * Tokens only grow. The next one is the last one plus one, or the time in milliseconds if that is
   higher. So they keep growing if the key with the highest token is lost, to clear() or with a
@@ -17,6 +14,7 @@ No lock can promise that its holder still has it while it works: a process may b
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
 lower than one it has seen, or be written in a transaction that reads lock.key.
 
+Not here: the layout of the keys, and how long they stay (lock_keys.py).
 Threading: one thread or task at a time for each object.
 """
 
@@ -24,17 +22,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 from typing import Any, Final, Self
-from urllib.parse import quote
 
 from marram.api.recipes.leases import Lease
+from marram.api.recipes.lock_keys import counter_of, is_sweep_due, read_floor, sweep
 from marram.api.recipes.running import run
 from marram.api.recipes.steps import changed, countdown, done, rows, with_snapshot
-from marram.errors import Error, InvalidArgument, InvalidType, Locked, LockLost
+from marram.errors import Error, InvalidArgument, InvalidType, Locked, LockLost, StoreFull
 from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.env import posix_env
-
-LOCKS: Final = "marram-locks/"
-"""The prefix of the keys of all locks."""
 
 _FOR_EVER: Final = 2**62
 
@@ -51,8 +46,8 @@ class AsyncLock:
         self._db = db
         self._lease = Lease(db, ttl)
         self._timeout = timeout
-        # The braces are a hash tag, which keeps all of the lock's keys on one shard.
-        self._queue = f"{LOCKS}{{{quote(name, safe='')}}}".encode()
+        self._queue = counter_of(name)
+        self._is_new_name = False  # the last _enqueue() found no counter
         self._owner = posix_env().random_bytes(8)
         self.key: bytes = b""
         """The holder's key, which exists for as long as the lock is held; b"" after release."""
@@ -82,7 +77,7 @@ class AsyncLock:
             while not queue or self.key != queue[0]:
                 if self.key not in queue:  # not queued yet, or expired: join at the end
                     self._lease.end()
-                    token = await run(self._db, self._enqueue, _FOR_EVER)
+                    token = await self._join()
                     self._lease.keep(self.key)
                 else:
                     left_s = time_left()
@@ -112,6 +107,9 @@ class AsyncLock:
             self._lease.end()
         if not was_held:
             raise LockLost(f"lock {self.name!r} was lost before its release")
+        if self._is_new_name and is_sweep_due():
+            with suppress(Error):  # the lock is released, and a later sweep does the rest
+                await sweep(self._db)
 
     async def __aenter__(self) -> Self:
         if not await self.acquire():
@@ -132,9 +130,20 @@ class AsyncLock:
         """Pickle as a new object for the same lock, which does not hold it."""
         return AsyncLock, (self._db, self.name, self._lease.ttl, self._timeout)
 
+    async def _join(self) -> int:
+        """Commit _enqueue(). On a full store, first delete the counters that may have filled it."""
+        try:
+            return int(await run(self._db, self._enqueue, _FOR_EVER))
+        except StoreFull:
+            with suppress(Error):
+                await sweep(self._db, kept_names=0)
+            return int(await run(self._db, self._enqueue, _FOR_EVER))
+
     async def _enqueue(self, transaction: Any) -> int:
         """Append an entry to the queue, and return its token."""
-        last = int(await done(transaction.get(self._queue)) or 0)
+        counter = await done(transaction.get(self._queue))
+        self._is_new_name = not counter
+        last = int(counter) if counter else await read_floor(self._db, transaction)
         token = max(last + 1, posix_env().wall_ms())
         self.key = b"%s/%020d" % (self._queue, token)
         transaction.put(self._queue, b"%d" % token)

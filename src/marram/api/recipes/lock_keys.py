@@ -1,0 +1,101 @@
+"""The keys of locks, and the sweep that deletes those of names that are no longer in use.
+
+    marram-locks/{NAME}            the counter: the highest token of this name so far
+    marram-locks/{NAME}/TOKEN      an entry in the lock's queue, with a TTL; its owner's id
+    marram-locks/floor             the highest token of all counters that were deleted
+
+Rule tokens-never-repeat: the floor is raised before a counter is deleted, or in the same commit,
+and a name without a counter starts above the floor. So no clock has to be right for it. A TTL on
+the counter would not do: after its expiry, only the clock could keep the tokens growing.
+
+Releases up to 0.3 don't read the floor, and start at the time in milliseconds. For their sake a
+counter stays until the clock has passed it, and for a minute more unless there are many.
+
+Clients sweep now and then as they use new names, so the counters that earlier releases have left
+are deleted, too.
+
+Not here: acquiring and releasing a lock (lock.py).
+Threading: as the handle; the coroutines are steps (steps.py).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from urllib.parse import quote
+
+from marram.api.recipes.running import run
+from marram.api.recipes.steps import done, rows
+from marram.foundation.env import posix_env
+
+LOCKS: Final = "marram-locks/"
+"""The prefix of the keys of all locks."""
+
+FLOOR: Final = f"{LOCKS}floor".encode()
+KEPT_NAMES: Final = 256
+"""So many counters may stay for _KEPT_MS."""
+
+_KEPT_MS: Final = 60_000
+_NAMES_PER_SWEEP: Final = 32
+_SCANNED_KEYS: Final = 1024
+_DELETED_MAX: Final = 100  # by one sweep; etcd allows 128 changes in a commit
+
+
+def counter_of(name: str) -> bytes:
+    """Return the key of a lock's counter. The braces keep all of its keys on one shard."""
+    return f"{LOCKS}{{{quote(name, safe='')}}}".encode()
+
+
+async def read_floor(db: Any, transaction: Any) -> int:
+    """Return the floor, for a transaction that has just found a counter missing."""
+
+    async def read(reader: Any) -> int:
+        return int(await done(reader.get(FLOOR)) or 0)
+
+    if _shard_of(db, FLOOR) is None:
+        return await read(transaction)
+    # It may be on another shard. Unlike get(), a transaction reads from no replica and no cache.
+    return int(await run(db, read, 1, (FLOOR,)))
+
+
+def is_sweep_due() -> bool:
+    """Whether to sweep after the use of a new name. By chance, so that short programs do it too."""
+    return posix_env().random_bytes(1)[0] % _NAMES_PER_SWEEP == 0
+
+
+async def sweep(db: Any, kept_names: int = KEPT_NAMES) -> None:
+    """Delete some counters of locks that are free, the oldest first. Raises as commit_if() does."""
+    stored, counters = await done(db.get(FLOOR)), await _free_counters(db)
+    floor, now_ms = int(stored or 0), posix_env().wall_ms()
+    if floor >= now_ms:  # the clock has stepped back, and new tokens follow the floor
+        now_ms = floor + _KEPT_MS
+    surplus = len(counters) - kept_names
+    by_shard: dict[object, dict[bytes, bytes | None]] = {_shard_of(db, FLOOR): {FLOOR: stored}}
+    highest = 0
+    for at, (token, key) in enumerate(counters[:_DELETED_MAX]):
+        if token < now_ms - (0 if at < surplus else _KEPT_MS):
+            by_shard.setdefault(_shard_of(db, key), {})[key] = b"%d" % token
+            highest = token
+    for expected in by_shard.values() if highest else ():  # the floor's shard is the first
+        writes: dict[bytes, bytes | None] = dict.fromkeys(expected)
+        if FLOOR in writes:
+            writes[FLOOR] = b"%d" % max(floor, highest)
+        if not await done(db.commit_if(expected, writes)):
+            return  # another client is sweeping, or has acquired one of the locks
+
+
+async def _free_counters(db: Any) -> list[tuple[int, bytes]]:
+    """Return (token, key) of some counters that have no entries, sorted."""
+    # From either end, so that many locks that are held don't hide the others for ever.
+    reverse = posix_env().random_bytes(1)[0] % 2 == 1
+    found = await rows(db.scan(LOCKS.encode(), reverse=reverse, limit=_SCANNED_KEYS))
+    held = {key.rpartition(b"/")[0] for key, _ in found}
+    return sorted(
+        (int(value), key)
+        for key, value in found[: _SCANNED_KEYS - 1]  # the last one's entries may be cut off
+        if key.endswith(b"}") and key not in held and value.isdigit()
+    )
+
+
+def _shard_of(db: Any, key: bytes) -> object:
+    """Return what is equal for the keys of one shard; None if the handle is not a server's."""
+    return db._shard_of(key) if hasattr(db, "_shard_of") else None
