@@ -156,7 +156,8 @@ def test_what_was_read_and_written_since_is_a_conflict(
         return
     assert reply == ErrorReply(CONFLICT)
     assert world.store.last == last
-    assert client.error("SNAPSHOT", "CLOSE", at) == "ERR no such snapshot"
+    assert client.error("SNAPSHOT", "GET", at, "k") == "ERR no such snapshot"
+    assert client("SNAPSHOT", "CLOSE", at) == OK, "closing what has ended is no error"
 
 
 @pytest.mark.parametrize("read", [["GET", "k"], ["SCAN", "", ""]])

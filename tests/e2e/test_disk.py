@@ -40,8 +40,7 @@ def test_a_full_disk_refuses_writes_and_takes_them_again_when_there_is_room(
                 written += 1
         assert written > 50
         assert db.get(b"%06d" % written) is None
-        with pytest.raises(StoreFull):
-            db.checkpoint()  # no room for that either
+        db.checkpoint()  # the reserve is for that
         assert db.get(b"000000") == b"v" * 1000
 
         ballast.unlink()

@@ -502,7 +502,7 @@ def _wait(store: Store, sequence: int) -> None:
     store.wait(sequence)
     if not store.writer.may_block:
         with suppress(Error):  # the write is committed, so it must not seem to fail
-            store.checkpointer.hold_back(False)
+            store.checkpointer.hold_back()
 
 
 def _store_of(db: DB | RemoteDB) -> Store | None:

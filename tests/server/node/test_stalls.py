@@ -23,9 +23,7 @@ class Pressed(EngineBase):
     def __init__(self, store: Store) -> None:
         self._engine = store.engine
         self.level = 0.0
-        self.frozen = 0
-        self.error = ""
-        store.writer.engine = self
+        store.writer.engine = store.checkpointer.engine = self
 
     def prepare(self, batch: Batch) -> int:
         return self._engine.prepare(batch)
@@ -35,9 +33,6 @@ class Pressed(EngineBase):
 
     def throttle(self) -> float:
         return self.level
-
-    def stats(self) -> dict[str, object]:
-        return {"lsm": {"memtable": {"frozen": self.frozen}, "compaction": {"error": self.error}}}
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._engine, name)
@@ -173,11 +168,10 @@ def test_what_cannot_be_flushed_is_refused_and_not_waited_for(
     client("SET", "k", "v")
     begin(world, pressed)
     assert client("SET", "k", "w") is PENDING
-    pressed.frozen = 1
     monkeypatch.setattr(world.store.checkpointer, "_last_error", "no space left")
     world.advance(LOOK_MS)
     refusal = client.result().text
-    assert refusal.startswith("MISCONF the memtable cannot be flushed: no space left")
+    assert refusal.startswith("MISCONF no room in memory, because the last flush has failed: no")
     world.node.tick()
     assert client.error("SET", "k", "w") == refusal
     assert client("GET", "k") == b"v"
@@ -186,12 +180,6 @@ def test_what_cannot_be_flushed_is_refused_and_not_waited_for(
     pressed.level = 0.0
     world.node.tick()
     assert client("SET", "k", "w") == OK
-
-
-def test_compactions_that_failed_are_not_waited_for(world: World, pressed: Pressed) -> None:
-    pressed.error = "no space left"
-    begin(world, pressed)
-    assert "compactions cannot continue: no space" in world.client().error("SET", "k", "w")
 
 
 def test_a_failed_store_answers_as_it_always_does(world: World, pressed: Pressed) -> None:

@@ -26,8 +26,17 @@ class NoCheckpoints:
     def make_room(self, error: OSError) -> bool:
         return False
 
-    def hold_back(self, adds: bool) -> bool:
+    def take_reserved(self, error: OSError, size_bytes: int, is_last: bool) -> bool:
         return False
+
+    def is_behind(self) -> bool:
+        return False
+
+    def hold_back(self) -> bool:
+        return False
+
+    def refusal(self) -> str:
+        return ""
 
 
 def make_writer(

@@ -383,11 +383,14 @@ def test_what_is_needed_goes_where_the_disk_has_no_room_and_that_is_warned_of(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     env = MemoryEnv()
-    env.free = 0
     store = open_store(env, replica_log_bytes=2700)
     store.history.hold("slow", 0)
     store.history.hold("fast", 3)
-    generations(store, 4)
+    for number in range(4):
+        env.free = 1 << 40
+        put(store, b"g%d" % number, value=b"x" * 1000)
+        env.free = 0
+        store.checkpoint()
 
     assert store.history.oldest == 2
     assert store.history.stats()["dropped_while_needed"] == 1, "what it has lost, it has lost"

@@ -419,16 +419,17 @@ def test_a_checkpoint_is_due_at_once_if_the_data_shrank_while_the_last_one_faile
     store.close()
 
 
-@pytest.mark.parametrize(("free_bytes", "is_refused"), [(80_000, True), (1_000, False)])
-def test_writes_leave_a_pending_checkpoint_its_room_if_it_fits(free_bytes, is_refused) -> None:
+@pytest.mark.parametrize(("free_bytes", "is_refused"), [(400_000, True), (1_000_000, False)])
+def test_writes_leave_a_pending_checkpoint_its_room(free_bytes, is_refused) -> None:
     env = MemoryEnv(threads=False)
-    env.free = free_bytes
     with marram.open(DIRECTORY, env=env, checkpoint_log_bytes=1000) as db:
         db.put(b"k", b"x" * 5000)
+        env.free = free_bytes
+        db.store.checkpoint_due()
         db.store.start_checkpoint()
         with pytest.raises(StoreFull) if is_refused else contextlib.nullcontext():
             db.put(b"large", b"x" * 200_000)
-        env.run_background()
+        env.free = 1_000_000
         db.put(b"large", b"x" * 200_000)
 
 

@@ -398,8 +398,13 @@ def open_snapshot(lock: LockWait | None = None) -> Call[Opened]:
 
 
 def close_snapshot(snapshot: Opened) -> Call[None]:
-    """SNAPSHOT CLOSE."""
-    return Call([(b"SNAPSHOT", b"CLOSE", snapshot.id)], read_ok)
+    """SNAPSHOT CLOSE. Servers up to 0.3 answer with an error if the snapshot has ended already."""
+
+    def read(replies: list[Reply]) -> None:
+        if replies != [ErrorReply("ERR no such snapshot")]:
+            read_ok(replies)
+
+    return Call([(b"SNAPSHOT", b"CLOSE", snapshot.id)], read)
 
 
 def snapshot_get(snapshot: Opened, keys: Sequence[bytes]) -> Call[list[bytes | None]]:

@@ -29,8 +29,7 @@ def commit_if(
     writer.group_commit.check_outermost()
     try:
         with writer.lock:
-            if writer.is_locked:
-                writer.wait_if_locked(timeout_s)
+            writer.wait_for_turn(timeout_s)
             writer.group_commit.check_open()
             sequence = db._positions.last  # a mismatch or an error reveals what was read, too
             values = _present(db, wanted)

@@ -261,7 +261,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         store, keyspace, left_ms = self._store, self._keyspace, expiry_ms(ttl, NOT_GIVEN)
         store.group_commit.check_outermost()
         with store.lock:
-            store.writer.wait_if_locked()
+            store.writer.wait_for_turn()
             store.check_open()
             deadline_ms = store.now_ms() + left_ms
             found = {key: live_entry(store, keyspace, key) is not None for key in wanted}
@@ -714,7 +714,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         store = self._store
         store.group_commit.check_outermost()
         with store.lock:
-            store.writer.wait_if_locked()
+            store.writer.wait_for_turn()
             store.check_open()
             changes = change(live_entry(store, self._keyspace, key))
             if changes:

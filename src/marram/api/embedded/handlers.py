@@ -72,7 +72,7 @@ class Handlers:
         try:
             with store.lock:
                 if call.writes:
-                    store.writer.wait_if_locked()
+                    store.writer.wait_for_turn()
                 store.check_open()
                 self._position = 0
                 try:

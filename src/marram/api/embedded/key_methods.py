@@ -152,7 +152,7 @@ class KeyMethods:
         store = self._store
         self._writer.group_commit.check_outermost()
         with store.lock:
-            self._writer.wait_if_locked()
+            self._writer.wait_for_turn()
             store.check_open()
             entry = live_entry(store, self._keyspace, key)
             deadline_ms = 0 if entry is None else deadline_of(entry)
@@ -176,7 +176,7 @@ class KeyMethods:
         store = self._store
         self._writer.group_commit.check_outermost()
         with store.lock:
-            self._writer.wait_if_locked()
+            self._writer.wait_for_turn()
             store.check_open()
             if live_entry(store, self._keyspace, key) is None:
                 sequence = store.committed_at(key)

@@ -239,7 +239,7 @@ class Transaction(Writable):
                 return
             store.group_commit.check_outermost()
             with store.lock:
-                store.writer.wait_if_locked()
+                store.writer.wait_for_turn()
                 self._check_here()
                 if 0 < self._until_ms <= store.now_ms() or store.changed_since(
                     self._snapshot.pin, self._keys, self._ranges
@@ -343,6 +343,7 @@ class ExclusiveTransaction(Transaction):
         store = self._store
         store.group_commit.check_outermost()
         try:
+            store.writer.keep_pace()  # not in commit(), where all other writers would wait, too
             if not self.ticket.is_granted:
                 self.lock.acquire(self.ticket, timeout_s)
             last = self._newest()

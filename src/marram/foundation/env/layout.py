@@ -12,6 +12,7 @@
     member         this node's identity in its shard, and its vote (server/cluster/record.py)
     upgrade/       an earlier release's files, converted to the current formats (store/upgrade.py)
     copying        marks an unfinished copy, which is not a store yet (store/directory.py)
+    reserve        holds disk space for the steps that free space (store/disk_reserve.py)
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
     compression    how new checkpoints and tables are compressed (storage/store/compression.py)
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/diverged.py)
@@ -47,6 +48,7 @@ NEW_COMPRESSION = "newCompression"
 TABLES = "tables"
 UPGRADE = "upgrade"
 COPYING = "copying"
+RESERVE = "reserve"
 OWNER_SOCKET = "owner.sock"
 OWNER_LOCK = "owner.lock"
 OWNER_LOG = "owner.log"
@@ -58,7 +60,7 @@ LEFT_BY_SYSTEM = frozenset((LOST_FOUND, ".DS_Store"))
 
 _NAMES = frozenset(
     {LOCK, VERSION, NEW_VERSION, NEW_LOG, TABLES, ROLE, NEW_ROLE, MEMBER, NEW_MEMBER, CLOCK,
-     NEW_CLOCK, COMPRESSION, NEW_COMPRESSION, COPYING, UPGRADE}
+     NEW_CLOCK, COMPRESSION, NEW_COMPRESSION, COPYING, UPGRADE, RESERVE}
 )  # fmt: skip
 _MAGICS = (b"marramLG", b"marramMF", b"marramST", b"marramBL")  # of logs, manifests, tables, blobs
 _COPY_SIZE = 1024 * 1024

@@ -103,9 +103,8 @@ def _lock_keys(args: Args) -> list[int]:
 
 
 def _close(context: Context, args: Args) -> Reply:
-    """SNAPSHOT CLOSE id."""
-    if not context.node.snapshots.close(context.session, integer(args[2])):
-        raise CommandError(NO_SNAPSHOT)
+    """SNAPSHOT CLOSE id. It may have ended already, by a COMMITAT that was refused, or by age."""
+    context.node.snapshots.close(context.session, integer(args[2]))
     return OK
 
 

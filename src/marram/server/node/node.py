@@ -130,7 +130,7 @@ class Node(Pipeline):
         self.slowlog = SlowLog(settings.slowlog_entries)
         self.latency = Latency(settings.latency_ms)
         self.monitors = Monitors(on_change)
-        stalls = Stalls(store, env, loop, self.clients, on_change)
+        stalls = Stalls(store, env, loop, self.clients)
         self.upkeep = Upkeep(store, settings, env, loop, self, stalls)
         store.expiry.began_ms = lambda: self.now_ms
         store.writer.may_block = False  # it would block this thread; stalls.py holds commands back

@@ -37,7 +37,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.commands.context import MustWait
-from marram.commands.spec import WRONG_TYPE, CommandError
+from marram.commands.spec import WRONG_TYPE, CommandError, Support
 from marram.commands.values import MAX_STRING_BYTES
 from marram.errors import Closed, Corruption, Error, LogGone, ReadOnly, StoreFailed, StoreFull
 from marram.foundation.coding.batch import PATCH, PUT, Batch, Change, changes_of, clears
@@ -330,12 +330,8 @@ class Pipeline:
                 refusal = replication.read_refusal
         if refusal:
             return refusal
-        adds, is_queued = self._adds_data(session, row), session.queue is not None
-        needs_memory = adds or (is_queued and not row.run_in_multi)
-        if needs_memory and self.store.eviction.is_stuck(self.store.engine):
+        if self._denies_oom(session, row) and self.store.eviction.is_stuck(self.store.engine):
             return OUT_OF_MEMORY
-        if self.upkeep.stalls.refusal and adds:
-            return f"MISCONF {self.upkeep.stalls.refusal}"
         if session.in_subscriber_mode and not row.subscriber_mode:
             return _SUBSCRIBED.format(row.name)
         return self.check_keys(row, args)
@@ -362,11 +358,14 @@ class Pipeline:
             return any(queued.writes for queued, _ in session.queue or ())
         return row.writes
 
-    def _adds_data(self, session: Session, row: Row) -> bool:
-        """Whether a command may add data (Redis's denyoom). Other writes may free memory."""
+    def _denies_oom(self, session: Session, row: Row) -> bool:
+        """Whether Redis's clients expect OOM above the memory limit, even if nothing would grow.
+
+        Any other command runs, and the store judges its batch (rule freeing-has-room).
+        """
         if row.name == "exec":
             return any(queued.adds for queued, _ in session.queue or ())
-        return row.adds
+        return row.adds and row.command.support is not Support.OWN
 
     def _unknown(self, session: Session, args: list[bytes]) -> Reply:
         if args[0].lower() in _FROM_BROWSERS:
@@ -689,7 +688,6 @@ class Pipeline:
         """
         self.needs_checks = (
             self.clients.paused
-            or bool(self.upkeep.stalls.refusal)
             or bool(self.monitors.sessions)
             or bool(self.notices.classes)
             or bool(self.replication.read_refusal)

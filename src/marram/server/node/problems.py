@@ -98,7 +98,7 @@ class Problem(NamedTuple):
 class Problems:
     """Finds a server's problems, remembers when each began, and logs them.
 
-    spare_bytes: the free disk space at the last check, less what the next checkpoint needs.
+    spare_bytes: the free disk space at the last check, once the store's reserve is full.
     certificate_expires_s: returns when the TLS certificate in use expires, in seconds since 1970;
     0 if there is none. The server sets it.
     """
@@ -178,16 +178,16 @@ class Problems:
         return Problem("store_failed", f"cannot write: the store failed: {failure}", advice)
 
     def _check_room(self) -> Problem | None:
-        node, store = self._node, self._node.store
+        store = self._node.store
         if store.failure is not None or store.closed is not None:
             return None
         try:
-            self.spare_bytes = node.env.free_bytes(store.directory) - store.engine.reserve_bytes()
+            self.spare_bytes = store.logs.disk.spare_bytes()
         except OSError:  # the directory is missing: the next write will report that
             self.spare_bytes = 0
         if why := self._why_full():
             return Problem("disk_full", f"has no room for writes: {why}", _MAKE_ROOM)
-        if why := node.upkeep.stalls.refusal:
+        if why := store.checkpointer.refusal():
             return Problem("flush_failed", f"has no room for writes: {why}", _MAKE_ROOM)
         if not store.read_only and _is_at_limit(store):
             return Problem(

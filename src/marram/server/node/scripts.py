@@ -381,8 +381,6 @@ class Scripts(Host):
         if not execution.writes:
             if row.needs_checks and node.replication.write_refusal:
                 return node.replication.write_refusal
-            if row.adds and node.needs_checks and node.upkeep.stalls.refusal:
-                return f"MISCONF {node.upkeep.stalls.refusal}"
             try:
                 flags = self.running.flags if self.running is not None else None
                 may_exceed = flags is not None and "allow-oom" in flags

@@ -4,7 +4,7 @@ The node's thread never waits for a flush or a compaction. Instead, each tick ch
 throttle(), and while that is at its limit the commands that write are held. Between two checks the
 memtable can grow by one tick's worth of writes.
 
-If the flush or the compaction has failed, waiting would not help, and writes are refused instead.
+If the last flush has failed, waiting would not help, and the store refuses writes that add data.
 A stall and a CLIENT PAUSE are independent, whichever begins or ends first. Every stall is counted,
 with its duration.
 
@@ -15,8 +15,7 @@ Threading: the node's thread.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from marram.foundation.env.api import Env
 from marram.server.node.loop import Loop
@@ -40,13 +39,8 @@ class Gate(Protocol):
 class Stalls:
     """Begins, ends and counts write stalls."""
 
-    def __init__(
-        self, store: Store, env: Env, loop: Loop, gate: Gate, on_change: Callable[[], None]
-    ) -> None:
-        """on_change: called when `refusal` changes."""
+    def __init__(self, store: Store, env: Env, loop: Loop, gate: Gate) -> None:
         self.count: int = 0
-        self._refusal = ""
-        self._on_change = on_change
         self._store = store
         self._env = env
         self._loop = loop
@@ -54,11 +48,6 @@ class Stalls:
         self._ended_ms = 0
         self._began_ns: int | None = None
         self._is_polling = False
-
-    @property
-    def refusal(self) -> str:
-        """Why writes are refused instead of held back; "" if they are not."""
-        return self._refusal
 
     @property
     def is_on(self) -> bool:
@@ -79,11 +68,9 @@ class Stalls:
         store = self._store
         # A failed or closed store refuses writes by itself, so there is nothing to wait for.
         full = store.closed is None and store.failure is None and store.engine.throttle() >= 1.0
-        refusal = _failure(store) if full else ""
-        if refusal != self._refusal:
-            self._refusal = refusal
-            self._on_change()
-        if full and not refusal:
+        if full:
+            store.writer.note_behind()
+        if full and not store.checkpointer.refusal():
             self._begin()
         else:
             self.end()
@@ -122,13 +109,3 @@ class Stalls:
         if self._began_ns is None:
             return 0
         return (self._env.monotonic_ns() - self._began_ns) // 1_000_000
-
-
-def _failure(store: Store) -> str:
-    """Return why the flush or compaction that a stall would wait for has failed, or ""."""
-    lsm: dict[str, Any] = store.engine.stats().get("lsm", {})
-    if lsm.get("memtable", {}).get("frozen"):
-        error = store.checkpointer.stats()["last_error"]
-        return f"the memtable cannot be flushed: {error}" if error else ""
-    error = lsm.get("compaction", {}).get("error")
-    return f"compactions cannot continue: {error}" if error else ""

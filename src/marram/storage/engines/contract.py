@@ -35,7 +35,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterator, Sequence, Set
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from types import EllipsisType
 from typing import Any, NamedTuple, NoReturn, Protocol
 
@@ -100,12 +100,14 @@ class Origin(NamedTuple):
 
 
 class EngineContext(NamedTuple):
-    """What the store gives its engine: the directory, the options, its lock and four callbacks.
+    """What the store gives its engine: the directory, the options, its lock and five callbacks.
 
     now_ms(): rows with deadlines up to this time have expired for every reader.
     written_bytes(): how much was written to the log since the store was opened; it only grows.
     flush(): start a new generation in the background, even if none is due; False if it cannot.
     backlog_bytes(): the size of the live logs while a background checkpoint is running; else 0.
+    room(n): a `with` block that writes about n bytes to free space; it may use the disk's reserve.
+    Its value says whether the disk is nearly full.
     """
 
     env: Env
@@ -116,6 +118,7 @@ class EngineContext(NamedTuple):
     written_bytes: Callable[[], int]
     flush: Callable[[], bool]
     backlog_bytes: Callable[[], int]
+    room: Callable[[int], AbstractContextManager[object]] = lambda _: nullcontext()
 
 
 class DueFields(NamedTuple):
@@ -530,7 +533,7 @@ class Engine(Protocol):
         ...
 
     def reserve_bytes(self) -> int:
-        """Return the disk space that new data must leave free, so that the engine can free more."""
+        """Return the most disk space that a new generation and a compaction need to free more."""
         ...
 
     def size_for(self, limit_bytes: int) -> None:
@@ -572,10 +575,6 @@ class Engine(Protocol):
 
     def bounded_bytes(self) -> int:
         """Return the size that options.max_bytes limits."""
-        ...
-
-    def is_full(self) -> bool:
-        """Whether writes that add data must be refused, because memtables fill the memory."""
         ...
 
     def throttle(self) -> float:

@@ -5,6 +5,7 @@
 A write:
 
     writer.py          admits a batch, numbers it, and applies it to the map
+    freeing.py         which batches free room, and so are admitted when the store is full
     positions.py       how far batches have got: open, in flight, replicating, committed
     group.py           a commit group: the batches that share a sync
     uncommitted.py     the keys of groups that wait for replicas
@@ -32,7 +33,7 @@ Checkpoints and opening:
     generations.py     the steps from one checkpoint to the next
     log_files.py       syncing, switching and ending the current log
     retention.py       removes old logs
-    disk_reserve.py    keeps disk space for the next checkpoint
+    disk_reserve.py    the file that holds disk space for deletions, checkpoints and compactions
     directory.py       creates and empties a store's directory
     compression.py     the file that remembers how blocks are compressed
     recovery.py        opening: from the files to a map

@@ -38,6 +38,7 @@ LIMIT_KEY: Final = b"\0marram/limit"
 It is a key and not an option because the limit is stored in the cache, and any process changes it.
 """
 
+_NO_SPACE = (ENOSPC, EDQUOT)
 _FAR_BEHIND = 4  # times as long a log
 _LATE_WAIT_S = 0.001  # the most by which a write is slowed down before it is blocked
 _STALL_WAIT_S = 0.05  # how long a blocked writer waits before it checks again
@@ -76,7 +77,7 @@ class Checkpointer:
         self._retention = retention
         self.context: EngineContext = EngineContext(
             env, directory, options, group_commit.lock, expiry.passed_ms, logs.written_bytes,
-            self._start_unless_failing, self._backlog_bytes,
+            self._start_unless_failing, self._backlog_bytes, logs.disk.lent,
         )  # fmt: skip
         self.is_far_behind: bool = False
         self.max_bytes: int = 0
@@ -121,7 +122,11 @@ class Checkpointer:
         self.engine.size_for(self.max_bytes or self._stored_limit())
         self._logs.disk.watch(self._group_commit.log)
         log_bytes = self._logs.live_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
-        if self._is_started or not self.engine.generation_due(log_bytes, self.context):
+        is_automatic = self.context.options.checkpoint_log_bytes > 0
+        if self._is_started or not (
+            self.engine.generation_due(log_bytes, self.context)
+            or (is_automatic and self._logs.disk.is_checkpoint_due(log_bytes))
+        ):
             return False
         return (
             not self._pause_s
@@ -152,7 +157,7 @@ class Checkpointer:
         """Start a checkpoint in the background; return False if one is running, or none can."""
         if self._is_started or self._generations.is_held() or self._generations.closing.is_set():
             return False
-        self._is_started = self._logs.disk.is_checkpoint_pending = True
+        self._is_started = True
         self._tasks = [task for task in self._tasks if not task.join(0)]
         try:
             self._tasks.append(self._env.start("marram-checkpoint", self._run_in_background))
@@ -187,7 +192,8 @@ class Checkpointer:
             self._delete_expired()
             self._tried_bytes = self.engine.generation_bytes()
             try:
-                self._write_making_room(progress)
+                with self._logs.disk.lent(self._tried_bytes):
+                    self._write_making_room(progress)
             except Closed:
                 raise
             except Exception as error:
@@ -198,7 +204,6 @@ class Checkpointer:
                     self._group_commit.fail(error)
                 self._group_commit.check_not_failed()
                 raise StoreFull(f"no room for a checkpoint: {error}") from error
-            self._logs.disk.is_checkpoint_pending = False
             self._last_error = ""
             self._pause_s = 0
             self._count += 1
@@ -232,7 +237,9 @@ class Checkpointer:
                     if error.errno not in SPACE_ERRORS:
                         raise
                     if not (
-                        self.make_room(error) or (disk.is_last_resort and self._retention.trim())
+                        self.make_room(error)
+                        or (error.errno in _NO_SPACE and disk.lend())  # a quota shows only now
+                        or (disk.is_last_resort and self._retention.trim())
                     ):
                         raise
         finally:
@@ -252,36 +259,55 @@ class Checkpointer:
         If not, it starts a checkpoint or a compaction, which may free space later. The caller may
         have the store's lock.
         """
-        if error.errno not in (ENOSPC, EDQUOT):
+        if error.errno not in _NO_SPACE:
             return False
         if self._retention.remove_for_space():
             return True
+        self._logs.disk.is_short = True
         self.start_if_due()
         if self.engine.compactor is not None:
             self.engine.compactor.try_again()
         return False
 
-    def hold_back(self, adds: bool) -> bool:
+    def take_reserved(self, error: OSError, size_bytes: int, is_last: bool) -> bool:
+        """On a full disk, free some of the reserve for a deletion (DiskReserve.take())."""
+        return error.errno in _NO_SPACE and self._logs.disk.take(size_bytes, is_last=is_last)
+
+    def is_behind(self) -> bool:
+        """Whether hold_back() may have something to wait for."""
+        return self.engine.throttle() > 0.0 or self._logs.disk.is_short
+
+    def refusal(self) -> str:
+        """Return why the engine can take no more data, however long a writer waits; else ""."""
+        error = self._last_error
+        if error and self.engine.throttle() >= 1.0:
+            return f"no room in memory, because the last flush has failed: {error}"
+        return ""
+
+    def hold_back(self) -> bool:
         """Slow a writer down, or block it until the engine can take more; without the store's lock.
 
-        Returns whether the engine was behind. Raises StoreFull if the engine cannot flush and the
-        write `adds` data; other writes are let through, because they make room.
+        On a full disk it also waits for a checkpoint that is running. It does not wait out the
+        pause after a flush that has failed: refusal() then says so. Returns whether it was behind.
         """
         env, engine, group_commit = self._env, self.engine, self._group_commit
         throttle = engine.throttle()
+        if self._logs.disk.is_short:
+            # The write would be refused, or would take the room that these need to free more.
+            while self._wait_for_background(_STALL_WAIT_S):
+                pass
+            engine.wait(_STALL_WAIT_S)
         if throttle <= 0.0:
-            return False
+            return self._logs.disk.is_short
         started_ns = env.monotonic_ns()
         if throttle < 1.0:
             env.wait(throttle * _LATE_WAIT_S)
         while throttle >= 1.0 and group_commit.closed is None and group_commit.failure is None:
-            try:
-                has_waited = self._wait_for_background(_STALL_WAIT_S)
-            except StoreFull:
-                if adds:
-                    raise
+            if self.is_due():
+                self.start()
+            elif self._pause_s and not self._is_started:
                 break
-            if not has_waited:
+            if not self._wait_for_background(_STALL_WAIT_S):
                 engine.wait(_STALL_WAIT_S)
                 env.wait(_LATE_WAIT_S)  # another thread may be in run()
             throttle = engine.throttle()
@@ -290,14 +316,7 @@ class Checkpointer:
         return True
 
     def _wait_for_background(self, timeout_s: float) -> bool:
-        """Wait for the background checkpoint, starting one that is due; False if none is running.
-
-        Raises StoreFull if the last one failed, and its pause is not over.
-        """
-        if self.is_due():
-            self.start()
-        elif self._pause_s and not self._is_started:
-            raise StoreFull(f"no checkpoint could be made: {self._last_error}")
+        """Wait for the background checkpoint; return False if none is running."""
         tasks = self._tasks if self._is_started else []
         for task in tasks[-1:]:
             task.join(timeout_s)

@@ -4,9 +4,9 @@ An eviction is a deletion in the log, so recovery, replicas, watchers and snapsh
 see DEL. A replica evicts nothing by itself.
 
 Before a write that would exceed the limit, expired keys are deleted, and then victims are chosen.
-If there are not enough, the write is refused. Otherwise they are deleted in the batch after it,
-because the write may have been computed from them. One write evicts at most KEYS_MAX keys; the
-following writes continue.
+If there are not enough, the write is refused, unless it frees room (rule freeing-has-room). The
+victims are deleted in the batch after it, because the write may have been computed from them. One
+write evicts at most KEYS_MAX keys; the following writes continue.
 
 A unit (EXEC, a script) is refused only if the store is over its limit when it begins, and nothing
 can be evicted. Its parts are never refused; the excess is evicted after it.
@@ -51,6 +51,7 @@ from marram.foundation.coding.slots import slot_of
 from marram.foundation.options import Options
 from marram.storage.engines.contract import ANY, VOLATILE, Engine
 from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.store.freeing import QUEUES, frees_room
 from marram.storage.store.key_usage import KeyUsage
 from marram.storage.store.random_numbers import Random
 
@@ -68,8 +69,7 @@ _TRIES: Final = 10  # samples without a victim, each twice as large, before the 
 _GRANT_SHIFT: Final = 6  # the bytes are counted again after at most a 64th of the limit was written
 _SPARE_SHIFT: Final = 8  # a large store evicts a 256th of the limit more, to spare the next writes
 _ALL_KEYS: Final = 1 << 40
-_KEPT: Final = (b"marram-locks/", b"marram-queues/")
-_UNFLUSHED: Final = "the data in memory exceeds memory_limit, and cannot be flushed"
+_KEPT: Final = (b"marram-locks/", QUEUES)
 
 
 class LimitReached(StoreFull):
@@ -207,8 +207,6 @@ class Eviction:
         is_part: it is a part of a unit. Raises LimitReached.
         """
         self.planned = []  # left by a write that failed after it was admitted
-        if writer.engine.is_full() and adds_data(batch):
-            raise LimitReached(_UNFLUSHED)
         if self.max_bytes:
             if is_part:
                 self._granted = 0
@@ -223,8 +221,6 @@ class Eviction:
 
     def admit_unit(self, writer: Writer) -> None:
         """Check that a unit which may add data may begin. Raises LimitReached."""
-        if writer.engine.is_full():
-            raise LimitReached(_UNFLUSHED)
         if self.is_stuck(writer.engine):
             raise LimitReached(self._refusal(0))
 
@@ -302,7 +298,8 @@ class Eviction:
             spare_bytes = self._spare_bytes
             victims, missing = self._choose(engine, missing + spare_bytes, KEYS_MAX, own)
             missing -= spare_bytes
-            if missing > 0 and len(victims) < KEYS_MAX and size_bytes > 0:  # RENAME adds nothing
+            is_too_much = missing > 0 and size_bytes > 0  # RENAME adds nothing
+            if is_too_much and len(victims) < KEYS_MAX and not _may_exceed(batch):
                 raise LimitReached(self._refusal(size_bytes))
             self.planned = victims
         self._granted = max(0, min(-missing, limit >> _GRANT_SHIFT))
@@ -489,6 +486,11 @@ class Eviction:
     def _may_evict(self, key: bytes) -> bool:
         served = self.served
         return (served is None or bool(served[slot_of(key)])) and not key.startswith(_KEPT)
+
+
+def _may_exceed(batch: Batch) -> bool:
+    """Whether a batch frees room, or has only the store's own rows, such as a user's password."""
+    return frees_room(batch) or all(change[1] >= DATABASES for change in changes_of(batch))
 
 
 def _tagged(key: bytes) -> bytes:

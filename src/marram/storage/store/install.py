@@ -17,6 +17,7 @@ Threading: one thread uses an Installation, while the store's readers go on. abo
 from __future__ import annotations
 
 import threading
+from contextlib import ExitStack
 
 from marram.errors import InvalidArgument, StoreFull
 from marram.foundation.coding.batch import KEYSPACES
@@ -54,6 +55,7 @@ class Installation:
         self._is_committed = is_committed
         self._lock = threading.Lock()  # one of add(), finish(), abort() at a time
         self._is_over = False
+        self._room = ExitStack()
         with store.lock:
             if store.installation is not None:
                 raise InvalidArgument("another installation is running")
@@ -62,6 +64,8 @@ class Installation:
             self._replacement = store.engine.begin_replacement(
                 store.checkpointer.context, self._number, origin
             )
+            # The copy replaces all data, so it frees space as a checkpoint does.
+            self._room.enter_context(store.logs.disk.lent(store.engine.data_bytes()))
             store.installation = self
 
     def add(self, rows: list[Row]) -> None:
@@ -166,7 +170,8 @@ class Installation:
     def _end(self) -> None:
         if not self._is_over:
             self._is_over = True
-            self._replacement.end()
+            with self._room:
+                self._replacement.end()
             self._store.installation = None
 
 

@@ -74,6 +74,7 @@ class LogFiles:
 
     def open(self) -> None:
         """Configure the current log; with durability "interval", start the thread that syncs it."""
+        self.disk.open()
         self.configure(self._group_commit.log)
         if self._options.durability == "interval":
             self._syncer = self._env.start("marram-sync", self._sync_periodically)
@@ -197,7 +198,7 @@ class LogFiles:
         if not self.disk.is_last_resort:
             return LogWriter.create(self._env, self._directory, header, open_bytes)
         self._shrink(old, 0)
-        open_bytes += _DELETIONS_BYTES
+        open_bytes += self._kept_for_deletions()
         return LogWriter.create(self._env, self._directory, header, open_bytes, 0)
 
     def abandon(self, number: int, new: LogWriter | None, error: BaseException) -> None:
@@ -228,11 +229,15 @@ class LogFiles:
         """Free the space reserved in the current log, but for deletions. Raises OSError."""
         log = self._group_commit.take_log()
         try:
-            self._shrink(log, _DELETIONS_BYTES)
+            self._shrink(log, self._kept_for_deletions())
         except BaseException as error:
             self._group_commit.give_log(error=error)
             raise
         self._group_commit.give_log()
+
+    def _kept_for_deletions(self) -> int:
+        """Nothing if the checkpoint is tiny, as after clear(): it may get no other room."""
+        return _DELETIONS_BYTES if self.engine.generation_bytes() > LAST_RESERVE // 4 else 0
 
     def _shrink(self, log: LogWriter, kept_bytes: int) -> None:
         """Reserve only the open group's room in a log that the caller holds, and `kept_bytes`."""
@@ -256,6 +261,7 @@ class LogFiles:
 
     def close(self) -> None:
         """Close the current log, once no other thread writes or syncs it. Raises OSError."""
+        self.disk.close()
         while self._group_commit.is_writing():  # only in a store that has failed meanwhile
             self._env.wait(_WRITING_WAIT_S)
         self.close_ended(self._group_commit.log)

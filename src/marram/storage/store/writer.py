@@ -8,6 +8,18 @@ All of a write happens in one step under the store's lock, in this order:
     4. apply    its keys are marked as uncommitted, and the engine changes the map
     5. clean up keys are evicted or expired, by further writes
 
+This is the one place that decides whether a batch is admitted, waits or is refused:
+
+    state of the store              a batch that adds data    one that frees room (freeing.py)
+    the write lock is held          waits                     waits
+    a flush or compaction is late   waits                     waits
+    and the last flush has failed   is refused                is admitted
+    it is at its memory limit       evicts, or is refused     is admitted
+    the disk is full                is refused                gets reserved space
+
+A caller that reads under the lock and then writes waits before it reads: wait_for_turn(). An event
+loop must not block, so it holds its writes back by itself (server/node/stalls.py).
+
 Rule refuse-before-apply: only steps 1 and 2 may refuse a batch, and then none of it is applied.
 Half a batch cannot be undone, so an error in step 3 or 4 stops the store.
 
@@ -34,7 +46,6 @@ from marram.foundation.coding.batch import (
     Batch,
     Put,
     Single,
-    adds_data,
     clears,
     encoded,
     head_of,
@@ -51,6 +62,7 @@ from marram.storage.log.writer import LAST_RESERVE, RESERVE, LogWriter
 from marram.storage.store.eviction import Eviction
 from marram.storage.store.expiry import PAID_KEYS, Expiry
 from marram.storage.store.frames import batches_of, check_follows
+from marram.storage.store.freeing import frees_room
 from marram.storage.store.group import Unit, check_size
 from marram.storage.store.group_commit import GroupCommit
 from marram.storage.store.invalidation import invalidate
@@ -81,8 +93,20 @@ class Checkpoints(Protocol):
         """Try to free disk space after this error; return whether a retry is worth it."""
         ...
 
-    def hold_back(self, adds: bool) -> bool:
-        """Block until the engine can take more writes; return whether it was behind."""
+    def take_reserved(self, error: OSError, size_bytes: int, is_last: bool) -> bool:
+        """Free some reserved disk space for a batch that frees room; return if there was any."""
+        ...
+
+    def is_behind(self) -> bool:
+        """Whether writers should be held back."""
+        ...
+
+    def hold_back(self) -> bool:
+        """Block until the engine can take more writes, or cannot flush; return if it waited."""
+        ...
+
+    def refusal(self) -> str:
+        """Return why the engine can take no more data, however long a writer waits; else ""."""
         ...
 
 
@@ -148,7 +172,7 @@ class Writer:
         changed.
         """
         if self._is_behind and not self.lock.is_mine():
-            self.hold_back(adds=adds_data(batch))
+            self.hold_back()
         self.lock.enter()  # not `with`, which costs a tenth of a put
         try:
             if self._needs_admission():
@@ -266,8 +290,8 @@ class Writer:
             self.release_dropped()
             check_follows(frame, self.positions.last, self.positions.newest_epoch)
             # A replica has no memory limit of its own, unless the engine cannot flush.
-            if self._is_behind and self.engine.is_full():
-                raise StoreFull("the data in memory exceeds its limit, and cannot be flushed")
+            if self._is_behind:
+                self._check_flushes(largest(batches))
             if self._is_applying:
                 raise Reentered(_REENTERED)
             self._is_applying = True
@@ -304,11 +328,13 @@ class Writer:
         may_exceed: admit the unit even above the memory limit. Raises what write() raises.
         """
         if self._is_behind:
-            self.hold_back(adds=adds)
+            self.hold_back()
         try:
             self.lock.enter()  # inside `try`: an interrupt may come right after it
             if self._needs_admission():
                 self.check_writable(None)
+                if adds and self._is_behind:
+                    self._check_flushes(None)
                 if adds and not may_exceed:
                     self.eviction.admit_unit(self)
             self.reserve(size_bytes, None if adds else _DELETIONS)
@@ -344,11 +370,22 @@ class Writer:
         limit = self.read_only or self.usage or self.eviction.max_bytes
         self._is_limited = is_locked or bool(limit)
 
-    def wait_if_locked(self, timeout_s: float = LOCK_WAIT_S) -> None:
-        """Wait while the write lock is held, with the store's lock released. Raises Locked.
+    def wait_for_turn(self, timeout_s: float = LOCK_WAIT_S) -> None:
+        """Wait for all that write() waits for, with the store's lock released. Raises Locked.
 
-        A caller that reads under the store's lock and then writes calls this before it reads.
+        A caller that reads under the store's lock and then writes calls this before it reads. If it
+        has entered the lock twice, it is part of a longer section that has waited already.
         """
+        if self._is_behind or self._has_log_grown:
+            try:
+                self.lock.release()
+                self.keep_pace()
+            finally:
+                self.lock.acquire()
+        self.wait_if_locked(timeout_s)
+
+    def wait_if_locked(self, timeout_s: float = LOCK_WAIT_S) -> None:
+        """Wait while the write lock is held, with the store's lock released. Raises Locked."""
         if self.is_locked and self.write_lock is not None:
             self.write_lock.let_through(timeout_s)
 
@@ -363,13 +400,22 @@ class Writer:
         if self.read_only:
             raise ReadOnly(self.read_only)
         if batch is not None:
+            if self._is_behind and self._unit is None:  # a unit was judged when it began
+                self._check_flushes(batch)
             self.eviction.admit(self, batch, self._unit is not None)
+
+    def _check_flushes(self, batch: Batch | None) -> None:
+        """Raise StoreFull if the engine cannot flush. None stands for a batch that adds data."""
+        why = self._checkpoints.refusal()
+        if why and (batch is None or not frees_room(batch)):
+            self._checkpoints.start_if_due()
+            raise StoreFull(why)
 
     def reserve(self, size_bytes: int, batch: Batch | None) -> None:
         """Make sure of memory, and of room in the log, for one more batch of this size.
 
-        A batch that adds no data may use the log's reserve, so that a full disk can be emptied;
-        None stands for one that does add. Raises StoreFull, StoreFailed, InvalidArgument.
+        A batch that frees room may use reserved space, so that a full disk can be emptied; None
+        stands for one that adds data. Raises StoreFull, StoreFailed, InvalidArgument.
         """
         log, unit, in_flight = self.group_commit.log, self._unit, self.positions.in_flight
         pending = self.positions.open.size_bytes + size_bytes
@@ -392,10 +438,17 @@ class Writer:
                     self.group_commit.check_not_failed()
                 if self._checkpoints.make_room(error):
                     continue
-                if spare < _RESERVE or batch is None or adds_data(batch):
-                    why = f"no room for {size_bytes} bytes in the log: {error}"
-                    raise StoreFull(why) from error
-                spare = 0 if clears(batch) else LAST_RESERVE
+                self._is_behind = True  # the next write waits for a checkpoint that has begun
+                if batch is not None and frees_room(batch):
+                    if spare == _RESERVE:
+                        spare = LAST_RESERVE
+                        continue
+                    if self._checkpoints.take_reserved(error, pending, clears(batch)):
+                        continue
+                    if spare and clears(batch):
+                        spare = 0
+                        continue
+                raise StoreFull(f"no room for {size_bytes} bytes in the log: {error}") from error
 
     def _need_memory(self, size_bytes: int, batch: Batch | None) -> None:
         """Raise OutOfMemory if a large allocation would fail. reserve() covers the small ones."""
@@ -417,14 +470,20 @@ class Writer:
         if self._has_log_grown and not self.lock.is_mine():
             self._has_log_grown = False
             self._checkpoints.start_if_due()
-            self._is_behind = self.engine.throttle() > 0.0
+            self._is_behind = self._checkpoints.is_behind()
 
-    def hold_back(self, *, adds: bool = True) -> None:
-        """If the engine is behind, slow the caller down, or block it until the engine catches up.
+    def note_behind(self) -> None:
+        """Judge the next writes by the engine's state: an event loop has found it behind."""
+        self._is_behind = True
 
-        Raises StoreFull if the engine cannot flush, and the write `adds` data.
-        """
-        if self._is_behind and self.may_block:
-            self._is_behind = self._checkpoints.hold_back(adds)
-        elif self._is_behind:
-            self._is_behind = self.engine.throttle() > 0.0
+    def keep_pace(self) -> None:
+        """look_ahead() and hold_back(), before a section under the lock that will write."""
+        self.look_ahead()
+        if self._is_behind and not self.lock.is_mine():
+            self.hold_back()
+
+    def hold_back(self) -> None:
+        """If the engine is behind, slow the caller down, or block it until that is over."""
+        if self._is_behind:
+            checkpoints = self._checkpoints
+            self._is_behind = checkpoints.hold_back() if self.may_block else checkpoints.is_behind()

@@ -39,6 +39,8 @@ def figures(env: Env, directory: str, certificate: str = "") -> dict[str, Any]:
     certificate: a PEM file, or "" for none.
     """
     found: dict[str, Any] = {"disk_free_bytes": env.free_bytes(directory)}
+    with suppress(OSError):  # the next checkpoint can use it, so it counts as free
+        found["disk_free_bytes"] += layout.size_of(env, f"{directory}/{layout.RESERVE}")
     open_files, limit = files(env)
     if limit:
         found |= {"files_open": open_files, "files_limit": limit}

@@ -251,16 +251,16 @@ def test_writers_wait_only_while_one_memtable_is_flushed_and_the_next_is_full() 
     assert engine.throttle() == 1.0
 
 
-def test_it_is_full_where_frozen_memtables_fill_the_budget() -> None:
+def test_writers_wait_where_frozen_memtables_fill_the_budget() -> None:
     db = open_lsm(memory_limit=256 * KIB, memtable_bytes=64 * KIB)
     engine = engine_of(db)
     engine.apply(put_of(None, 0, b"k", bytes(300 * KIB)), 1)
-    assert not engine.is_full(), "a flush will make room"
+    assert engine.throttle() == 0.0, "a flush will make room"
 
     db.store.positions.last = 1
     freeze(db)
 
-    assert engine.is_full()
+    assert engine.throttle() == 1.0
 
 
 def test_a_deadline_moves_with_its_value_from_behind() -> None:

@@ -254,7 +254,7 @@ class Compactor:
                         progress(before + read, max(total, before + read))
 
                 try:
-                    self._run(job, expired_ms, report)
+                    self._run_with_room(job, expired_ms, report)
                     done += job.input_bytes
                 except Cancelled:  # by stopped(), or because a replay needs a row: pick again
                     continue
@@ -333,7 +333,7 @@ class Compactor:
                     job = self._pick(expired_ms) or self._pick_when_idle(expired_ms)
                     if job is None or self._is_stopped():
                         return
-                    self._run(job, expired_ms, None)
+                    self._run_with_room(job, expired_ms, None)
                     if job.reason == "rest":
                         self._idle.note_done()
                 if self._runner.pid is None:  # without a helper, nothing is tidied during merges
@@ -378,6 +378,17 @@ class Compactor:
         if is_flush and self._context.flush():
             return None  # the flush calls poke() when it ends
         return job
+
+    def _run_with_room(
+        self, job: Job, expired_ms: int, progress: Callable[[int, int], None] | None
+    ) -> None:
+        """_run(), with the disk's reserve. On a full disk the inputs are removed without delay."""
+        with self._context.room(job.input_bytes) as is_tight:
+            if is_tight:
+                self._engine.tables.collect()  # those that a reader had kept
+            self._run(job, expired_ms, progress)
+            if is_tight:
+                self._engine.tables.collect()
 
     def _run(self, job: Job, expired_ms: int, progress: Callable[[int, int], None] | None) -> None:
         """Run a job and install it. Raises OSError, Error, Cancelled; the inputs then stay."""

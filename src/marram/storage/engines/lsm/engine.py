@@ -472,8 +472,13 @@ class LsmEngine(EngineBase):
         return found
 
     def reserve_bytes(self) -> int:
-        """Return the disk space for the next log and manifest, a flush, and a compaction."""
-        return _RESERVE_MIN + 2 * self.generation_bytes()
+        """Return the disk space for a flush, and for the output of the largest compaction."""
+        version = self.tree.version
+        merged_bytes = version.size_bytes + version.blob_bytes
+        if self.compactor is not None:
+            options = self.compactor.options
+            merged_bytes = min(merged_bytes, options.job_bytes + options.base_bytes)
+        return 2 * self.generation_bytes() + merged_bytes
 
     def size_for(self, limit_bytes: int) -> None:
         """See contract.Engine. The last level stands for the data: it has nearly all of it."""
@@ -489,15 +494,15 @@ class LsmEngine(EngineBase):
         """Whether the memtable should be flushed: it is full, or the disk will soon be."""
         memtable = self.tree.active
         limit = self.budget.memtable_bytes
-        return (
-            log_bytes >= 2 * limit
-            or memtable.filled_bytes() >= limit
-            or len(memtable.ranges.deletions) > MAX_RANGES
-            or (
-                (log_bytes >= GROW_MIN or bool(memtable.ranges))
-                and context.env.free_bytes(context.directory) < 2 * self.reserve_bytes()
-            )
-        )
+        if log_bytes >= 2 * limit or memtable.filled_bytes() >= limit:
+            return True
+        if len(memtable.ranges.deletions) > MAX_RANGES:
+            return True
+        if log_bytes < GROW_MIN and not memtable.ranges:
+            return False
+        # Only a flush lets compactions drop the tables that a deleted range hides.
+        needed_bytes = self.reserve_bytes() if memtable.ranges else 2 * self.generation_bytes()
+        return context.env.free_bytes(context.directory) < 2 * (_RESERVE_MIN + needed_bytes)
 
     def begin_generation(self, context: EngineContext, number: int, position: int) -> LsmGeneration:
         """Freeze the active memtable. Generation `number` flushes all frozen memtables."""
@@ -610,17 +615,14 @@ class LsmEngine(EngineBase):
         """Estimate the size of the live keys and values, without overwritten or deleted ones."""
         return live_bytes(self)
 
-    def is_full(self) -> bool:
-        """Whether writes must be refused: memtables that cannot be flushed fill the budget."""
-        tree = self.tree
-        return bool(tree.frozen) and (
-            sum(memtable.memory_bytes() for memtable in tree.memtables) > self.budget.total_bytes
-        )
-
     def throttle(self) -> float:
         """Return how much to slow writers down; at 1.0 they wait for a flush or a compaction."""
         tree = self.tree
-        if tree.frozen and tree.active.filled_bytes() >= self.budget.memtable_bytes:
+        if tree.frozen and (
+            tree.active.filled_bytes() >= self.budget.memtable_bytes
+            # Each flush that fails freezes one more memtable.
+            or sum([each.filled_bytes() for each in tree.memtables]) > self.budget.total_bytes
+        ):
             return 1.0
         if self.budget.limit_bytes and self._backlog_bytes() >= 4 * self.budget.memtable_bytes:
             return 1.0  # the next flush is due already, by the size of its log

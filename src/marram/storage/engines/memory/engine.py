@@ -53,6 +53,7 @@ from marram.storage.log.writer import GROW_MAX, GROW_MIN
 # What a growing dict allocates at once, per key. The compiled index grows in small steps instead.
 _ROW_BYTES = 0 if state() == "compiled" else 100
 
+_STORED_BYTES = 12  # what a row takes in a checkpoint, besides its key and value
 _LOGGED_BYTES = 16  # what a key takes in the log besides its data, in a large batch; rounded up
 
 # With a limit, the disk has two checkpoints of that size for a while, so the logs must stay below
@@ -261,8 +262,8 @@ class MemoryEngine(EngineBase):
         return self.data_bytes()
 
     def reserve_bytes(self) -> int:
-        """Reserve nothing: a checkpoint rewrites all data, so it would take half of the disk."""
-        return 0
+        """Return the size of a checkpoint, which is written while the last one is still there."""
+        return self.data_bytes() + _STORED_BYTES * sum(map(len, self.spaces))
 
     def size_for(self, limit_bytes: int) -> None:
         """See contract.Engine."""
@@ -322,10 +323,6 @@ class MemoryEngine(EngineBase):
     def bounded_bytes(self) -> int:
         """Return memory_bytes(), because all data is in memory."""
         return self.memory_bytes()
-
-    def is_full(self) -> bool:
-        """Never: there are no memtables."""
-        return False
 
     def throttle(self) -> float:
         """Return 1.0 while the log of a store with a limit is too long to grow further."""

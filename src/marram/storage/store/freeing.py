@@ -1,0 +1,40 @@
+"""Which batches free room. A full store admits these, and refuses all others (writer.py).
+
+Rule freeing-has-room: neither max_bytes, nor a flush that has failed, nor a full disk refuses a
+batch that frees room. Only the batch is judged, so all handles and protocols get the same answer.
+
+A batch that adds no data frees room: it deletes keys or elements, or changes deadlines. So does a
+batch that moves a queue's jobs from one state to another, because a job must be taken before it can
+be deleted. That adds a lease, or the reason of a failure: a few hundred bytes for each job.
+
+Not here: the room on a full disk that these batches get (disk_reserve.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from marram.foundation.coding.batch import DELETE, PUT, Batch, adds_data, changes_of
+
+QUEUES: Final = b"marram-queues/"
+"""The prefix of the keys of all queues; api/recipes/queue_keys.py has their layout."""
+
+_JOB_VALUE: Final = b"}/job/"
+
+
+def frees_room(batch: Batch) -> bool:
+    """Whether a batch deletes data, or is a step on the way to that."""
+    if not adds_data(batch):
+        return True
+    leaves_state = False
+    for kind, _, key, *_ in changes_of(batch):
+        if kind == DELETE:
+            leaves_state = leaves_state or _is_job_state(key)
+        elif kind != PUT or not _is_job_state(key):
+            return False
+    return leaves_state
+
+
+def _is_job_state(key: bytes) -> bool:
+    return key.startswith(QUEUES) and _JOB_VALUE not in key

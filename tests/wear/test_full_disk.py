@@ -1,0 +1,157 @@
+"""A disk that is full is no dead end: what frees room has room, from the reserve file."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+import marram
+from tests.e2e.disks import mount, umount
+from tests.wear.measures import MB, disk_bytes, on_both_engines, rounds
+
+DISK_BYTES = 4 << 20
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    path = tmp_path / "disk"
+    path.mkdir()
+    mount("-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", str(path))
+    yield path
+    umount(path)
+
+
+def key(number: int) -> bytes:
+    return b"session:%08d" % number
+
+
+def until_full(db: marram.DB, add: Callable[[int], Any]) -> int:
+    """Call add(0), add(1), ... until even a compaction makes no room; return how many worked."""
+    count, refused_at = 0, -1
+    while True:
+        try:
+            add(count)
+            count += 1
+        except marram.StoreFull:
+            if refused_at == count:
+                return count
+            refused_at = count
+            db.compact()
+
+
+def fill(db: marram.DB, value_bytes: int = 40) -> int:
+    """Fill the disk with keys; return how many."""
+    random = Random(1)
+
+    def add(at: int) -> None:
+        db.put_many({key(20 * at + n): random.randbytes(value_bytes) for n in range(20)})
+
+    return 20 * until_full(db, add)
+
+
+def take_the_rest(disk: Path) -> None:
+    """Fill the disk as another program would."""
+    with (disk / "other").open("ab", buffering=0) as file, suppress(OSError):
+        while True:
+            file.write(bytes(4096))
+
+
+@on_both_engines
+@pytest.mark.parametrize("value_bytes", [1, 2000])
+def test_every_key_that_has_filled_a_disk_can_be_deleted(
+    disk: Path, engine: str, value_bytes: int
+) -> None:
+    with marram.open(disk / "data", engine=engine, durability="none") as db:
+        count = fill(db, value_bytes)
+        assert disk_bytes(disk) > DISK_BYTES * 0.8
+        take_the_rest(disk)
+        for number in Random(2).sample(range(count), count):
+            assert db.delete(key(number))
+        db.compact()
+        assert fill(db, value_bytes) > count * 0.7
+    with marram.open(disk / "data") as db:
+        assert db.verify().ok
+
+
+@on_both_engines
+def test_a_full_disk_takes_writes_again_after_clear_however_often(disk: Path, engine: str) -> None:
+    counts = []
+    for _ in range(rounds(3)):
+        with marram.open(disk / "data", engine=engine, durability="none") as db:
+            counts.append(fill(db, 400))
+        with marram.open(disk / "data") as db:
+            db.clear()
+            db.compact()
+    assert min(counts) > 0.8 * max(counts)
+    assert min(counts) * 400 > DISK_BYTES / 4
+
+
+@on_both_engines
+def test_a_queue_that_has_filled_a_disk_can_be_emptied(disk: Path, engine: str) -> None:
+    with marram.open(disk / "data", engine=engine, durability="none") as db:
+        queue, random = db.queue("mail"), Random(1)
+        with db.lock("worker") as lock:
+            count = until_full(db, lambda _: queue.put(random.randbytes(250).hex()))
+            take_the_rest(disk)
+            lock.renew()
+        queue.take(timeout=0).retry(0, "no route")
+        for _ in range(count):
+            job = queue.take(timeout=0)
+            job.renew()
+            job.done()
+        assert queue.counts() == (0, 0, 0, 0)
+
+
+@on_both_engines
+def test_overwriting_goes_on_for_ever_on_a_disk_with_little_room(disk: Path, engine: str) -> None:
+    random = Random(1)
+    with marram.open(disk / "data", engine=engine, durability="none") as db:
+        for number in range(rounds(10_000)):  # five times the disk, to keys that take a sixth
+            value = random.randbytes(2000)
+            try:
+                db.put(key(number % 350), value)
+            except marram.StoreFull:  # the writer has overtaken the checkpoints
+                db.compact()
+                db.put(key(number % 350), value)
+        assert db.stats()["checkpoint"]["count"] > 5
+
+
+@on_both_engines
+def test_a_store_without_room_for_its_reserve_opens_and_can_be_cleared(
+    disk: Path, engine: str
+) -> None:
+    with marram.open(disk / "data", engine=engine, durability="none") as db:
+        count = fill(db, 400)
+    (disk / "data" / "reserve").unlink()  # as an earlier release leaves it
+    with (disk / "other").open("wb") as file:
+        file.write(bytes(os.statvfs(disk).f_bavail * os.statvfs(disk).f_frsize - 48 * 1024))
+    with marram.open(disk / "data") as db:
+        assert len(db) == count
+        with pytest.raises(marram.StoreFull):
+            db.put(b"more", bytes(100_000))
+        db.clear()
+        db.compact()
+        db.put(b"again", bytes(100_000))
+
+
+@on_both_engines
+def test_the_reserve_is_small_on_a_roomy_disk_and_in_no_backup(tmp_path: Path, engine: str) -> None:
+    reserve, random = tmp_path / "data" / "reserve", Random(1)
+    with marram.open(tmp_path / "data", engine=engine, durability="none") as db:
+        for number in range(100):
+            db.put(key(number), random.randbytes(10_000))
+        assert not reserve.exists()
+        for number in range(100, 1000):
+            db.put(key(number), random.randbytes(10_000))
+        assert 0 < reserve.stat().st_size < 10 * MB / 6
+        db.backup(tmp_path / "backup")
+    assert list((tmp_path / "backup").rglob("version"))
+    assert not list((tmp_path / "backup").rglob("reserve"))
