@@ -21,6 +21,7 @@ from marram.server.config import ServerConfig
 from marram.storage.bucket import archive, continuous
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.continuous import ContinuousBackup
+from marram.storage.bucket.uploader import upload_once
 from marram.storage.tools.series import backups_in
 from tests.cli.running import Cli
 from tests.server.serving import DEADLINE_S, Running, serving
@@ -200,6 +201,24 @@ def test_a_replica_follows_the_bucket_and_can_be_promoted(
     with serving(tmp_path / "restored", restore_from=URL) as restored:
         assert ask(restored, b"GET", b"a") == b"4"
     assert len(Archive.open(posix_env(), URL).series()[0]) == 1
+
+
+def test_a_replica_with_another_engine_is_not_ready_once_it_stops_at_a_gap(
+    tmp_path: Path, objects: Unreliable
+) -> None:
+    with serving(tmp_path / "primary", backup_to=URL) as primary:
+        ask(primary, b"SET", b"a", b"1")
+    with serving(tmp_path / "replica", replica_of=URL, engine="lsm") as replica:
+        assert ask(replica, b"GET", b"a") == b"1" and replica.server.store.engine.name == "lsm"
+        assert replica.call(lambda server: server.why_not_ready()) is None
+    with serving(tmp_path / "primary") as primary:  # its log is dropped before it is uploaded
+        ask(primary, b"SET", b"a", b"2")
+        ask(primary, b"SAVE")
+        primary.server.store.history.release_for_space()
+        upload_once(primary.server.store, Archive.open(posix_env(), URL))
+    with serving(tmp_path / "replica") as replica:
+        why = until(lambda: replica.call(lambda server: server.why_not_ready(for_reads=True)))
+        assert "does not continue" in why and "empty directory" in why
 
 
 @pytest.mark.slow

@@ -53,7 +53,8 @@ def find_problems(replication: Replication) -> Iterator[Problem]:
         )
     if (link := replication.bucket_link) is not None and link.trouble:
         advice = "Start it again with an empty directory" if link.is_lost else "Check the bucket"
-        yield Problem("upstream_down", f"this replica does not follow: {link.trouble}", advice)
+        reason = "bucket_gap" if link.is_lost else "upstream_down"
+        yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
     if membership is None:
         yield from _of_primary(replication)
         yield from _of_replica(replication, "Check the primary, or `marram promote` this replica")

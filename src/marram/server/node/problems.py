@@ -4,7 +4,8 @@ There is one list of problems. `marram cluster status`, `marram doctor`, /readyz
 console and the log all show this list, so they cannot disagree. To add a problem, give it a reason
 in REASONS and yield it from one of the functions that find problems.
 
-* Every lasting state in which clients get errors is a problem whose `refuses` is set.
+* Every lasting state in which clients get errors is a problem whose `refuses` is set. So are
+  a lost thread and a replica at a gap: no request fails yet, but clients should go elsewhere.
 * A problem is logged once when two checks in a row have found it, and once when it is over. So an
   ordinary election, which takes milliseconds, logs none.
 
@@ -37,11 +38,13 @@ REASONS: Final = {
     "too_many_clients": ALL,
     "certificate_expired": ALL,
     "replaced": WRITES,
+    "thread_failed": WRITES,
     # A primary and its replicas:
     "too_few_replicas": WRITES,
     "deposed": WRITES,
     "commit_unknown": ALL,
     "upstream_down": "",
+    "bucket_gap": ALL,
     # A shard:
     "removed": ALL,
     "not_joined": ALL,
@@ -156,6 +159,10 @@ class Problems:
         node = self._node
         if (problem := self.of_store()) is not None:
             yield problem
+        if failed := node.store.env.failed_threads:
+            causes = "; ".join(f"{name}: {cause}" for name, cause in failed.items())
+            advice = "Restart it, and report the traceback in its log"
+            yield Problem("thread_failed", f"has lost a background thread: {causes}", advice)
         if node.env.monotonic_ns() - self._rejected_ns < _REJECTING_NS:
             yield Problem(
                 "too_many_clients",
