@@ -11,6 +11,8 @@ import pytest
 
 import marram
 from marram.diskcache import Cache
+from tests.e2e.cluster import until
+from tests.e2e.process import ServerProcess, command
 from tests.wear.measures import MB, disk_bytes, on_both_engines, rounds
 
 LIMIT = 20 * MB
@@ -43,6 +45,24 @@ def test_a_cache_takes_three_times_its_size_limit_at_most(tmp_path: Path) -> Non
     Cache(tmp_path, size_limit=LIMIT).close()
     with Cache(tmp_path) as cache:  # the limit is the stored one
         assert LIMIT < peak_bytes(tmp_path, cache.set, 10_000) <= 3 * LIMIT
+
+
+@on_both_engines
+def test_a_server_follows_config_set_maxmemory(tmp_path: Path, engine: str) -> None:
+    arguments = ("--engine", engine, "--replica-log-bytes", "0")
+    with ServerProcess(tmp_path, *arguments) as server, server.connect() as connection:
+
+        def call(*words: bytes) -> None:
+            connection.sendall(command(*words))
+            assert connection.recv(100) == b"+OK\r\n"
+
+        for _ in range(10):
+            call(b"SET", b"key", bytes(MB))
+        assert disk_bytes(tmp_path) > 10 * MB
+
+        call(b"CONFIG", b"SET", b"maxmemory", b"%d" % LIMIT)
+
+        until(lambda: disk_bytes(tmp_path) < 3 * MB, "a checkpoint")
 
 
 @on_both_engines

@@ -144,7 +144,7 @@ class Options:
     )
     checkpoint_log_bytes: int = option(
         64 * MIB, "start a checkpoint when the log has reached both this size and "
-        "`checkpoint_log_ratio`; 0 turns background checkpoints off",
+        "`checkpoint_log_ratio`, or 40 % of `max_bytes`; 0 turns background checkpoints off",
         unit="bytes", redis="checkpoint-log-bytes",
     )
     checkpoint_log_ratio: float = option(
@@ -203,7 +203,7 @@ class Options:
     )
     memtable_bytes: int = option(
         0, "with lsm: flush the memtable to a table at this size; 0 for an eighth of "
-        "`memory_limit`, but 64 MiB at most", unit="bytes",
+        "`memory_limit`, but at most 64 MiB and a sixteenth of `max_bytes`", unit="bytes",
     )
     filter_bits_per_key: int = option(
         10, "with lsm: the size of a table's filter, which avoids reading the table for a key "

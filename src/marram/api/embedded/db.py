@@ -76,6 +76,7 @@ from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import Options, options_from
 from marram.storage.engines.contract import SLICE_KEYS, Progress
 from marram.storage.store import counting
+from marram.storage.store.catch_up import catch_up
 from marram.storage.store.counting import Counted
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup
@@ -143,6 +144,7 @@ def open_db(
             "%s belongs to a replica or a deposed primary: writes made here are moved to "
             "diverged-*.log when it follows its primary again", path,
         )  # fmt: skip
+    catch_up(store)
     return DB(store)
 
 
