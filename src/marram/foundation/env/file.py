@@ -14,9 +14,10 @@ import errno
 import functools
 import mmap
 import os
+import sys
 import time
 from threading import get_ident
-from typing import Final
+from typing import Any, Final
 
 from marram.foundation.env.api import MappedRange
 from marram.foundation.env.uninterrupted import own_threads
@@ -25,6 +26,8 @@ from marram.foundation.native.pages import cached, expect, write_back
 NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file fails with EBADF
 _ZEROS = bytes(1 << 20)  # takes no physical memory, because it is never written to
 _QUICK_BYTES = 1 << 16  # the most that a read copies while holding the GIL: some microseconds
+# Without this argument, mmap keeps a copy of the descriptor.
+_NO_COPY: dict[str, Any] = {"trackfd": False} if sys.version_info >= (3, 13) else {}
 _PIECES = 1024  # the most that one pwritev() takes: IOV_MAX
 
 # A thread that wakes up waits for a free core, or for the end of a time slice: some milliseconds.
@@ -147,7 +150,7 @@ class PosixFile:
         self._fill(offset, offset + size)
         skip = offset % mmap.ALLOCATIONGRANULARITY
         try:
-            mapped = mmap.mmap(self.fd, skip + size, offset=offset - skip)
+            mapped = mmap.mmap(self.fd, skip + size, offset=offset - skip, **_NO_COPY)
         except (OSError, ValueError):  # no memory for it, or a limit on mappings
             return None
         return memoryview(mapped)[skip:]

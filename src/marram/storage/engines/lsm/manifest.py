@@ -25,6 +25,7 @@ Threading: append() by one thread at a time; load() and engine_of() by any.
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import struct
 from collections.abc import Iterator, Sequence
@@ -159,13 +160,19 @@ def load(env: Env, directory: str, number: int, store_id: bytes) -> LoadedManife
 
 
 class Manifest:
-    """The manifest of the current generation, open for appending."""
+    """The manifest of the current generation.
+
+    Its file is open only during an append: those are rare, and a process may have many stores.
+    """
 
     def __init__(
-        self, frames: FrameWriter, origin: Origin, version: Version, next_table: int, records: int
-    ) -> None:
+        self, env: Env, frames: FrameWriter, origin: Origin, version: Version, next_table: int,
+        records: int,
+    ) -> None:  # fmt: skip
         """Use create() or resume(). The file has `records` records, which add up to `version`."""
+        self._env = env
         self._frames = frames
+        self._is_closed = False
         self._origin = origin
         self._version = version
         self._next_table = next_table
@@ -200,13 +207,12 @@ class Manifest:
             file.write(pack_header(header, MANIFEST), 0)
             frames = FrameWriter(file, MANIFEST, header, FILE_HEADER_SIZE, header.chain)
             frames.synced = 0  # the header is synced with the listing
-            manifest = cls(frames, origin, version, record.next_table, 0)
+            manifest = cls(env, frames, origin, version, record.next_table, 0)
             manifest._write(KIND_LISTING, payload)
             frames.sync()
             env.sync_dir(directory)
-        except BaseException:
+        finally:
             file.close()
-            raise
         manifest._records = 1
         return manifest
 
@@ -231,12 +237,13 @@ class Manifest:
             file.sync()
             header = _header_of(number, loaded.origin)
             frames = FrameWriter(file, MANIFEST, header, loaded.end, loaded.chain)
-            manifest = cls(frames, loaded.origin, loaded.version, loaded.next_table, loaded.records)
+            manifest = cls(
+                env, frames, loaded.origin, loaded.version, loaded.next_table, loaded.records
+            )
             if not loaded.vouched:
                 manifest._mark()
-        except BaseException:
+        finally:
             file.close()
-            raise
         return manifest
 
     @property
@@ -253,8 +260,26 @@ class Manifest:
         """
         if self._failed:
             raise StoreFailed(f"{self._frames.file.path}: an earlier append failed")
+        if self._is_closed:
+            raise OSError(errno.EBADF, "the manifest is closed", self._frames.file.path)
         version = _applied(self._version, self._next_table, record)
         payload = _encode(record, None)
+        self._failed = True
+        self._frames.file = self._env.open(self._frames.file.path, write=True)
+        try:
+            self._append(payload)
+        finally:
+            self._frames.close()
+        self._failed = False
+        self._version = version
+        self._next_table = record.next_table
+
+    def close(self) -> None:
+        """Refuse further appends."""
+        self._is_closed = True
+
+    def _append(self, payload: bytes) -> None:
+        self._failed = False  # a refusal changes nothing
         self._reserve(2 * FRAME_HEADER_SIZE + len(payload))
         self._failed = True
         self._write(KIND_EDIT, payload)
@@ -263,13 +288,6 @@ class Manifest:
         # The mark comes after the sync, because it promises that the record is durable. It is
         # synced too, because the caller removes the edit's inputs as soon as this returns.
         self._mark()
-        self._failed = False
-        self._version = version
-        self._next_table = record.next_table
-
-    def close(self) -> None:
-        """Close the file. Everything acknowledged is durable already."""
-        self._frames.close()
 
     def _write(self, kind: int, payload: bytes) -> None:
         count = 0 if kind == KIND_MARK else 1
@@ -293,7 +311,7 @@ class Manifest:
 
 
 def write_manifest(env: Env, directory: str, number: int, listing: Listing) -> Manifest:
-    """Create a durable checkpoint.N from a listing, open for appending. Raises OSError."""
+    """Create a durable checkpoint.N from a listing. Raises OSError."""
     record = Record(listing.version.listing(), listing.next_table, listing.counts)
     return Manifest.create(env, directory, number, listing.origin, listing.spaces, record)
 
