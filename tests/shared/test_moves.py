@@ -276,7 +276,7 @@ def test_threads_are_held_back_by_the_engine_also_beside_an_event_loop(data, mon
 
 DIES_AT = {
     "launch": "from marram.shared import local_owner as at; at.launch_owner = die",
-    "loading": "from marram.shared import local_owner as at; at.import_module = die",
+    "loading": "from marram.shared import local_owner as at; at.LocalOwner._shorten_log = die",
     "closing": "from marram.shared import local_owner as at; at.LocalOwner._end = die",
     "closed": "from marram.shared import local_owner as at; at.LocalOwner._remove_socket = die",
 }
@@ -300,12 +300,20 @@ def test_a_stopped_process_that_has_the_store_is_named(data):
             shared(data)
 
 
+HOLDS_THE_GIL = """
+import ctypes, sys
+libc = ctypes.PyDLL(None)
+write, pause = libc.write, libc.pause
+sys.setswitchinterval(1000)  # or another thread may run between the two calls
+write(1, b"\\n", 1), pause()
+"""
+
+
 @pytest.mark.slow
 def test_c_code_that_holds_the_gil_gets_a_warning_and_a_time_limit(data, monkeypatch, caplog):
     monkeypatch.setattr(place, "WARN_S", 0.5)
     monkeypatch.setattr(place, "LIMIT_S", 1.0)
-    code = "import ctypes; libc = ctypes.PyDLL(None); libc.write(1, b'\\n', 1); libc.pause()"
-    with program(data, code) as first, caplog.at_level(logging.WARNING):
+    with program(data, HOLDS_THE_GIL) as first, caplog.at_level(logging.WARNING):
         with pytest.raises(marram.Locked, match="holds the GIL") as caught:
             shared(data)
         assert caught.value.owner_pid == first.pid

@@ -93,13 +93,12 @@ def test_starting_an_owner_closes_no_descriptor_of_another_thread(
 ) -> None:
     others: list[processes.LockFile] = []
 
-    def read_all(fd: int) -> bytes:
+    def wait_until_ready(*_: object) -> None:
         """What other threads open meanwhile has the numbers that were closed before."""
         others.extend(processes.LockFile(f"{tmp_path}/{number}") for number in range(4))
-        return place.READY
 
     monkeypatch.setattr(place, "start_detached", lambda *about: None)
-    monkeypatch.setattr(place, "read_all", read_all)
+    monkeypatch.setattr(place, "wait_until_ready", wait_until_ready)
     place.OwnerConnector(str(tmp_path), {}, 1.0, 0)._start({})
     for other in others:
         assert other.take()  # else: bad file descriptor

@@ -7,7 +7,9 @@ works, or it says why not.
 from __future__ import annotations
 
 import json
+import os
 import socket
+import subprocess
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -19,6 +21,7 @@ from tests.e2e.cluster import ask, until
 from tests.e2e.group import NAMES, Group
 from tests.e2e.process import ServerProcess, command
 from tests.ports import free_port
+from tests.server.serving import DEADLINE_S
 from tests.upgrade.load import load
 from tests.upgrade.releases import NEW, Release, released
 
@@ -123,6 +126,19 @@ def test_a_shared_directory_process_by_process(tmp_path: Path, old: Release, eng
         assert owner() == __version__
         with marram.open(directory, shared=True) as db:
             workers.check(db, f"shared directory, {engine}")
+
+
+def test_a_process_reads_beside_a_transaction_of_the_next_release(
+    tmp_path: Path, old: Release
+) -> None:
+    code = "import marram, sys; assert marram.open(sys.argv[1], shared=True)[b'k'] == b'old'"
+    with marram.open(tmp_path / "data", shared=True, linger=0.1) as db:
+        db[b"k"] = b"old"
+        with db.transaction(exclusive=True) as transaction:
+            transaction.put(b"k", b"new")
+            command = [old.python, "-c", code, str(tmp_path / "data")]
+            subprocess.run(command, env=os.environ | old.variables, check=True, timeout=DEADLINE_S)
+        assert db[b"k"] == b"new"
 
 
 def test_slots_move_between_shards_of_both_releases(tmp_path: Path, old: Release) -> None:

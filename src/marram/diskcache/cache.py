@@ -2,7 +2,8 @@
 
 `retry` says what a write does while another thread has a transaction: it waits without a limit, or
 raises Timeout after the cache's timeout. Operators such as cache[key] = value always wait. A read
-never waits, unless it has to record the use: with statistics, or with eviction by use.
+waits for no transaction, unless it has to record the use: with statistics, or with eviction by use.
+The timeout also limits the wait for a process that has the store and does not react.
 
 An item that is damaged, or that the cache does not allow (policy.py), is a miss for get(), with a
 warning, so that the program computes it again. pop() and pull() raise instead, and keep it.

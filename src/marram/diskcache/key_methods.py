@@ -29,7 +29,8 @@ from marram.diskcache.items import (
 from marram.diskcache.names import BY_FREQUENCY, BY_USE, ENOVAL, SkippedItemWarning, now
 from marram.diskcache.rows import CONFLICT, Rows
 from marram.diskcache.settings import Settings
-from marram.errors import InvalidArgument, InvalidType, OutcomeUnknown
+from marram.errors import InvalidArgument, InvalidType, Locked, OutcomeUnknown
+from marram.shared.waits import patience_s
 
 HITS: Final = b"#hits"
 MISSES: Final = b"#misses"
@@ -49,7 +50,13 @@ class KeyMethods(Settings):
         read: return an open file, if the value is bytes in a file of its own.
         expire_time, tag: return a tuple that also has the item's expiry time, or its tag.
         """
-        return _get(self, key, default, read, expire_time, tag, retry)
+        token = self._rows.begin_call(retry)
+        try:
+            return _get(self, key, default, read, expire_time, tag, retry)
+        except Locked as error:
+            raise self._rows.timed_out(error) from None
+        finally:
+            patience_s.reset(token)
 
     def __getitem__(self, key: Any) -> Any:
         value = self.get(key, default=ENOVAL, retry=True)

@@ -32,6 +32,7 @@ cdef class Rows:
     cdef _increment_there(self, direct, bytes key, by, timeout)
     @cython.locals(conflicts=int)
     cpdef repeat(self, attempt, retry)
+    cpdef begin_call(self, retry)
     cpdef keep(self, filename)
 
 @cython.final

@@ -25,6 +25,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from contextvars import Token
 from functools import cache, wraps
 from itertools import islice
 from operator import methodcaller
@@ -50,6 +51,7 @@ from marram.errors import Corruption, Error, InvalidArgument, Locked, Moved
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.shared.opening import open_db
+from marram.shared.waits import patience_s
 
 T = TypeVar("T")
 Row = tuple[bytes, bytes]
@@ -234,8 +236,8 @@ class Rows:
         """
         try:
             return self._commit(change, None if retry else self.timeout)
-        except Locked:
-            raise self._timed_out() from None
+        except Locked as error:
+            raise self.timed_out(error) from None
 
     def increment(self, key: bytes, by: Any, retry: bool) -> int | None:
         """Add to an item in place, and return the sum. An owner does that whatever rivals add.
@@ -245,9 +247,10 @@ class Rows:
         """
         if self._local.transaction is not None or not is_counted(by):
             return None
-        handle, timeout = self.handle(), None if retry else self.timeout
-        direct = handle.db._direct
+        timeout, token = None if retry else self.timeout, self.begin_call(retry)
         try:
+            handle = self.handle()
+            direct = handle.db._direct
             if direct is not None:
                 return self._increment_there(direct, key, by, timeout)
             row: Any = handle.db.get(key)
@@ -257,10 +260,12 @@ class Rows:
                     new = counter_row(row, self.stamp(), total)
                     if handle.db.commit_if({key: row}, {key: new}, timeout=timeout):
                         return total  # type: ignore[no-any-return]
-        except Locked:
-            raise self._timed_out() from None
+        except Locked as error:
+            raise self.timed_out(error) from None
         except (Moved, FileNotFoundError):
             pass
+        finally:
+            patience_s.reset(token)
         return None
 
     def _increment_there(
@@ -324,15 +329,20 @@ class Rows:
 
         The last attempt is a transaction: it waits its turn, and no rival can make it fail.
         """
-        result, conflicts = attempt(True), 0
-        while result is CONFLICT:
-            if conflicts == _MAX_CONFLICTS:
+        token = self.begin_call(retry)
+        try:
+            result, conflicts = attempt(True), 0
+            while result is CONFLICT and conflicts < _MAX_CONFLICTS:
+                result, conflicts = attempt(False), conflicts + 1
+            if result is CONFLICT:
                 with self.transaction(retry):
                     result = attempt(False)
-                if result is CONFLICT:
-                    raise Corruption(f"{self.directory} lists an item that it does not have")
-                break
-            result, conflicts = attempt(False), conflicts + 1
+        except Locked as error:
+            raise self.timed_out(error) from None
+        finally:
+            patience_s.reset(token)
+        if result is CONFLICT:
+            raise Corruption(f"{self.directory} lists an item that it does not have")
         return result
 
     def transaction(self, retry: bool) -> Transaction:
@@ -383,7 +393,14 @@ class Rows:
             for filename in filenames:
                 self.discard(filename)
 
-    def _timed_out(self) -> Timeout:
+    def begin_call(self, retry: bool) -> Token[float | None]:
+        """Let the timeout also limit a wait for the store's process; then reset patience_s."""
+        return patience_s.set(math.inf if retry else self.timeout)
+
+    def timed_out(self, error: Locked) -> Timeout:
+        """Return diskcache's error for a wait that took too long."""
+        if error.owner_pid is not None:  # the process that has the store is the reason
+            return Timeout(f"nothing was written: {error}")
         return Timeout(
             f"nothing was written: another transaction on {self.directory} has lasted for more "
             f"than {self.timeout:g} s. Pass retry=True to wait for it"
@@ -391,11 +408,13 @@ class Rows:
 
     def _open(self) -> Any:
         path = os.path.join(self.directory, STORE)
-        options: dict[str, Any] = {"shared": True, "engine": "lsm", "memory_limit": _MEMORY_BYTES}
-        if self._durability is None:
-            with suppress(InvalidArgument):  # another process has chosen another durability
-                return open_db(path, durability="interval", **options)
-        return open_db(path, durability=self._durability, **options)
+        durability = self._durability
+        with suppress(InvalidArgument):  # another process, or a server, has chosen other options
+            return open_db(
+                path, shared=True, engine="lsm", durability=durability or "interval",
+                memory_limit=_MEMORY_BYTES,
+            )  # fmt: skip
+        return open_db(path, shared=True, engine="lsm", durability=durability)
 
 
 def _paged(
@@ -442,15 +461,19 @@ class Transaction:
         self._read: dict[bytes, None] = {}
         self._pending: PendingWrites | None = None  # for scans
         self._unused_files: list[str] = []
-        handle, timeout = rows.handle(), None if self._retry else rows.timeout
+        timeout = None if self._retry else rows.timeout
+        token = rows.begin_call(self._retry)
         try:
+            handle = rows.handle()
             self._lock, self.known = handle.db._lock_writes(timeout, rows._hot_keys)
         except FileNotFoundError:
             rows.close()
             self.__enter__()
             return
-        except Locked:
-            raise rows._timed_out() from None
+        except Locked as error:
+            raise rows.timed_out(error) from None
+        finally:
+            patience_s.reset(token)
         self._handle, rows._local.transaction = handle, self
 
     def __exit__(self, kind: type[BaseException] | None, error: object, trace: object) -> None:

@@ -150,6 +150,7 @@ class Server:
         self._stopping = asyncio.Event()
         self._closed = False
         self._save_first = False
+        self.has_local_clients: bool = False  # or has had
         self.has_failed: bool = False  # after stop(): the store, or the last upload to its bucket
 
     # -- life cycle --------------------------------------------------------------------------------
@@ -161,7 +162,7 @@ class Server:
         if config.tls_cert:
             files = Files(config.tls_cert, config.tls_key, config.tls_client_ca, config.tls_ca)
             self.tls = Tls(files)
-        _restore_if_empty(config, self.env, self.directory)
+        restore_if_empty(config, self.env, self.directory)
         is_backed_up = config.backup_to or (config.backup_dir and config.backup_every)
         holder = HOLDER if is_backed_up else ""
         self.store = Store.open(self.directory, self.env, config.store_options(), holder)
@@ -172,8 +173,8 @@ class Server:
             if not self._keeps_resp_port:
                 self.addresses["resp"] = local_address
         try:
-            if self._local is not None:
-                self.store.publish_key_versions()
+            if self._local is not None and not self._keeps_resp_port:
+                self._expect_local_clients()
             for name in ("resp", "http", "frame", "grpc"):
                 port = getattr(config, f"{name}_port")
                 if port == OFF or name in self.addresses:
@@ -215,6 +216,18 @@ class Server:
             _logger, logging.INFO, "ready", directory=self.directory, pid=self.env.pid(),
             engine=self.store.engine.name, keys=self.store.stats()["num_keys"], **served,
         )  # fmt: skip
+
+    def local_connection(self) -> LocalConnection:
+        """Return the protocol for a new client on a Unix socket."""
+        self._expect_local_clients()
+        return LocalConnection(self.clients, _resp_limits(self.node.settings))
+
+    def _expect_local_clients(self) -> None:
+        """Keep their client-side caches valid from now on, which costs every write a little."""
+        if not self.has_local_clients:
+            with self.store.lock:
+                self.store.publish_key_versions()
+            self.has_local_clients = True
 
     def request_stop(self) -> None:
         """Make wait_stopped() return. Call it on the event loop's thread."""
@@ -329,7 +342,7 @@ class Server:
         self._connect_node()
         max_frame = config.max_key_bytes + config.max_value_bytes + _FRAME_FIELDS_BYTES
         factories: dict[str, Factory] = {
-            LOCAL: lambda: LocalConnection(self.clients, _resp_limits(settings)),
+            LOCAL: self.local_connection,
             "resp": lambda: RespConnection(self.clients, _resp_limits(settings)),
             "frame": lambda: FrameConnection(self.clients, max_frame, self.figures),
         }
@@ -688,20 +701,21 @@ def _with_what_is_installed(config: ServerConfig) -> ServerConfig:
     return config
 
 
-def _restore_if_empty(config: ServerConfig, env: Env, directory: str) -> None:
+def restore_if_empty(config: ServerConfig, env: Env, directory: str) -> None:
     """Restore the store from a bucket if the options name one, and the directory has no store."""
     upstream = config.replica_of if "://" in config.replica_of else ""
     if not config.restore_from and not upstream:
         return
     from marram.storage.bucket.archive import Archive
-    from marram.storage.bucket.restore import Purpose, restore_if_empty
+    from marram.storage.bucket.restore import Purpose
+    from marram.storage.bucket.restore import restore_if_empty as restore
 
     purpose = Purpose.TAKE_OVER if config.restore_from == config.backup_to else Purpose.NEW_HISTORY
     if config.replica_of not in ("", "none") or config.cluster not in ("", "new"):
         purpose = Purpose.FOLLOW
     archive = Archive.open(env, config.restore_from or upstream, config.backup_key_file)
     engine = config.store_options().engine
-    restore_if_empty(archive, directory, purpose, engine, may_begin_empty=not upstream)
+    restore(archive, directory, purpose, engine, may_begin_empty=not upstream)
 
 
 def _listen(host: str, port: int, backlog: int, name: str) -> socket.socket:

@@ -12,6 +12,9 @@ store moves back to it. The handles stay the same throughout.
     parts.py        what batches and watches keep across a move
     sharing.py      where the store is, and when this process opens it
     local_owner.py  a process that has the store: how it hands it over
+    watcher.py      the one thread that waits for the visitors of all such directories
+    moved_lock.py   an exclusive transaction that is open when the store moves
+    waits.py        how long a call may wait for an owner
     owner.py        the background owner: how it starts, and when it exits
     place.py        connects to the owner, and starts a background one if there is none
     takeover.py     `marram serve` on a shared directory: takes it over, or waits

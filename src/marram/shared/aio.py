@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
@@ -27,12 +27,19 @@ from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Closed, Error, Moved
-from marram.foundation.arguments import LOCK_WAIT_S, Duration, check_key, check_keyspace
+from marram.foundation.arguments import (
+    LOCK_WAIT_S,
+    Duration,
+    check_key,
+    check_keyspace,
+    lock_wait_ms,
+)
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.shared.handle import SharedDB, backup_path, describe, refusing_backup, repeatable
 from marram.shared.parts import After, Changes, FollowingSource
 from marram.shared.sharing import Sharing
+from marram.shared.waits import patient_for
 from marram.storage.engines.contract import Progress
 from marram.storage.store.store import Store
 from marram.storage.tools.verify import Report
@@ -114,9 +121,24 @@ class AsyncSharedDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
         self, *, acks: Any = 0, exclusive: bool = False, timeout: Duration | None = LOCK_WAIT_S
     ) -> Opening[AsyncTransaction]:
         """`async with db.transaction() as t`: as SharedDB.transaction()."""
-        return Opening(
-            lambda: self._call("transaction", acks=acks, exclusive=exclusive, timeout=timeout)
-        )
+
+        async def here(db: AsyncDB) -> AsyncTransaction:
+            begun = await db.transaction(exclusive=exclusive, timeout=timeout)
+            try:
+                _ = begun.position  # takes its snapshot, which is too late after a move
+            except Closed:
+                await begun.rollback()
+                raise
+            return begun
+
+        def there(db: AsyncRemoteDB) -> Opening[AsyncTransaction]:
+            return db.transaction(acks=acks, exclusive=exclusive, timeout=timeout)
+
+        async def opened() -> AsyncTransaction:
+            with patient_for(lock_wait_ms(timeout) / 1000) if exclusive else nullcontext():
+                return await (self._at_owner(there) if acks else self._on_either(here, there))
+
+        return Opening(opened)
 
     def _watch_source(self, prefix: bytes, after: After, *, copies: bool) -> _Source:
         """Return the source of events for watch()."""

@@ -16,13 +16,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from copy import copy
 from functools import partial, wraps
 from itertools import chain
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
+from marram.api.client.direct import DirectCalls
+from marram.api.client.sync import RemoteDB, handle
+from marram.api.client.url import Target
 from marram.api.embedded.db import DB
 from marram.api.embedded.handlers import Handlers
 from marram.api.embedded.snapshot import CHUNK_ROWS
@@ -51,6 +54,7 @@ from marram.foundation.arguments import (
     check_key,
     check_keyspace,
     checked_count,
+    lock_wait_ms,
     scan_bounds,
 )
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT, Change
@@ -61,13 +65,12 @@ from marram.shared.key_methods import SharedKeyMethods
 from marram.shared.opening import SERVE_IT
 from marram.shared.parts import After, Changes, FollowingSource
 from marram.shared.sharing import Sharing
+from marram.shared.waits import patient_for
 from marram.storage.engines.contract import Progress
 from marram.storage.store.store import Store
 from marram.storage.tools.verify import Report
 
 if TYPE_CHECKING:
-    from marram.api.client.direct import DirectCalls
-    from marram.api.client.sync import RemoteDB
     from marram.api.handles.conditional import Outcome, Values
 
 T = TypeVar("T")
@@ -129,9 +132,23 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
     ) -> Any:
         """As DB.transaction(). If the store moves meanwhile, the commit raises Conflict.
 
-        The store does not move during an exclusive transaction: a process that comes waits.
+        An exclusive transaction moves with the store, and keeps its lock.
         """
-        transaction = self._call("transaction", acks=acks, exclusive=exclusive, timeout=timeout)
+
+        def here(db: DB) -> Transaction:
+            begun = db.transaction(exclusive=exclusive, timeout=timeout)
+            try:
+                _ = begun.position  # takes its snapshot, which is too late after a move
+            except Closed:
+                begun.rollback()
+                raise
+            return begun
+
+        if acks:
+            return self._call("transaction", acks=acks, exclusive=exclusive, timeout=timeout)
+        there = methodcaller("transaction", exclusive=exclusive, timeout=timeout)
+        with patient_for(lock_wait_ms(timeout) / 1000) if exclusive else nullcontext():
+            transaction = self._on_either(here, there)
         if isinstance(transaction, Transaction):
             transaction._keeps = self  # the store is closed when its last handle is collected
         return transaction
@@ -381,9 +398,6 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
     def _remote(self) -> RemoteDB:
         remotes = self._remotes
         if self.number not in remotes:
-            from marram.api.client.sync import handle
-            from marram.api.client.url import Target
-
             self._sharing.store()
             target = Target(self._sharing.name, connector=self._sharing)
             first = remotes.get(0)
@@ -396,8 +410,6 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
     def _direct_to(self, remote: RemoteDB) -> DirectCalls:
         direct = self._direct
         if direct is None:
-            from marram.api.client.direct import DirectCalls  # a process that is alone needs none
-
             direct = self._direct = DirectCalls(remote)
         return direct
 

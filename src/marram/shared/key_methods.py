@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 from marram.api.embedded.key_methods import KeyMethods
 from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
-from marram.foundation.arguments import LOCK_WAIT_S, Duration
+from marram.foundation.arguments import LOCK_WAIT_S, Duration, lock_wait_ms
 from marram.foundation.coding.position import Position
 from marram.foundation.native.fork_mark import mark
+from marram.shared.waits import patience_s
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 
@@ -157,17 +158,23 @@ class SharedKeyMethods:
     ) -> Outcome:  # fmt: skip
         """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
         local: Any = self._local
-        direct = self._direct
         try:
             if local is not None and not acks:
                 return local.commit_if(expected, writes, add, timeout=timeout)  # type: ignore[no-any-return]
-            if direct is not None and not acks:
-                return direct.commit_if(expected, writes, add, timeout)
         except Closed:
             pass
-        outcome: Outcome = self._call(
-            "commit_if", expected, writes, add, timeout=timeout, acks=acks
-        )
+        direct, token = self._direct, patience_s.set(lock_wait_ms(timeout) / 1000)
+        try:
+            try:
+                if direct is not None and not acks:
+                    return direct.commit_if(expected, writes, add, timeout)
+            except Closed:
+                pass
+            outcome: Outcome = self._call(
+                "commit_if", expected, writes, add, timeout=timeout, acks=acks
+            )
+        finally:
+            patience_s.reset(token)
         return outcome
 
     def _lock_writes(

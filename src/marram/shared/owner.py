@@ -1,7 +1,8 @@
 """The background owner of a shared directory: a server on one Unix socket, which ends by itself.
 
     starting   It opens the store, and sends "ready" or the error to the process that started it. If
-               that process has the store itself, it first waits for it (local_owner.py).
+               that process has the store itself, it first waits for it (local_owner.py), and
+               takes over the lock of its exclusive transaction (moved_lock.py).
     serving    It runs until it has had no client for linger_s; or until, for hand_back_s, its only
                clients were the shared handles of one process, which then opens the store itself.
                Each time is at least ten times as long as opening took: a restart must not cost
@@ -43,12 +44,15 @@ from marram.foundation.env.file import NO_FD
 from marram.foundation.env.kernel import FileWatch
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
 from marram.foundation.env.lock import is_shared
-from marram.foundation.env.processes import LockFile, bound_log, read_all
+from marram.foundation.env.polling import wait_readable
+from marram.foundation.env.processes import LockFile, bound_log
 from marram.foundation.options import AUTO, Options
 from marram.server.app import EXIT_FAILED, Server, install_signals, memory_tuned, serve
 from marram.server.config import OFF, ServerConfig
 from marram.server.listeners.local import LocalConnection
+from marram.server.listeners.paced import paced
 from marram.shared.local_owner import needs_checkpoint
+from marram.shared.moved_lock import LOCKED
 from marram.shared.place import (
     HAND_BACK_S,
     LOADED,
@@ -127,8 +131,10 @@ class Owner:
 
     async def _serve(self, config: ServerConfig) -> int:
         try:
-            self._wait_for_starter()
+            lock_holder = self._wait_for_starter()
             server = await self._start_server(config)
+            if lock_holder is not None:
+                await _take_over_lock(server, lock_holder)
         except Exception as error:
             self._report(encode_error(error))
             raise
@@ -143,16 +149,25 @@ class Owner:
             self._lock.close()  # now: freeing a large store's memory delays the exit
         return EXIT_FAILED if server.store.failure is not None else 0
 
-    def _wait_for_starter(self) -> None:
-        """If the starter has the store, wait until it has handed it over, or has ended."""
-        if self._waits_for != NO_FD:
-            import_module("ctypes")  # what opening would import, while the starter's calls wait
-            if self._options.engine == LSM:
-                import_module("marram.storage.engines.lsm.engine")
+    def _wait_for_starter(self) -> socket.socket | None:
+        """If the starter has the store, wait until it has handed it over, or has ended.
+
+        Returns the socket of its transaction, if that has the write lock (moved_lock.py).
+        """
+        if self._waits_for == NO_FD:
+            return None
+        import_module("ctypes")  # what opening would import, while the starter's calls wait
+        if self._options.engine == LSM:
+            import_module("marram.storage.engines.lsm.engine")
+        with open(self._waits_for, "rb") as starter:
+            number = starter.read1() if wait_readable([self._waits_for], 0) else b""
             with suppress(BrokenPipeError):
-                os.write(self._status_fd, LOADED)
-            read_all(self._waits_for)
-            os.close(self._waits_for)
+                os.write(self._status_fd, LOADED + LOCKED if number else LOADED)
+            if starter.read() == LOCKED:
+                return socket.socket(fileno=int(number))
+        if number:
+            os.close(int(number))
+        return None
 
     async def _start_server(self, config: ServerConfig) -> Server:
         """Open the store and start a server. Wait for a previous owner that is exiting."""
@@ -241,6 +256,19 @@ class Owner:
         with suppress(BrokenPipeError):  # the starter was killed
             os.write(self._status_fd, text)
         os.close(self._status_fd)
+
+
+async def _take_over_lock(server: Server, sock: socket.socket) -> None:
+    """Give the write lock to a new client on this socket, before any other client has written."""
+    node, holder = server.node, server.local_connection()
+    node.clients.pause(int(_ENDING_S * 1000), writes_only=True)
+    try:
+        await asyncio.get_running_loop().connect_accepted_socket(paced(lambda: holder), sock)
+        if holder in server.clients.connections:  # else the transaction has ended already
+            node.snapshots.open(holder.session, server.store.now_ms(), locks=True)
+            holder.transport.write(LOCKED)
+    finally:
+        node.clients.unpause()
 
 
 def is_unreachable(server: Server, lock: LockFile) -> bool:

@@ -15,7 +15,9 @@ waits until that one is ready. The new socket replaces a dead one that a killed 
 * If the owner cannot start, its starter raises the error, as marram.open() would have.
 * A connection is returned once a PING on it was answered. The listener may be a program that has
   the store itself (local_owner.py), and must first hand it over. If that program does not, the
-  visitor logs a warning after WARN_S, and raises Locked after LIMIT_S.
+  visitor logs a warning after WARN_S, and raises Locked after LIMIT_S or the call's own limit
+  (waits.py). The program notes in owner.lock what it is doing, and the messages repeat that.
+* No wait is a blocking system call, which would stop all greenlets under gevent.
 * The newest version of marram owns the directory. A process that finds an older owner shuts it down
   and starts the next one, which the other clients do not notice. So an upgrade reaches the owner
   even if some process is always connected.
@@ -35,20 +37,21 @@ import json
 import logging
 import os
 import re
-import select
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import fields
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from marram import errors
+from marram.api.client.near_cache import NearCache
 from marram.errors import ConnectionLost, Error, InvalidArgument, Locked, ReadOnly, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.key_versions import KeyVersions
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.lock import stopped
 from marram.foundation.env.ownership import explain
+from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.posix import stopped_owner
 from marram.foundation.env.presence import Presence, is_anyone_present
 from marram.foundation.env.processes import (
@@ -59,15 +62,12 @@ from marram.foundation.env.processes import (
     peer_of,
     pipe,
     reach,
-    read_all,
     start_detached,
 )
 from marram.foundation.options import DURABILITIES, Options
+from marram.shared.waits import next_wait_s, patience_s
 from marram.storage.store.eviction import POLICIES
 from marram.version import __version__
-
-if TYPE_CHECKING:
-    from marram.api.client.near_cache import NearCache
 
 _logger = logging.getLogger("marram.store")
 
@@ -82,6 +82,9 @@ VERSION: Final = "marram_version"
 
 ALONE: Final = "alone_pid"
 """The key in owner.lock of the pid of a program that has the store itself."""
+
+STEP: Final = "alone_step"
+"""The key of what such a program is doing for a visitor; missing until it has noticed one."""
 
 PROGRAMS: Final = "programs"
 """The key in owner.lock that only `marram serve` writes: the options for the owner after it."""
@@ -101,11 +104,19 @@ OWNER_ENDED: Final = (ConnectionLost, ChildProcessError)
 START_TRIES: Final = 3
 WARN_S: Final = 5.0
 LIMIT_S: Final = 60.0
+NOTICE_S: Final = 2.0
+"""How long a program gets to notice a visitor, however short the visitor's timeout is."""
 
 _LOOK_S: Final = 0.5  # how often a visitor that waits checks why
 _TRIES: Final = 50
 _GUARANTEES: Final = ("durability", "max_bytes", "eviction")
-_HOLDS_THE_GIL: Final = "it may be in C code that holds the GIL"
+_LOCK_PAUSE_S: Final = 0.01
+_UNNOTICED: Final = (
+    "it does not react, and may be in C code that holds the GIL, or in a greenlet that never yields"
+)
+_UNNOTICED_BEFORE: Final = (
+    "it has an earlier marram, and may be in a transaction or in C code that holds the GIL"
+)
 _PING: Final = b"*1\r\n$4\r\nPING\r\n"
 _SHUTDOWN: Final = b"*1\r\n$8\r\nSHUTDOWN\r\n"
 _TEXT_MAX: Final = 1 << 16
@@ -167,14 +178,16 @@ class OwnerConnector:
             found.close()
         lock = self._open_lock()
         try:
-            lock.wait()
+            while not lock.take():
+                reason = f"another process is opening or closing {self.name}"
+                posix_env().wait(next_wait_s(_LOCK_PAUSE_S, reason))
             options = self._next_options()
             found = self._try_connect()  # another process may have started one meanwhile
             if found is not None:
                 with _closed_on_error(found):
                     if self._is_outdated():
                         options = {**options, **self.running_options()}
-                        found = None if _shut_down(found) else found
+                        found = None if self._shut_down(found) else found
             if found is None:
                 self._start(options)
                 self._version = self._owner_version()  # the installed version may not be ours
@@ -192,19 +205,8 @@ class OwnerConnector:
         """
         with suppress(ConnectionError):  # there may be a refusal to read all the same
             sock.sendall(_PING)
-        poll, waited_s, pid = select.poll(), 0.0, peer_of(sock)[0]
-        poll.register(sock, select.POLLIN)
-        while not poll.poll(_LOOK_S * 1000):
-            if holder := stopped_owner(self.name):
-                raise stopped(self.name, holder)
-            if self._owner_info().get(ALONE) != pid:
-                continue  # a store is being opened, which takes as long as it takes
-            waited_s += _LOOK_S
-            why = f"{self.name} is in use by pid {pid}, which has not shared it for {waited_s:g} s"
-            if waited_s >= LIMIT_S:
-                raise Locked(f"{why}: {_HOLDS_THE_GIL}. Try again later, or end that process", pid)
-            if waited_s == WARN_S:
-                _logger.warning("%s: %s. Still waiting", why, _HOLDS_THE_GIL)
+        pid = peer_of(sock)[0]
+        self._wait_for_reply(sock, pid)
         try:
             reply = sock.recv(_TEXT_MAX)
         except ConnectionError:
@@ -215,10 +217,47 @@ class OwnerConnector:
             raise Locked(f"{why}: {reason.decode(errors='replace')}", pid)
         return bool(reply)
 
+    def _shut_down(self, owner: socket.socket) -> bool:
+        """Send SHUTDOWN, and wait until the owner disconnects. Return False if it refuses."""
+        with suppress(ConnectionResetError, BrokenPipeError):
+            owner.sendall(_SHUTDOWN)
+            self._wait_for_reply(owner, peer_of(owner)[0])
+            if owner.recv(_TEXT_MAX):
+                return False
+        owner.close()
+        return True
+
+    def _wait_for_reply(self, sock: socket.socket, pid: int) -> None:
+        """Wait until the process that listens answers or ends. Raises Locked."""
+        clock, has_warned = posix_env().monotonic_ns, False
+        began_ns, why = clock(), f"the owner of {self.name} has not answered yet"
+        while not wait_readable([sock.fileno()], next_wait_s(_LOOK_S, why)):
+            if holder := stopped_owner(self.name):
+                raise stopped(self.name, holder)
+            info = self._owner_info()
+            if info.get(ALONE) != pid:  # this takes as long as it takes
+                began_ns, why = (
+                    clock(),
+                    f"the owner of {self.name} is opening the store, or is busy",
+                )
+                continue
+            waited_s, step = (clock() - began_ns) / 1e9, info.get(STEP)
+            reason = step or (_UNNOTICED if self._owner_version() >= [0, 4] else _UNNOTICED_BEFORE)
+            why = (
+                f"{self.name} is in use by pid {pid}, which has not shared it for "
+                f"{waited_s:.1f} s: {reason}"
+            )
+            limit_s, timeout_s = LIMIT_S, patience_s.get()
+            if timeout_s is not None:
+                limit_s = max(timeout_s, LIMIT_S if step else NOTICE_S)
+            if waited_s >= limit_s:
+                raise Locked(f"{why}. Try again later, or end that process", pid)
+            if waited_s >= WARN_S and not has_warned:
+                _logger.warning("%s. Still waiting", why)
+                has_warned = True
+
     def near(self, before: NearCache | None, keyspace: int) -> NearCache | None:
         """Return the client-side cache for a new connection: `before` if it is still valid."""
-        from marram.api.client.near_cache import NearCache  # a process that is alone needs none
-
         if not self.near_bytes:
             return None
         try:
@@ -398,7 +437,12 @@ def launch_owner(
 
 def wait_until_ready(directory: str, status: Descriptor) -> None:
     """Read a starting owner's pipe to its end. Raises the owner's error, or ConnectionLost."""
-    message = read_all(status.fd)
+    message, reason = b"", f"the owner of {directory} is starting"
+    while True:
+        if wait_readable([status.fd], next_wait_s(_LOOK_S, reason)):
+            if not (part := os.read(status.fd, _TEXT_MAX)):
+                break
+            message += part
     if not message:
         log = f"{directory}/{OWNER_LOG}"
         raise ConnectionLost(f"the owner of {directory} ended while it started; see {log}")
@@ -423,16 +467,6 @@ def _closed_on_error(sock: socket.socket) -> Iterator[None]:
     except BaseException:
         sock.close()
         raise
-
-
-def _shut_down(owner: socket.socket) -> bool:
-    """Send SHUTDOWN, and wait until the owner disconnects. Return False if it refuses."""
-    with suppress(ConnectionResetError, BrokenPipeError):
-        owner.sendall(_SHUTDOWN)
-        if owner.recv(_TEXT_MAX):
-            return False
-    owner.close()
-    return True
 
 
 def _version_numbers(version: str) -> list[int]:

@@ -47,7 +47,8 @@ def redis(
 
     store: options of marram.open(), such as {"durability": "interval"}.
     options: those of redis.Redis, such as db and decode_responses; none for an address.
-    socket_timeout is None unless it is given.
+    socket_timeout and socket_connect_timeout are None unless they are given. The latter includes
+    the time that an owner takes to start.
     Raises InvalidArgument, NotAStore, OSError; Unsupported without redis-py. If the store cannot be
     opened, a command raises redis-py's ConnectionError with the reason.
     """

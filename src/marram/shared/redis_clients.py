@@ -4,7 +4,7 @@ A connection is one on a Unix socket, except that _connect() finds or starts the
 So when redis-py reconnects, as it does after any lost connection, a killed owner is replaced.
 
 Connecting waits until an owner answers, so the clients retry without redis-py's pauses. As with
-any server, redis-py sends a command again if its reply was lost.
+any server, redis-py sends a command again if its reply was lost. A timeout is not retried.
 
 Not here: checking the arguments (redis.py), and how an owner is found (place.py).
 Threading: as redis-py's classes.
@@ -13,7 +13,6 @@ Threading: as redis-py's classes.
 from __future__ import annotations
 
 import asyncio
-import select
 import socket
 from functools import partial
 from typing import Any, ClassVar, Final, Self
@@ -27,7 +26,9 @@ from redis.backoff import NoBackoff
 
 from marram.errors import Error
 from marram.foundation.env.layout import OWNER_SOCKET
+from marram.foundation.env.polling import wait_readable
 from marram.shared.place import OwnerConnector
+from marram.shared.waits import TimeIsUp, connecting_within
 
 _RETRIES: Final = 3
 
@@ -35,16 +36,21 @@ _RETRIES: Final = 3
 class _Connector(OwnerConnector):
     """Connects the connections of one pool. It can be pickled with the pool's arguments."""
 
+    timeout_s: float | None = None
+
     def connect(self) -> socket.socket:
-        """See OwnerConnector. Raises only OSError, which redis-py turns into its own error."""
+        """See OwnerConnector. Raises redis-py's TimeoutError, or an OSError that it translates."""
         try:
-            sock = super().connect()
+            with connecting_within(self.timeout_s):
+                sock = super().connect()
             if self._agreed is None:
                 try:
                     self.adopt_options()
                 except Error:
                     sock.close()
                     raise
+        except TimeIsUp as error:
+            raise redis.TimeoutError(str(error)) from error
         except Error as error:
             raise ConnectionError(str(error)) from error
         return sock
@@ -62,6 +68,9 @@ class DirectoryConnection(redis.UnixDomainSocketConnection):
         sock.settimeout(self.socket_timeout)
         return sock
 
+    def activate_maint_notifications_handling_if_enabled(self, check_health: bool = True) -> None:
+        """Do nothing. An owner sends none, and redis-py 7 fails to ask on a Unix socket."""
+
     def can_read(self, timeout: float = 0) -> bool:
         """See redis-py, whose pool asks this before each command, and nearly always gets False.
 
@@ -71,10 +80,7 @@ class DirectoryConnection(redis.UnixDomainSocketConnection):
         sock: object = self._sock  # no socket if marram.testing has redirected this connection
         is_empty = type(buffer) is SocketBuffer and not buffer.unread_bytes()
         if is_empty and timeout == 0 and isinstance(sock, socket.socket):
-            readable = select.poll()
-            readable.register(sock, select.POLLIN)
-            if not readable.poll(0):
-                return False
+            return bool(wait_readable([sock.fileno()], 0)) and super().can_read(timeout)
         return super().can_read(timeout)
 
 
@@ -105,7 +111,7 @@ class _OnDirectory:
     ) -> Self:
         """Return a client that has not connected yet. options: for redis-py's constructor."""
         chosen = {
-            "retry": cls._retry_class(NoBackoff(), _RETRIES),
+            "retry": cls._retry_class(NoBackoff(), _RETRIES, (redis.ConnectionError,)),
             "retry_on_error": [redis.ConnectionError],  # redis-py 5 retries only what is listed
             "socket_timeout": None,  # a slow disk must not make redis-py send a write again
             **options,
@@ -116,6 +122,7 @@ class _OnDirectory:
         pool = client.connection_pool
         pool.connection_class = cls._connection_class
         connector = pool.connection_kwargs["connector"] = _Connector(path, store, linger_s, 0)
+        connector.timeout_s = options.get("socket_connect_timeout")
         if options.get("single_connection_client"):
             client.auto_close_connection_pool = False
             client = client.client()

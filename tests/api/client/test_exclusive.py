@@ -12,7 +12,7 @@ import pytest
 import marram
 from marram.api.client.calls import Call
 from marram.server.node import clients
-from tests.api.client.faces import FACES, LINGER_S, opened, url_of, visit, wait_ended
+from tests.api.client.faces import FACES, opened, url_of
 from tests.server.serving import DEADLINE_S, Running, config_for
 from tests.shared.test_processes import until
 
@@ -203,17 +203,3 @@ def test_the_writes_of_redis_clients_are_kept_out_too(server, monkeypatch):
         with pytest.raises(marram.Locked):
             db.increment(b"r", ttl=1)  # MULTI
         assert say(db, "GET r", "PUBLISH c m", "EVAL_RO return(1) 0") == [None, 0, 1]
-
-
-@pytest.mark.slow
-def test_the_store_does_not_move_during_an_exclusive_transaction(tmp_path):
-    directory = tmp_path / "data"
-    with ThreadPoolExecutor(1) as pool, marram.open(directory, shared=True, linger=LINGER_S) as db:
-        with db.transaction(exclusive=True) as t:
-            t.put(b"k", b"1")
-            visiting = pool.submit(visit, directory)
-            until(lambda: db.store.writer.write_lock._queue)
-        with visiting.result(DEADLINE_S):
-            assert db.get(b"k") == b"1"
-            assert "with other processes" in repr(db)
-    wait_ended(directory)

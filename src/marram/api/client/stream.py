@@ -15,6 +15,7 @@ import asyncio
 import socket
 from collections import deque
 from contextlib import suppress
+from contextvars import copy_context
 from typing import cast
 
 from marram.api.client.connection import Unsent, explain_handshake, handshake, read_handshake
@@ -253,7 +254,8 @@ class Stream(asyncio.Protocol):
 
 async def _connected(connector: Connector) -> socket.socket:
     """Run the connector's connect() on a thread, as it may take long. Raises what that raises."""
-    connecting = asyncio.get_running_loop().run_in_executor(None, connector.connect)
+    run = copy_context().run  # the caller's limits for the wait are context variables
+    connecting = asyncio.get_running_loop().run_in_executor(None, run, connector.connect)
     try:
         sock = await asyncio.shield(connecting)
     except asyncio.CancelledError:

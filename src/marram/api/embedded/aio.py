@@ -550,6 +550,9 @@ class _LocalTransaction(_AsyncWrapper, AsyncTransaction):
 
     async def commit(self) -> None:
         transaction = self._transaction
+        if isinstance(transaction, ExclusiveTransaction) and self._store.has_moved:
+            await asyncio.to_thread(transaction.commit)  # it waits for the store's new owner
+            return
         if isinstance(transaction, ExclusiveTransaction) or not transaction._changes:
             await self._run(transaction.commit)
             return

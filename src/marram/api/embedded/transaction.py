@@ -12,7 +12,8 @@ An exclusive transaction holds the store's write lock instead (store/write_lock.
 nothing to check.
 
 After the store was handed over to another process, a transaction goes on reading its snapshot. It
-cannot see what the new owner writes, so its commit raises Conflict, unless it has no writes.
+cannot see what the new owner writes, so its commit raises Conflict, unless it has no writes. An
+exclusive one commits at the new owner, which has taken its lock over.
 
 Not here: the check for conflicts (Store.changed_since()).
 Threading: each object by one thread at a time.
@@ -362,28 +363,45 @@ class ExclusiveTransaction(Transaction):
             last: int = self._store.positions.last
             return last
 
-    @shielded_if_plain
     def commit(self) -> None:
         """Commit now. A `with` block does this when it ends normally."""
+        if not self._commit_here(None, {}):
+            wall_ms = self._store.env.wall_ms() - self._store.now_ms()
+            until_ms = {key: at + wall_ms for key, at in self._deadlines.items() if at}
+            self._commit_there(self._written.newest, {}, until_ms)
+
+    def commit_with(self, writes: Values, add: Mapping[bytes, int], _cached: object) -> None:
+        """Commit these arguments of commit_if(), for a caller that collects the writes itself."""
+        if not self._commit_here(writes if writes or add else None, add):
+            self._commit_there(writes, add, {})
+
+    @shielded_if_plain
+    def _commit_here(self, writes: Values | None, add: Mapping[bytes, int]) -> bool:
+        """Commit `writes` and `add`, or its own changes. Return False if the lock has moved."""
         store, changes, sequence = self._store, self._changes, 0
         store.group_commit.check_outermost()
         with store.lock:  # so that the next writer comes after this batch
+            if (changes or writes is not None) and store.has_moved and self.lock.successor:
+                return False
+            if writes is not None:
+                self._check_here()
+                changes = changes_for(self._db, writes, add)
             self.rollback()
             if changes:
                 self._check_here()
                 sequence = store.writer.write(Batch(None, changes))
         if store.positions.committed < sequence:
             self._wait(sequence)
+        return True
 
-    @shielded_if_plain
-    def commit_with(self, writes: Values, add: Mapping[bytes, int], _cached: object) -> None:
-        """Commit these arguments of commit_if(), for a caller that collects the writes itself."""
-        self._store.group_commit.check_outermost()
-        with self._store.lock:
-            if writes or add:
-                self._check_here()
-            self._changes = changes_for(self._db, writes, add)
-        self.commit()
+    def _commit_there(
+        self, writes: Values, add: Mapping[bytes, int], until_ms: Mapping[bytes, int]
+    ) -> None:
+        assert self.lock.successor is not None
+        try:
+            self.lock.successor.commit(self._keyspace, writes, add, until_ms)
+        finally:
+            self.rollback()
 
     def rollback(self) -> None:
         """Discard the writes. A `with` block does this when it ends with an exception."""

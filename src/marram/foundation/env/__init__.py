@@ -17,6 +17,8 @@
     layout.py         the file names in a store's directory, and the switch between generations
     lock.py           the lock that gives a directory one owner
     processes.py      lock files, Unix sockets and detached processes, for shared directories
+    polling.py        waits for descriptors, also under gevent and eventlet
+    presence.py       whether any process still uses a shared directory
     links.py          a short, plain path to any directory, for URLs of Unix sockets
     key_versions.py   counters in shared memory that show other processes when a key has changed
     shared_values.py  values in shared memory, which those processes read without a message

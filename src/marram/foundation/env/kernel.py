@@ -1,12 +1,13 @@
 """Two Linux services that Python has no functions for, called through ctypes.
 
     mark_thread_end()  changes a word of shared memory when a thread ends (a robust futex)
-    FileWatch          wakes an event loop when a file is written to, removed or moved (inotify)
+    FileWatch          wakes a thread when a file is written to, removed or moved (inotify)
 
 Either may be unavailable: on another kernel or processor, or if Python has no ctypes. Code that
 uses them must be correct without them, and may only notice the event later.
 
-Threading: mark_thread_end() applies to the calling thread. A FileWatch belongs to one thread.
+Threading: mark_thread_end() applies to the calling thread. The callers of a FileWatch's add()
+and remove() serialize.
 """
 
 from __future__ import annotations
@@ -16,10 +17,11 @@ import os
 import struct
 import sys
 import threading
-from contextlib import suppress
+from collections import Counter
 from typing import Any, Final
 
 from marram.foundation.env.file import NO_FD
+from marram.foundation.env.polling import wait_readable
 
 _SET_ROBUST_LIST: Final = {"x86_64": 273, "aarch64": 99, "riscv64": 99, "loongarch64": 99}
 """The number of the system call set_robust_list(2), by processor."""
@@ -68,36 +70,54 @@ def mark_thread_end(memory: mmap.mmap, offset: int) -> int:
 
 
 class FileWatch:
-    """Makes `fd` readable when a file may have changed.
+    """Makes `fd` readable when one of some files may have changed.
 
     That is when the file is written to, removed or moved, or a directory above it is moved.
     fd is NO_FD if inotify is unavailable.
     """
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, *paths: str) -> None:
         self.fd: int = NO_FD
+        self._uses: Counter[int] = Counter()  # by watch: files share the directories above them
         try:
             import ctypes
 
-            libc: Any = ctypes.CDLL(None)
-            fd = libc.inotify_init1(os.O_CLOEXEC | os.O_NONBLOCK)
+            self._libc: Any = ctypes.CDLL(None)
+            fd = self._libc.inotify_init1(os.O_CLOEXEC | os.O_NONBLOCK)
         except (ImportError, AttributeError, OSError):
             return
-        if fd < 0:
-            return
-        self.fd = fd
-        watch = libc.inotify_add_watch
-        watch(fd, os.fsencode(path), _IN_MODIFY | _IN_ATTRIB | _IN_MOVE_SELF)
+        if fd >= 0:
+            self.fd = fd
+        for path in paths:
+            self.add(path)
+
+    def add(self, path: str) -> list[int]:
+        """Watch one more file; return the argument for remove()."""
+        if self.fd == NO_FD:
+            return []
+        watch = self._libc.inotify_add_watch
+        watches = [watch(self.fd, os.fsencode(path), _IN_MODIFY | _IN_ATTRIB | _IN_MOVE_SELF)]
         above = os.path.dirname(os.path.realpath(path))
         while above != os.path.dirname(above):
-            watch(fd, os.fsencode(above), _IN_MOVE_SELF)  # fails on an unreadable directory
+            watches.append(watch(self.fd, os.fsencode(above), _IN_MOVE_SELF))
             above = os.path.dirname(above)
+        watches = [each for each in watches if each >= 0]  # it fails on an unreadable directory
+        self._uses.update(watches)
+        return watches
+
+    def remove(self, watches: list[int]) -> None:
+        """Undo an add()."""
+        for each in watches:
+            self._uses[each] -= 1
+            if not self._uses[each]:
+                del self._uses[each]
+                self._libc.inotify_rm_watch(self.fd, each)
 
     def clear(self) -> None:
         """Discard the pending events, so that only a new event makes `fd` readable."""
-        with suppress(BlockingIOError):
-            while os.read(self.fd, _EVENTS_BYTES):
-                pass
+        # Asked first, because eventlet's os.read() would wait for an event.
+        while self.fd != NO_FD and wait_readable([self.fd], 0):
+            os.read(self.fd, _EVENTS_BYTES)
 
     def close(self) -> None:
         """Stop watching; idempotent."""

@@ -194,6 +194,12 @@ def reach(directory: str, name: str) -> socket.socket | None:
     return sock
 
 
+def socket_pair() -> tuple[Descriptor, Descriptor]:
+    """Return two Unix sockets that are connected to each other. Raises OSError."""
+    first, second = _keep(lambda: [each.detach() for each in socket.socketpair()])
+    return first, second
+
+
 def peer_of(sock: socket.socket) -> tuple[int, int]:
     """(pid, uid) of the process at the other end of a Unix socket; pid is 0 if unknown."""
     return system.peer_of(sock)

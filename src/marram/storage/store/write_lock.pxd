@@ -10,6 +10,7 @@ cdef class Ticket:
 @cython.final
 cdef class WriteLock:
     cdef readonly object _env, _queue
+    cdef public object successor
     cdef set _granted
     cdef Writer _writer
 

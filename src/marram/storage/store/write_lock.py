@@ -8,6 +8,9 @@ A write waits before it reads anything, and then runs under the store's lock. A 
 through that lock too, so it sees every write that was let through. The store's own
 deletions, of expired keys for example, never wait.
 
+The lock can follow a shared store to another process (Successor). Its holder then commits there.
+Writes that wait here go on waiting, and raise Moved when their turn comes.
+
 Not here: the same for the clients of a server (server/node/clients.py).
 Threading: any thread. The state is guarded by the store's lock.
 """
@@ -16,7 +19,8 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Protocol
 
 from marram.errors import Locked
 from marram.foundation.arguments import WRITE_LOCKED
@@ -36,15 +40,37 @@ class Ticket:
         self.wake: Callable[[], object] | None = None
 
 
-class WriteLock:
-    """The write lock of one store."""
+class Successor(Protocol):
+    """The write lock at the process to which the store was handed over."""
 
-    __slots__ = ("_env", "_granted", "_queue", "_writer")
+    def commit(
+        self, keyspace: int, writes: Mapping[bytes, bytes | None], add: Mapping[bytes, int],
+        until_ms: Mapping[bytes, int],
+    ) -> None:  # fmt: skip
+        """Write one batch there, as commit_if() does. Raises Conflict if the lock was lost.
+
+        until_ms: the keys' deadlines by the wall clock.
+        """
+        ...
+
+    def release(self) -> None:
+        """End the lock there; idempotent."""
+        ...
+
+
+class WriteLock:
+    """The write lock of one store.
+
+    successor: set before a hand-over during which the lock may be held.
+    """
+
+    __slots__ = ("_env", "_granted", "_queue", "_writer", "successor")
 
     def __init__(self, env: Env, writer: Writer) -> None:
         """Use write_lock_of()."""
         self._env = env
         self._writer = writer
+        self.successor: Successor | None = None
         self._queue: deque[Ticket] = deque()
         self._granted: set[Ticket] = set()  # one exclusive ticket, or any number of others
 
@@ -70,7 +96,8 @@ class WriteLock:
 
     def timed_out(self) -> Locked:
         """Return the error for a wait that took too long. Raises Moved if a move was the cause."""
-        self._writer.group_commit.check_open()
+        if self.successor is None or not self._writer.is_locked:
+            self._writer.group_commit.check_open()
         return Locked(WRITE_LOCKED)
 
     @shielded_if_plain
@@ -81,6 +108,8 @@ class WriteLock:
                 self._granted.remove(ticket)
                 if ticket.is_exclusive:
                     self._writer.set_locked(False)
+                    if self.successor is not None and self._writer.group_commit.closed is not None:
+                        self.successor.release()
             elif ticket in self._queue:
                 self._queue.remove(ticket)
             self._grant()

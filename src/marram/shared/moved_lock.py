@@ -1,0 +1,106 @@
+"""The write lock of an exclusive transaction that was open when its store moved to an owner.
+
+    1. The owner inherits one end of a socket pair, and finds its number in the pipe `waits_for`.
+       It reports LOCKED behind LOADED. An owner of 0.3 does not, and the move then has to wait.
+    2. If a transaction has the lock at the hand-over, the starter writes LOCKED into that pipe.
+    3. Before the owner serves a visitor, it takes its end as a client, gives this client the write
+       lock, and sends LOCKED to it.
+
+So the visitors can read, and their writes wait as they do for any client's transaction. The
+transaction goes on reading its snapshot, and commits through the other end. The lock ends when that
+is closed.
+
+Not here: when the store moves (local_owner.py), and the transaction (embedded/transaction.py).
+Threading: commit() by the transaction's thread; release() from any thread.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Final
+
+from marram.api.client.connection import Connection, Unsent, in_doubt
+from marram.api.client.refusals import refusal
+from marram.api.client.url import Target
+from marram.errors import Conflict, ConnectionLost
+from marram.foundation.env.processes import Descriptor
+from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.resp_client import encode_command
+
+LOCKED: Final = b"L"
+"""The sign for each step above."""
+
+_WRITES_MAX: Final = 200_000  # in one COMMITIF, which has a limit on its arguments
+
+
+class MovedLock:
+    """See Successor in store/write_lock.py. It is also the connector of its one connection."""
+
+    library = b"marram"
+
+    def __init__(self, directory: str, own_end: Descriptor) -> None:
+        self.name = directory
+        self._own_end = own_end
+
+    def commit(
+        self, keyspace: int, writes: Mapping[bytes, bytes | None], add: Mapping[bytes, int],
+        until_ms: Mapping[bytes, int],
+    ) -> None:  # fmt: skip
+        """See Successor."""
+        commands = _commands(writes, add, until_ms)
+        commands.append([b"SNAPSHOT", b"CLOSE", b"1"])  # so that the next write need not wait
+        try:
+            connection = Connection(Target(self.name, keyspace=keyspace, connector=self), None)
+        except ConnectionLost as error:
+            raise Conflict(f"the transaction's lock was lost: {error}") from error
+        with closing(connection):
+            try:
+                replies = connection.exchange(
+                    b"".join(map(encode_command, commands)), len(commands)
+                )
+            except Unsent as error:
+                raise Conflict(f"the transaction's lock was lost: {error}") from error
+            except ConnectionLost as error:
+                raise in_doubt(error) from error
+        result = replies[-2]
+        for reply in (*replies[:-1], *(result if isinstance(result, list) else ())):
+            if isinstance(reply, ErrorReply):
+                raise refusal(reply)
+
+    def release(self) -> None:
+        """See Successor."""
+        self._own_end.close()
+
+    def connect(self) -> socket.socket:
+        """Return the connection, once the owner has given it the lock. Raises ConnectionLost."""
+        try:
+            with socket.socket(fileno=os.dup(self._own_end.fd)) as sock:
+                sock.setblocking(True)
+                if sock.recv(len(LOCKED)) == LOCKED:
+                    return socket.socket(fileno=sock.detach())
+        except OSError as error:
+            raise ConnectionLost(f"the connection to {self.name} broke: {error}") from error
+        raise ConnectionLost(f"the owner of {self.name} ended while it started")
+
+    def near(self, before: object, keyspace: int) -> None:
+        """See Connector: nothing is cached."""
+
+
+def _commands(
+    writes: Mapping[bytes, bytes | None], add: Mapping[bytes, int], until_ms: Mapping[bytes, int]
+) -> list[list[bytes]]:
+    """Return the commands that write one atomic batch."""
+    changes = [
+        [b"DEL", key] if value is None else [b"PUT", key, value, b"%d" % until_ms.get(key, 0)]
+        for key, value in writes.items()
+    ]
+    changes += [[b"ADD", key, b"%d" % by] for key, by in add.items()]
+    commands = []
+    for start in range(0, len(changes), _WRITES_MAX):
+        some = changes[start : start + _WRITES_MAX]
+        words = [word for change in some for word in change]
+        commands.append([b"COMMITIF", b"0", b"%d" % len(some), *words])
+    return commands if len(commands) == 1 else [[b"MULTI"], *commands, [b"EXEC"]]

@@ -1,0 +1,63 @@
+"""How long the call in progress may wait for a shared directory's owner.
+
+A call meets such a wait when its client has to connect, many layers below the caller. So the limits
+are context variables, which belong to the thread, task or greenlet that sets them.
+
+Not here: the waits themselves (place.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+from marram.errors import Locked
+from marram.foundation.env import posix_env
+
+patience_s: Final[ContextVar[float | None]] = ContextVar("patience_s", default=None)
+"""The call's timeout. It limits the wait for a process that has the store and does not react.
+
+The time that a store takes to move or open does not count: a timeout is meant for rivals, and one
+of 10 ms would otherwise fail whenever a second process comes.
+"""
+
+_deadline_ns: Final[ContextVar[int | None]] = ContextVar("deadline_ns", default=None)
+
+
+class TimeIsUp(Locked):
+    """The limit of connecting_within() has passed."""
+
+
+@contextmanager
+def patient_for(timeout_s: float) -> Iterator[None]:
+    """Set patience_s for a block."""
+    token = patience_s.set(timeout_s)
+    try:
+        yield
+    finally:
+        patience_s.reset(token)
+
+
+@contextmanager
+def connecting_within(timeout_s: float | None) -> Iterator[None]:
+    """Limit all waits of a block together, whatever their reason; None for no limit."""
+    now_ns = posix_env().monotonic_ns()
+    token = _deadline_ns.set(None if timeout_s is None else now_ns + int(timeout_s * 1e9))
+    try:
+        yield
+    finally:
+        _deadline_ns.reset(token)
+
+
+def next_wait_s(wanted_s: float, reason: str) -> float:
+    """Return how much of a wait the deadline allows. Raises TimeIsUp, with the wait's reason."""
+    deadline_ns = _deadline_ns.get()
+    if deadline_ns is None:
+        return wanted_s
+    left_s = (deadline_ns - posix_env().monotonic_ns()) / 1e9
+    if left_s <= 0:
+        raise TimeIsUp(f"the time to connect is up: {reason}")
+    return min(wanted_s, left_s)
