@@ -220,3 +220,45 @@ def test_a_server_with_a_password_waits_for_the_programs(data, program, serve):
     with pytest.raises(Locked, match="serves it"):
         marram.open(data, shared=True)
     assert stop(servers[2]) == (0, "")
+
+
+@pytest.mark.slow
+def test_a_server_that_came_first_lets_programs_in(cli, data, serve):
+    server = serve("--durability", "interval")
+    with marram.connect(f"marram://{ready(server)}") as client:
+        client[b"a"] = b"1"
+        assert not (
+            data / "owner.touches"
+        ).exists()  # writes pay for it only from the first program
+        with pytest.raises(Locked, match=r"serves it at resp=.*connect\(\).*shared=True"):
+            marram.open(data)
+        with pytest.raises(marram.InvalidArgument, match="'interval' now"):
+            marram.open(data, shared=True, durability="sync")
+        with marram.open(data, shared=True, linger_s=0.2) as db:
+            assert db[b"a"] == db[b"a"] == db.cached(b"a") == b"1"
+            client[b"a"] = b"2"
+            assert db[b"a"] == b"2"
+            assert cli.ok("get", "--dir", data, "a") == "2"
+            assert stop(server) == (0, "")
+            assert (db[b"a"], db.stats()["durability"]) == (b"2", "interval")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("arguments", [("--password", "secret"), ("--min-acks", "1")])
+def test_a_server_that_cannot_serve_programs_keeps_them_out(data, serve, arguments):
+    ready(serve(*arguments))
+    assert not (data / "owner.sock").exists()
+    with pytest.raises(Locked, match="serves it"):
+        marram.open(data, shared=True)
+
+
+@pytest.mark.slow
+def test_an_operators_durability_is_logged_and_ends_with_the_server(data, serve, caplog):
+    with marram.open(data, shared=True, linger_s=0.2, durability="sync") as db:
+        server = serve("--durability", "none")
+        ready(server)
+        assert db.stats()["durability"] == "none"
+        assert "durability='none' instead of 'sync'" in caplog.text
+        assert stop(server) == (0, "")
+        with marram.open(data, shared=True) as newcomer:
+            assert newcomer.stats()["durability"] == db.stats()["durability"] == "sync"

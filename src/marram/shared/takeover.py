@@ -1,4 +1,4 @@
-"""`marram serve` on a directory that programs share: it takes the directory over, or waits for it.
+"""`marram serve` as the owner of a shared directory, whether it or the programs came first.
 
 To take over, the server locks owner.lock, shuts the owner down, listens on owner.sock besides its
 ports, and opens the store. To the programs that is a change of owner like any other: they pause,
@@ -8,9 +8,10 @@ and no call fails. When the server stops, they start the next owner themselves.
 * The server writes no version into owner.lock, so that a newer marram does not shut it down as an
   outdated owner. Nor does one server take over from another.
 * Like an owner, the server stops if new programs might not find it (owner.py). Otherwise the
-  connected programs and the new ones could work on different stores.
-* A server that can't serve the programs waits until they have closed the directory (why_wait()).
-* A server that starts on a directory that is not shared does not listen on owner.sock.
+  connected programs and the new ones could work on different stores. That holds only once it has
+  had a program, so a server that has none pays nothing for sharing.
+* A server that can't serve the programs waits until they have closed the directory (why_wait()),
+  and does not listen on owner.sock.
 
 Not here: how programs find their owner (place.py), and the server itself (server/app.py).
 Threading: the main thread, which also runs the event loop.
@@ -25,26 +26,28 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict, replace
+from functools import partial
 from typing import Any, Final
 
 from marram.errors import ConnectionLost, Locked
 from marram.foundation.env import posix_env
-from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.layout import MEMBER, OWNER_LOCK, OWNER_LOG, OWNER_SOCKET, ROLE
 from marram.foundation.env.lock import DirectoryLock, is_shared
 from marram.foundation.env.presence import is_anyone_present
 from marram.foundation.env.processes import LockFile, listen, reach
 from marram.foundation.options import Options
 from marram.foundation.protocol.resp_client import encode_command
 from marram.server import systemd
-from marram.server.app import EXIT_FAILED, LOCAL, Server, run_started, serve
+from marram.server.app import EXIT_FAILED, LOCAL, Server, restore_if_empty, run_started, serve
 from marram.server.config import OPTIONS, ServerConfig
 from marram.server.logs import event
 from marram.server.reload import Reloader
 from marram.shared.owner import is_unreachable, watching_lock
 from marram.shared.place import PROGRAMS, OwnerConnector
+from marram.storage.store.directory import prepare_directory
 
 _logger = logging.getLogger("marram.server")
 
@@ -70,13 +73,15 @@ def why_wait(config: ServerConfig) -> str:
     """Return why a server with this configuration can't serve the programs; "" if it can."""
     if config.password or config.users_file:
         return "the server requires a login, which they don't have"
-    if config.cluster or config.replica_of not in ("", "none"):
+    has_role = any(os.path.exists(f"{config.dir}/{name}") for name in (MEMBER, ROLE))
+    if has_role or config.cluster or config.replica_of not in ("", "none"):
         return "a replica or a node of a cluster can't take their writes"
     if config.min_acks:
         return "their writes would fail without replicas (min_acks)"
-    with suppress(OSError):
-        if os.stat(f"{config.dir}/{OWNER_SOCKET}").st_uid != os.geteuid():
-            return "they run as another user"
+    for path in (f"{config.dir}/{OWNER_SOCKET}", config.dir):
+        with suppress(OSError):
+            is_ours = os.stat(path).st_uid == os.geteuid()
+            return "" if is_ours else "they run as another user"
     return ""
 
 
@@ -97,16 +102,17 @@ class _Start:
         """Start the server, and run it until it is asked to stop; return the exit code."""
         while True:
             if not _is_shared_now(self._directory):
-                server = Server(self._config, given=self._given)
                 try:
-                    await server.start()
+                    run = await self._start_first()
                 except Locked as error:
                     _raise_if_server(self._directory, error)
                     if not is_shared(error.owner_address):
                         raise
                     await asyncio.sleep(_PAUSE_S)  # a program has opened it just now
                 else:
-                    return await run_started(server, server.stop, self._options)
+                    if run is not None:
+                        return await run()
+                continue
             if reason := self._refusal or why_wait(self._config):
                 if not await self._wait_until_closed(reason):
                     return 0
@@ -122,6 +128,36 @@ class _Start:
             if successor is not None:
                 return await successor.run(self._options)
             await asyncio.sleep(_PAUSE_S)
+
+    async def _start_first(self) -> Callable[[], Awaitable[int]] | None:
+        """Start the server on a directory that is not shared yet; return the function that runs it.
+
+        Returns None if a program has come meanwhile. Raises what Server.start() does.
+        """
+        if not why_wait(self._config):
+            if (holder := self._prepare()) is not None:
+                raise holder
+            with closing(LockFile(f"{self._directory}/{OWNER_LOCK}")) as lock:
+                lock.wait()  # programs that come now wait for this lock, or in the socket's queue
+                if _has_programs(self._directory):
+                    return None
+                successor = _Successor(self._config, self._given, comes_first=True)
+                try:
+                    await successor.start({})
+                except _NoSocket as error:
+                    event(_logger, logging.WARNING, "shared=True is off", reason=str(error))
+                else:
+                    return partial(successor.run, self._options)
+        server = Server(self._config, given=self._given)
+        await server.start()
+        return partial(run_started, server, server.stop, self._options)
+
+    def _prepare(self) -> Locked | None:
+        """Check or create the directory before owner.lock is put there; return its holder."""
+        self._config.check_exposure()
+        restore_if_empty(self._config, posix_env(), self._directory)
+        prepare_directory(posix_env(), self._directory, self._config.store_options())
+        return _holder(self._directory)
 
     async def _wait_until_closed(self, reason: str) -> bool:
         """Wait until the directory is no longer shared. Return False if SIGTERM ends the wait."""
@@ -180,11 +216,18 @@ class _Start:
         return replace(self._config, **kept)
 
 
+class _NoSocket(Exception):
+    """The directory cannot have a Unix socket."""
+
+
 class _Successor:
     """A server in the place of a shared directory's owner."""
 
-    def __init__(self, config: ServerConfig, given: Mapping[str, socket.socket]) -> None:
-        """given: see Server()."""
+    def __init__(
+        self, config: ServerConfig, given: Mapping[str, socket.socket], *, comes_first: bool = False
+    ) -> None:
+        """given: see Server(). comes_first: no owner has had the store."""
+        self._comes_first = comes_first
         self._config = config
         self._given = given
         self._directory = os.path.abspath(config.dir)
@@ -196,10 +239,21 @@ class _Successor:
 
     async def start(self, programs: dict[str, Any]) -> None:
         """Listen, open the store, and write its options for the programs. Needs owner.lock."""
-        with listen(self._directory, OWNER_SOCKET) as descriptor:
+        try:
+            descriptor = listen(self._directory, OWNER_SOCKET)
+        except OSError as error:
+            if self._comes_first:
+                raise _NoSocket(error) from error
+            raise
+        with descriptor:
             listener = socket.fromfd(descriptor.fd, socket.AF_UNIX, socket.SOCK_STREAM)
         with listener:  # the server has its own copy
-            await self._start(listener)
+            try:
+                await self._start(listener)
+            except BaseException:
+                with suppress(OSError):
+                    posix_env().remove(self._socket)
+                raise
         options = {**asdict(self._server.store.options), "engine": self._server.store.engine.name}
         self._lock = LockFile(f"{self._directory}/{OWNER_LOCK}")
         self._lock.write(json.dumps({**options, PROGRAMS: programs or options}).encode())
@@ -221,7 +275,7 @@ class _Successor:
             try:
                 return await self._server.start()
             except Locked:
-                if now() > deadline:
+                if self._comes_first or now() > deadline:
                     raise
             await asyncio.sleep(_PAUSE_S)
 
@@ -250,6 +304,8 @@ class _Successor:
             polling.cancel()
 
     def _stop_if_unreachable(self) -> None:
+        if self._comes_first and not self._server.has_local_clients:
+            return
         if self._server.is_stopping or not is_unreachable(self._server, self._lock):
             return
         reason = "the directory was moved, or its owner.* files were removed or replaced"
@@ -277,17 +333,22 @@ def _is_shared_now(directory: str) -> bool:
     with closing(lock):
         if not lock.take():  # an owner is starting or exiting
             return True
-        holder = _holder(directory)
-        _raise_if_server(directory, holder)
-        if holder is not None and holder.owner_address:
-            return is_shared(holder.owner_address)
-        if holder is None and is_anyone_present(f"{directory}/{OWNER_LOG}"):
-            return True  # their handles are idle, and their owner has exited
-        # Last, because a connection makes a program that is alone start an owner.
-        listener = reach(directory, OWNER_SOCKET)
-        if listener is not None:
-            listener.close()
-        return listener is not None
+        return _has_programs(directory)
+
+
+def _has_programs(directory: str) -> bool:
+    """_is_shared_now() for a caller that has owner.lock."""
+    holder = _holder(directory)
+    _raise_if_server(directory, holder)
+    if holder is not None and holder.owner_address:
+        return is_shared(holder.owner_address)
+    if holder is None and is_anyone_present(f"{directory}/{OWNER_LOG}"):
+        return True  # their handles are idle, and their owner has exited
+    # Last, because a connection makes a program that is alone start an owner.
+    listener = reach(directory, OWNER_SOCKET)
+    if listener is not None:
+        listener.close()
+    return listener is not None
 
 
 def _holder(directory: str) -> Locked | None:
@@ -300,7 +361,7 @@ def _holder(directory: str) -> Locked | None:
 
 
 def _raise_if_server(directory: str, holder: Locked | None) -> None:
-    """Raise Locked if the holder of the store is a server that has taken it over."""
+    """Raise Locked if the holder of the store is a server that shares it."""
     if holder is None:
         return
     ports, separator, _ = (holder.owner_address or "").partition(f" {LOCAL}=unix:")

@@ -177,6 +177,10 @@ def _locked(env: Env, directory: str, pid: int) -> Locked:
     message = f"{directory} is in use by {where}"
     if not isinstance(address, str) or not address:
         return Locked(f"{message}; {share}", pid)
+    if is_shared(address) and " local=unix:" in address:
+        ports = address.partition(" local=unix:")[0]
+        advice = "connect() to that, or open it with shared=True"
+        return Locked(f"{message}, which serves it at {ports}: {advice}", pid, address)
     if is_shared(address):
         return Locked(f"{message}, which shares it: open it with shared=True", pid, address)
     return Locked(f"{message}, which serves it at {address}: connect() to that", pid, address)
