@@ -24,6 +24,8 @@ import marram
 from marram.adapters.docket import connection_pool
 from marram.cli.run import run_program
 from marram.shared import keeper
+from tests.api.client.faces import wait_ended
+from tests.server.serving import DEADLINE_S
 from tests.system import is_alive
 
 STORE: dict[str, Any] = {"linger_s": 0.1, "durability": "interval"}
@@ -259,3 +261,21 @@ def test_a_connection_can_read_once_a_reply_is_in_its_socket_or_its_buffer(data:
         assert connection.read_response() == b"second"
         assert not connection.can_read()
         connection.disconnect()
+
+
+@pytest.mark.slow
+def test_the_link_of_a_url_comes_back_after_tmp_was_cleaned(tmp_path: Path) -> None:
+    code = """
+import marram, os, redis, sys, time
+url = marram.redis_url(sys.argv[1], store={"linger": 0.1})
+link = os.path.dirname(url.removeprefix("unix://"))
+os.unlink(link)
+while not os.path.islink(link):
+    time.sleep(0.01)
+assert redis.from_url(url).ping()
+print(link)
+"""
+    command = [sys.executable, "-c", code, tmp_path / "needs a link"]
+    link = subprocess.check_output(command, text=True, timeout=DEADLINE_S)
+    os.unlink(link.strip())
+    wait_ended(tmp_path / "needs a link")

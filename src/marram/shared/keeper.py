@@ -9,6 +9,7 @@ owner inherits the socket. A pipe that only the owner has open shows that it has
 every other case the keeper closes its copy first, or it would wait for an answer from itself.
 
 * A forked child has keepers of its own, because its parent may end first.
+* If the URL leads through a link in /tmp (links.py), the keeper renews that.
 * A keeper ends with its process, or when the directory is removed.
 
 `marram run` replaces itself with the program, so its keeper has a process of its own: keep_for().
@@ -32,6 +33,7 @@ from marram.errors import Error
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.links import plain_path
 from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.processes import Descriptor, pipe, start_detached
 from marram.shared.place import READY, OwnerConnector, encode_error, launch_owner, wait_until_ready
@@ -39,6 +41,8 @@ from marram.shared.place import READY, OwnerConnector, encode_error, launch_owne
 _logger = logging.getLogger("marram.store")
 
 _ENDING_S: Final = 1.0  # a killed owner has closed all of its descriptors by then
+_LINK_S: Final = 1.0
+_LINK_AFTER_ERROR_S: Final = 30.0
 _PAUSE_S: Final = 0.5
 _PAUSE_MAX_S: Final = 8.0
 _CHECK_S: Final = 0.25  # how often keep_for()'s process checks that the program still runs
@@ -106,7 +110,8 @@ class Keeper(OwnerConnector):
         pause_s = _PAUSE_S
         while True:
             if self.connection is not None:
-                self._wait_for_end(self.connection.fd)
+                while not self._wait_for_end(self.connection.fd, timeout_s=self._renew_link()):
+                    pass
                 connection, self.connection = self.connection, None
                 connection.close()
             try:
@@ -121,6 +126,15 @@ class Keeper(OwnerConnector):
                 _logger.warning("%s has no owner; will try again: %s", self.name, error)
                 posix_env().wait(pause_s)
                 pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+
+    def _renew_link(self) -> float | None:
+        """Make the URL's link again if it has one; return when to do that next, if ever."""
+        try:
+            is_direct = plain_path(self.name, OWNER_SOCKET) == f"{self.name}/{OWNER_SOCKET}"
+        except OSError as error:
+            _logger.warning("the URL of %s does not lead to it: %s", self.name, error)
+            return _LINK_AFTER_ERROR_S
+        return None if is_direct else _LINK_S
 
     def _prepare_successor(self) -> None:
         """After the connection has ended: start an owner on the kept socket, or release that."""

@@ -1,7 +1,8 @@
 """A short, plain path to any directory: a symbolic link in a private folder.
 
 A Unix socket's path is limited to about 100 bytes, and libraries disagree on how a URL escapes it.
-The link has the same name in every process of the user, and stays when they end.
+The link has the same name in every process of the user, and stays when they end. Each call
+makes it again if a cleaner of /tmp has removed it.
 
 Threading: any thread.
 """
@@ -37,4 +38,5 @@ def plain_path(directory: str, name: str) -> str:
     link = f"{folder}/{hashlib.sha256(os.fsencode(directory)).hexdigest()[:24]}"
     with suppress(FileExistsError):
         os.symlink(directory, link)
+    os.utime(link, follow_symlinks=False)  # cleaners of /tmp go by age
     return f"{link}/{name}"
