@@ -145,6 +145,7 @@ class LocalOwner:
         # Resolved now, because a symbolic link in the path may point elsewhere by the end.
         self._real_path = os.path.realpath(store.directory)
         self._listener = listener
+        listener.is_polled = True
         self._linger_s = linger_s
         self._users = users
         self._forks = fork_count()

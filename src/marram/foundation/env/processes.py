@@ -63,11 +63,12 @@ class Descriptor:
     file that another thread has opened under the same number.
     """
 
-    __slots__ = ("fd",)
+    __slots__ = ("fd", "is_polled")
 
     def __init__(self, fd: int) -> None:
         """Call this under forks.postponed(); see _keep()."""
         self.fd: int = fd
+        self.is_polled = False  # another thread may be waiting for it when it is closed
         _own.add(self)
 
     def close(self) -> None:
@@ -76,7 +77,9 @@ class Descriptor:
             fd, self.fd = self.fd, NO_FD
             if fd != NO_FD:
                 _own.discard(self)
-                os.close(fd)
+                # gevent's os.close() ends such waits, but closes only at the hub's next event. An
+                # idle process has none, and the other end of a pipe would wait for ever.
+                (os.close if self.is_polled else posix.close)(fd)
 
     def __enter__(self) -> Self:
         return self
