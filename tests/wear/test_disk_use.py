@@ -13,6 +13,7 @@ import marram
 from marram.diskcache import Cache
 from tests.e2e.cluster import until
 from tests.e2e.process import ServerProcess, command
+from tests.simulated.disk import MemoryEnv
 from tests.wear.measures import MB, disk_bytes, on_both_engines, rounds
 
 LIMIT = 20 * MB
@@ -108,3 +109,17 @@ def test_a_bounded_shared_store_keeps_the_log_that_a_watch_needs(tmp_path: Path)
             db.checkpoint()
 
             assert [int(next(changes).value) for _ in range(300)] == list(range(300))
+
+
+@pytest.mark.parametrize("log_bytes, throttle", [(64 * MB, 1.0), (0, 0.0)])
+def test_writers_wait_for_a_late_checkpoint_unless_those_are_turned_off(
+    log_bytes: int, throttle: float
+) -> None:
+    env = MemoryEnv()
+    with marram.open("/data/db", env=env, max_bytes=LIMIT, checkpoint_log_bytes=log_bytes) as db:
+        db.put(b"key", bytes(LIMIT * 3 // 4))
+        db.store.start_checkpoint()
+        assert db.store.engine.throttle() == throttle
+
+        env.run_background()
+        assert db.store.engine.throttle() == 0.0

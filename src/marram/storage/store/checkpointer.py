@@ -143,8 +143,11 @@ class Checkpointer:
         return 0
 
     def _backlog_bytes(self) -> int:
-        """See EngineContext. After a failure it is 0, because waiting is unlikely to help."""
-        return self._logs.live_bytes() if self._is_started and not self._last_error else 0
+        """See EngineContext. It is 0 after a failure, and if the log is allowed to grow freely."""
+        is_automatic = self.context.options.checkpoint_log_bytes > 0
+        if not (self._is_started and is_automatic) or self._last_error:
+            return 0
+        return self._logs.live_bytes()
 
     def start_if_due(self) -> None:
         """Start a checkpoint if one is due; else let the engine watch for a pause in the writes."""
