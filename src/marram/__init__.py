@@ -42,6 +42,7 @@ from typing import TYPE_CHECKING, Any
 
 from marram import compiled as _compiled  # noqa: F401 - first: it chooses compiled or interpreted
 from marram.errors import (
+    BackupFailed,
     Behind,
     Closed,
     Conflict,
@@ -158,6 +159,7 @@ __all__ = [
     "AsyncRemoteDB",
     "AsyncTransaction",
     "AsyncTypedDB",
+    "BackupFailed",
     "Batch",
     "Behind",
     "Closed",

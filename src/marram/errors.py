@@ -27,6 +27,7 @@
     │   └── OutOfMemory (MemoryError)  the same for memory
     ├── StoreFailed                    an earlier durable write failed; reopen the store
     │   └── OutcomeUnknown             this write may or may not have happened
+    ├── BackupFailed                   close() has closed the store, but its bucket may lack writes
     ├── LogGone                        the log cannot continue at that position; take a snapshot
     ├── Interrupted                    a long operation was cancelled; its finished part stays
     ├── Corruption                     bytes on disk differ from what was written
@@ -195,6 +196,10 @@ class StoreFailed(Error):
 
 class OutcomeUnknown(StoreFailed):
     """The failure hit this write itself, so it may or may not have taken effect."""
+
+
+class BackupFailed(Error):
+    """close() has closed the store, but the bucket may lack writes. The directory has them all."""
 
 
 class LogGone(Error):

@@ -5,13 +5,17 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 import marram
 from marram.storage.bucket.uploader import Uploader
 from marram.storage.store.log_files import LogFiles
-from tests.server.serving import DEADLINE_S
+from tests.cli.running import Cli
+from tests.server.serving import DEADLINE_S, serving
 from tests.server.test_bucket import until
 
 
@@ -50,4 +54,27 @@ def test_a_backup_whose_thread_has_ended_has_failed(
     db = marram.open(tmp_path / "data", backup_to=tmp_path / "bucket")
     assert "marram-backup" in until(lambda: db.stats()["failed_threads"])
     assert db.stats()["backup"]["failures"] == 1 and "Panic" in db.stats()["backup"]["last_error"]
-    db.close()
+    with pytest.raises(marram.BackupFailed, match="thread has ended"):
+        db.close()
+
+
+def test_a_server_shows_it_in_readyz_the_metrics_and_doctor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfdbinary: Any
+) -> None:
+    with serving(tmp_path, http_port=0) as running:
+
+        def get(path: str) -> str:
+            url = "http://{}:{}{}".format(*running.address("http"), path)
+            with build_opener(ProxyHandler({})).open(url, timeout=DEADLINE_S) as response:
+                return str(response.read().decode())
+
+        get("/readyz")
+        running.server.node.env.start("marram-any", panic).join()
+        with pytest.raises(HTTPError) as raised:
+            get("/readyz")
+        with raised.value as response:
+            assert response.code == 503 and b"marram-any: Panic" in response.read()
+        assert 'marram_problem{reason="thread_failed",refuses="writes"} 1' in get("/metrics")
+        cli = Cli(monkeypatch, capfdbinary)
+        done = cli("doctor", "--connect", "{}:{}".format(*running.address()))
+        assert done.code == 1 and b"marram-any: Panic" in done.out

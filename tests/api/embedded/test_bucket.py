@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 from pathlib import Path
@@ -50,10 +51,51 @@ def test_a_first_copy_does_not_wait_for_the_next_interval(tmp_path: Path, bucket
             assert dict(restored) == {b"a": b"1"}
 
 
+def test_close_raises_if_the_bucket_is_away_and_the_next_run_makes_up_for_it(
+    tmp_path: Path, bucket: Path
+) -> None:
+    db = marram.open(tmp_path / "data", backup_to=bucket, backup_every=3600)
+    bucket.rename(tmp_path / "unmounted")
+    db[b"a"] = b"1"
+    with pytest.raises(marram.BackupFailed, match=r"may lack .*mount or create it"):
+        db.close()
+    db.close()
+    assert not bucket.exists()
+    (tmp_path / "unmounted").rename(bucket)
+    marram.open(tmp_path / "data", backup_to=bucket).close()
+    with marram.open(tmp_path / "restored", restore_from=bucket) as restored:
+        assert dict(restored) == {b"a": b"1"}
+
+
+@pytest.mark.parametrize("raised", [marram.BackupFailed, ZeroDivisionError])
+def test_a_failed_backup_does_not_hide_the_exception_that_leaves_a_block(
+    tmp_path: Path, raised: type[Exception]
+) -> None:
+    def open_with(opener: Any) -> Any:
+        return opener(tmp_path / "data", backup_to=tmp_path / "missing")
+
+    def work() -> None:
+        if raised is ZeroDivisionError:
+            raise raised
+
+    async def in_a_task() -> None:
+        async with open_with(marram.open_async):
+            work()
+
+    with pytest.raises(raised), open_with(marram.open).keyspace(3):
+        work()
+    with pytest.raises(raised):
+        asyncio.run(in_a_task())
+    marram.open(tmp_path / "data").close()  # both have closed the store
+
+
 def test_a_program_that_was_replaced_refuses_writes(tmp_path: Path) -> None:
     home: dict[str, Any] = {"backup_to": tmp_path / "bucket", "restore_from": tmp_path / "bucket"}
     (tmp_path / "bucket").mkdir()
-    with marram.open(tmp_path / "old", backup_every=0.01, **home) as old:
+    with (
+        pytest.raises(marram.BackupFailed, match="has taken over"),
+        marram.open(tmp_path / "old", backup_every=0.01, **home) as old,
+    ):
         until(lambda: old.stats()["backup"]["count"])
         marram.open(tmp_path / "new", **home).close()
         old[b"a"] = b"lost"
@@ -94,3 +136,13 @@ def test_wrong_arguments_are_refused_before_anything_is_created(tmp_path: Path) 
         with pytest.raises(marram.InvalidArgument, match=why):
             marram.open(tmp_path / "data", **{"backup_to": tmp_path / "bucket", **wrong})
     assert not any(tmp_path.iterdir())
+
+
+def test_a_program_that_was_replaced_and_lost_nothing_closes_normally(
+    tmp_path: Path, bucket: Path
+) -> None:
+    with marram.open(tmp_path / "old", backup_to=bucket, backup_every=0.01) as old:
+        old[b"a"] = b"1"
+        until(lambda: old.stats()["backup"]["last_sequence"])
+        with marram.open(tmp_path / "new", backup_to=bucket, restore_from=bucket) as new:
+            assert dict(new) == {b"a": b"1"}

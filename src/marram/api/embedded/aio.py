@@ -41,7 +41,7 @@ from marram.api.handles.watch import parse_after
 from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
-from marram.errors import Error
+from marram.errors import BackupFailed, Error
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     MISSING,
@@ -101,11 +101,16 @@ def open_async(
                 )
             )
 
+        def close_quietly() -> None:
+            with suppress(BackupFailed):  # it is logged, and no caller is left to get it
+                if made:
+                    made[0].close()
+
         try:
             await worker.run(work)
         except BaseException:
             # After a cancellation the worker may still open the store, which must then be closed.
-            worker.submit(lambda: made[0].close() if made else None)
+            worker.submit(close_quietly)
             worker.stop()
             raise
         return on_loop(made[0].store, worker)
@@ -460,7 +465,10 @@ class AsyncDB(
         return self._db.stats()
 
     async def close(self) -> None:
-        """Make all writes durable, and release the directory; idempotent."""
+        """Make all writes durable, and release the directory; idempotent.
+
+        With `backup_to`, it then raises BackupFailed if the bucket may lack writes.
+        """
         leases.forget(self)
         if self._store.closed is None:
             try:
@@ -474,7 +482,11 @@ class AsyncDB(
         return self
 
     async def __aexit__(self, *exc: object) -> None:
-        await self.close()
+        try:
+            await self.close()
+        except BackupFailed:  # it is logged, and must not hide the exception that ends the block
+            if exc[0] is None:
+                raise
 
     def __repr__(self) -> str:
         return repr(self._db).replace("marram.DB", "marram.AsyncDB", 1)

@@ -7,10 +7,11 @@ Threading: the thread that opens the store. The backup has threads of its own.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from marram.errors import InvalidArgument, InvalidType
+from marram.errors import BackupFailed, InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
@@ -77,7 +78,8 @@ def open_store(
     try:
         _start(store, target, every_s, backup_keep_days * _DAY_S, is_home)
     except BaseException:
-        store.close()
+        with suppress(BackupFailed):
+            store.close()
         raise
     return store
 

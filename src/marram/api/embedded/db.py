@@ -47,7 +47,7 @@ from marram.api.handles.mapping import WholeStore
 from marram.api.recipes import leases
 from marram.api.recipes.blocking import Recipes
 from marram.api.recipes.counting import added
-from marram.errors import Error, InvalidArgument, NotFound
+from marram.errors import BackupFailed, Error, InvalidArgument, NotFound
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     MISSING,
@@ -651,7 +651,10 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
 
     @shielded
     def close(self) -> None:
-        """Make all writes durable, and release the directory; idempotent."""
+        """Make all writes durable, and release the directory; idempotent.
+
+        With `backup_to`, it then raises BackupFailed if the bucket may lack writes.
+        """
         leases.forget(self)
         self._store.close()
 
@@ -661,7 +664,11 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         return self
 
     def __exit__(self, *exc: object) -> None:
-        self.close()
+        try:
+            self.close()
+        except BackupFailed:  # it is logged, and must not hide the exception that ends the block
+            if exc[0] is None:
+                raise
 
     def __repr__(self) -> str:
         state = "closed" if self._store.closed is not None else f"at {self.position}"

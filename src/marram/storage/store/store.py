@@ -25,7 +25,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 from weakref import WeakSet
 
-from marram.errors import Closed, Forked, Moved, OutOfMemory, StoreFailed, StoreFull
+from marram.errors import BackupFailed, Closed, Forked, Moved, OutOfMemory, StoreFailed, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, expire_delete
 from marram.foundation.coding.entry import NEVER_MS, entry_of, is_expired
 from marram.foundation.coding.live import is_gone
@@ -572,9 +572,16 @@ class Store:
             self.group_commit.check_not_failed()
 
     def close(self) -> None:
-        """Sync, leave a closing note, and unlock the directory; idempotent."""
-        if self.backup is not None:
-            self.backup.close()
+        """Finish the backup, sync, leave a closing note, and unlock the directory; idempotent.
+
+        Raises BackupFailed after all that, if the bucket may lack writes.
+        """
+        lack = "" if self.backup is None else self.backup.close()
+        self._close()
+        if lack:
+            raise BackupFailed(lack)
+
+    def _close(self) -> None:
         with self.lock:
             if self.closed is not None:
                 return
