@@ -22,7 +22,7 @@ Threading: each object by one thread at a time.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, overload
 
 from marram.api.embedded.conditional import changes_for
 from marram.api.embedded.key_methods import Wait, signal_safe
@@ -47,6 +47,7 @@ from marram.foundation.coding.entry import Stored, deadline_of, is_string, lasts
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.storage.engines.contract import Pin
 from marram.storage.store.store import Store
 from marram.storage.store.write_lock import Ticket, write_lock_of
 
@@ -124,6 +125,23 @@ class DBBatch(WriteBatch):
         super().__init__(db.store, db.number, db.commit)
 
 
+class _Readable(Protocol):
+    """What a transaction needs of a Snapshot."""
+
+    is_closed: bool
+
+    @property
+    def position(self) -> Position: ...
+    @property
+    def pin(self) -> Pin: ...
+    def held(self, key: bytes) -> Stored | None: ...
+    def entries(
+        self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool,
+        wanted: int | None,
+    ) -> Iterator[list[tuple[bytes, Stored]]]: ...  # fmt: skip
+    def close(self) -> None: ...
+
+
 class Transaction(Writable):
     """An optimistic transaction: it commits only if nothing that it read has changed since.
 
@@ -136,7 +154,7 @@ class Transaction(Writable):
         "_store", "_until_ms", "_wait", "_written",
     )  # fmt: skip
 
-    def __init__(self, store: Store, keyspace: int, snapshot: Snapshot, wait: Wait) -> None:
+    def __init__(self, store: Store, keyspace: int, snapshot: _Readable, wait: Wait) -> None:
         """Use DB.transaction()."""
         self._store = store
         self._keyspace = keyspace
@@ -307,11 +325,18 @@ class _LazySnapshot:
     def position(self) -> Position:
         return self._snapshot().position
 
+    @property
+    def pin(self) -> Pin:
+        return self._snapshot().pin
+
     def held(self, key: bytes) -> Stored | None:
         return self._snapshot().held(key)
 
-    def entries(self, *where: Any) -> Iterator[list[tuple[bytes, Stored]]]:
-        return self._snapshot().entries(*where)
+    def entries(
+        self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool,
+        wanted: int | None,
+    ) -> Iterator[list[tuple[bytes, Stored]]]:  # fmt: skip
+        return self._snapshot().entries(prefix, start, stop, reverse, wanted)
 
     def close(self) -> None:
         self.is_closed = True
@@ -336,8 +361,7 @@ class ExclusiveTransaction(Transaction):
         self._db = db
         self.ticket = Ticket(True)
         self.lock = write_lock_of(db._store.env, db._store.writer)
-        snapshot: Any = _LazySnapshot(db)
-        Transaction.__init__(self, db._store, db._keyspace, snapshot, db._wait)
+        Transaction.__init__(self, db._store, db._keyspace, _LazySnapshot(db), db._wait)
 
     def begin(self, timeout_s: float) -> Self:
         """Wait for the write lock, unless the ticket has it. Raises Locked."""
