@@ -15,6 +15,7 @@ import pytest
 import marram
 from marram.cli.app import describe
 from marram.foundation.env import processes
+from marram.foundation.env.polling import wait_readable
 from marram.server.app import Server
 from marram.server.listeners import local
 from marram.shared import place
@@ -156,6 +157,16 @@ def test_a_directory_that_cannot_be_shared_says_what_to_do(
     monkeypatch.setattr(place, name, fail)
     with pytest.raises(kind, match=r"read_only=True|marram serve"):
         shared(tmp_path)
+
+
+def test_a_pipe_ends_at_once_although_gevent_puts_closing_off(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with processes.pipe() as (reads, writes):
+        with monkeypatch.context() as patched:
+            patched.setattr(os, "close", lambda fd: None)
+            writes.close()
+        assert wait_readable([reads.fd], 0) == [reads.fd]
 
 
 def test_the_log_keeps_its_end(tmp_path: Path) -> None:
