@@ -72,7 +72,7 @@ def redis_server(
     directory: Path, binary: str = "redis-server", **more: str
 ) -> Iterator[Connection]:
     """Start a Redis in a directory, connect to it, and stop it at the end. more: its options."""
-    port = free_port()
+    port = int(more.get("port") or free_port())
     options = {
         "port": str(port),
         "bind": "127.0.0.1",

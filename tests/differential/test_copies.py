@@ -10,9 +10,12 @@ from typing import Any
 
 import pytest
 
+from marram import Unsupported
+from marram import connect as connect_handle
 from marram.foundation.protocol.replies import ErrorReply, Simple
 from tests.cli.running import Cli
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
+from tests.ports import free_port
 from tests.server.serving import Running, serving
 
 pytestmark = [
@@ -83,6 +86,12 @@ def test_a_client_that_knows_no_mark_is_told_the_length(running: Running) -> Non
     with connect(*running.address()) as marram:
         marram.ask(b"REPLCONF", b"listening-port", b"1")
         assert "redis-cli --rdb" in marram.ask(b"PSYNC", b"?", b"-1").text
+
+
+def test_connect_says_that_a_redis_is_no_marram_server(tmp_path: Path) -> None:
+    port = free_port()
+    with redis_server(tmp_path, port=str(port)), pytest.raises(Unsupported, match="not a marram"):
+        connect_handle(f"marram://127.0.0.1:{port}")
 
 
 def test_migrate_goes_to_redis_and_back(running: Running, tmp_path: Path) -> None:

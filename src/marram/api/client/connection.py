@@ -29,7 +29,7 @@ from marram.api.client.route import (
 )
 from marram.api.client.tls import connected, reason
 from marram.api.client.url import DEFAULT_PORT, Target
-from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError
+from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
 from marram.foundation.native.sockets import receive
@@ -61,6 +61,7 @@ def handshake(target: Target) -> tuple[bytes, int]:
         [b"CLIENT", b"SETINFO", b"LIB-VER", __version__.encode()],
         [b"CLUSTER", b"MYID"],
         [b"CLUSTER", b"SLOTS"],
+        [b"POSITION"],  # every release of marram has it, and no other server
     ]
     if target.keyspace:  # a new connection is in keyspace 0, and an ACL may forbid SELECT
         commands.append([b"SELECT", b"%d" % target.keyspace])
@@ -71,13 +72,18 @@ def read_handshake(replies: list[Reply], *, leads: bool) -> ClusterView | None:
     """Return the server's view of the cluster; None if it is not a cluster node.
 
     leads: raise Redirected if the server is a cluster node, but not its shard's leader.
-    Raises the error with which the server refused HELLO or SELECT. The other commands of the
-    handshake are optional, and their errors are ignored.
+    Raises the error with which the server refused HELLO or SELECT, and Unsupported if it is not
+    marram's. The other commands of the handshake are optional, and their errors are ignored.
     """
-    hello, _, _, node, slots, *selected = replies
+    hello, _, _, node, slots, position, *selected = replies
     for reply in (hello, *selected):
         if isinstance(reply, ErrorReply):
             raise refusal(reply)
+    if isinstance(position, ErrorReply) and position.text.startswith("ERR unknown command"):
+        raise Unsupported(
+            "this is not a marram server, but Redis or one like it: use redis-py for it, or copy "
+            "its data with `marram import`"
+        )
     view = read_cluster_view(hello, node, slots)
     if leads:
         check_leads(hello, view)
