@@ -5,17 +5,20 @@ alternates between the two sides. Each figure is the median of the rounds' ratio
 and in the processor time of client and server together; above 1, marram is faster. Linux only.
 
 --rows A B instead compares marram's get and scan at two sizes of the table; above 1, B is slower.
+--writers N... instead compares the commits a second of so many processes with plain upserts.
 --slower-sync US makes each sync of the server that many microseconds longer, as on a slower disk.
 """
 
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import random
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -27,6 +30,7 @@ Work = Callable[[], object]
 VALUE = b"v" * 100
 ROUNDS = 15
 THREADS = 8
+_WRITING_S = 3
 _TIMES = {"get": 500, "scan of 5,000": 10, "queue job": 30, "8 x 10 puts": 2, "8 x 10 jobs": 1}
 UPSERT = "INSERT INTO kv VALUES (%s, %s) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
 _KEYS = (
@@ -145,14 +149,59 @@ def compare(server: Postgres, ours: dict[str, Work], theirs: dict[str, Work]) ->
         print(line, flush=True)
 
 
+def write_until(server: Postgres, is_ours: bool, start: Any, done: Any) -> None:
+    """Put a key of this process's own for _WRITING_S, and add the count to `done`."""
+    key, count = random.randbytes(8), 0
+    with marram.connect(server.url("a"), timeout=60) as db, server.session() as sql:
+        put = partial(db.put, key, VALUE) if is_ours else partial(sql.execute, UPSERT, (key, VALUE))
+        for _ in range(6):  # prepares the statements
+            put()
+        start.wait()
+        end = time.monotonic() + _WRITING_S
+        while time.monotonic() < end:
+            put()
+            count += 1
+        start.wait()
+    with done.get_lock():
+        done.value += count
+
+
+def commits_a_second(server: Postgres, writers: int, *, is_ours: bool) -> float:
+    context = multiprocessing.get_context("fork")
+    done = context.Value("q", 0)
+    about = server, is_ours, context.Barrier(writers), done
+    processes = [context.Process(target=write_until, args=about) for _ in range(writers)]
+    for process in processes:
+        process.start()
+    for process in processes:
+        process.join()
+    return float(done.value / _WRITING_S)
+
+
+def compare_writers(server: Postgres, counts: list[int]) -> None:
+    for writers in counts:
+        pairs = [
+            [commits_a_second(server, writers, is_ours=side) for side in (True, False)]
+            for _ in range(3)
+        ]
+        ours, plain = map(median, zip(*pairs, strict=True))
+        ratio = median(a / b for a, b in pairs)
+        print(f"{writers:3} processes: {ours:6.0f} against {plain:6.0f}: {ratio:.2f}", flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, nargs=2, metavar=("A", "B"))
     parser.add_argument("--slower-sync", type=int, default=0, metavar="US")
+    parser.add_argument("--writers", type=int, nargs="+", metavar="N")
     given = parser.parse_args()
     sizes, delay = given.rows, ("commit_siblings=0", f"commit_delay={given.slower_sync}")
-    with postgres(*delay) as server, server.session() as sql:
+    with postgres(*delay, "max_connections=300") as server, server.session() as sql:
         print(sql.execute("SELECT version()").fetchall()[0][0])
+        if given.writers:
+            fill_by_hand(sql, 1)
+            compare_writers(server, given.writers)
+            return
         if sizes is None:
             with filled(server, "a", 100_000) as db, ExitStack() as stack:
                 fill_by_hand(sql, 100_000)

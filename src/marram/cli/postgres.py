@@ -33,13 +33,13 @@ def engine_of(db: RemoteDB) -> PostgresEngine | None:
 
 def postgres_rows(engine: PostgresEngine) -> Generator[list[Row], None, None]:
     """Yield all rows, as of one position. Raises LogGone if the history ends before the scan."""
-    start, at = b"", 0
+    start, at = b"", None
     while True:
         page = block_on(engine.scan((start, None), _PAGE_ROWS, at=at))
         yield [(0, row.key, row.value, row.lease, TYPE_STRING) for row in page.rows]
         if not page.more:
             return
-        start, at = page.rows[-1].key + b"\0", at or page.at.sequence
+        start, at = page.rows[-1].key + b"\0", at or page.at
 
 
 class PostgresSink:

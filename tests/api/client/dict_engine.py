@@ -45,11 +45,13 @@ class DictEngine(Engine):
         self._leases = itertools.count(1)
         self._is_closed = False
 
-    async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
+    async def read(self, keys: Sequence[bytes], at: Position | None = None) -> Found:
         newest, state = self._state(at)
         return Found(newest, [state.get(key) for key in keys])
 
-    async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
+    async def scan(
+        self, within: Range, limit: int, *, reverse: bool = False, at: Position | None = None
+    ) -> Page:
         newest, state = self._state(at)
         keys = sorted((key for key in state if _is_in(key, within)), reverse=reverse)
         return Page(newest, [state[key] for key in keys[:limit]], len(keys) > limit)
@@ -82,11 +84,8 @@ class DictEngine(Engine):
         left_s = self._ends.get(lease, 0.0) - time.monotonic()
         return left_s if left_s > 0 else None
 
-    async def watch(self, within: Range, after: int) -> Feed:
+    async def watch(self, within: Range, after: int, seen: Position) -> Feed:
         raise Unsupported("a dict tells nobody")
-
-    async def unchanged(self, within: Range, since: int) -> Position | None:
-        raise Unsupported("only feeds need it")
 
     async def stats(self) -> dict[str, Any]:
         return {"durability": "none"}
@@ -98,8 +97,8 @@ class DictEngine(Engine):
     def close(self) -> None:
         self._is_closed = True
 
-    def _state(self, at: int = 0) -> tuple[Position, dict[bytes, Row]]:
-        """The newest position, and what there is, or was at a sequence."""
+    def _state(self, at: Position | None = None) -> tuple[Position, dict[bytes, Row]]:
+        """The newest position, and what there is, or was at a position."""
         self.check_open()
         with self._lock:
             newest, state = next(reversed(self._states.items()))
@@ -108,9 +107,9 @@ class DictEngine(Engine):
             if len(alive) < len(state):
                 newest, state = newest + 1, alive
                 self._keep(newest, state)
-            if at and at not in self._states:
+            if at and at.sequence not in self._states:
                 raise LogGone(f"{at} is not kept any more")
-            return Position(1, newest), self._states[at] if at else state
+            return Position(1, newest), self._states[at.sequence] if at else state
 
     def _keep(self, sequence: int, state: dict[bytes, Row]) -> None:
         self._states[sequence] = state

@@ -17,6 +17,7 @@ import pytest
 
 from marram.cli.prove.others import etcd_command
 from marram.grpc import etcd_pb2 as messages
+from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
 
 _TRIES = 3  # a free port may be somebody else's by the time etcd takes it
@@ -89,6 +90,33 @@ def etcd(directory: Path, *flags: str, **how: str) -> Iterator[Etcd]:
         yield server
     finally:
         server.kill()
+
+
+class Members:
+    """A cluster of three. url: of a store on it."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        if shutil.which("etcd") is None:
+            pytest.skip("etcd is not installed (Debian: apt-get install etcd-server)")
+        peers = {name: f"http://127.0.0.1:{free_port()}" for name in "abc"}
+        self._members: list[Etcd] = []
+        for name in peers:
+            member = Etcd(directory)
+            member.address = f"127.0.0.1:{free_port()}"
+            command = etcd_command(name, directory / name, f"http://{member.address}", peers)
+            with (directory / f"{name}.log").open("wb") as log:
+                member._process = subprocess.Popen(command, stderr=log, stdout=log)
+            stack.callback(member.kill)
+            self._members.append(member)
+        self.url = f"etcd://{','.join(member.address for member in self._members)}/app"
+
+    def leader(self) -> Etcd:
+        """The member that leads. The cluster must have one."""
+        for member in self._members:
+            status = member.ask("/etcdserverpb.Maintenance/Status", messages.StatusRequest())
+            if status.leader == status.header.member_id:
+                return member
+        raise AssertionError("the cluster has no leader")
 
 
 _shared = ExitStack()

@@ -45,8 +45,8 @@ FACES = ("DB", "RemoteDB", "AsyncDB", "AsyncRemoteDB")
 
 # Every method of a blocking client is that of the asynchronous one, waited for (client/sync.py), so
 # that one of the two is enough for these.
-FOREIGN = ("EtcdDB", "PostgresDB", "DictDB")
-"""The same API over etcd, over PostgreSQL, and over the smallest engine that there can be."""
+FOREIGN = ("EtcdDB", "PostgresDB", "PooledPostgresDB", "DictDB")
+"""The same API over etcd, PostgreSQL, PgBouncer, and the smallest engine that there can be."""
 SHARED = ("SharedDB", "VisitedSharedDB", "AsyncSharedDB", "AsyncVisitedSharedDB")
 """marram's own in a shared directory: alone, and with a visitor who keeps a background owner."""
 APART = "GroupsDB"
@@ -257,8 +257,11 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
         if face == "EtcdDB":
             yield Face(stack.enter_context(marram.connect(shared_url(), timeout_s=DEADLINE_S)))
             return
-        if face == "PostgresDB":
-            url = postgres_server.shared().url(postgres_server.new_schema())
+        if face.endswith("PostgresDB"):
+            postgres, schema = postgres_server.shared(), postgres_server.new_schema()
+            url = postgres.url(schema)
+            if face == "PooledPostgresDB":
+                url = f"{stack.enter_context(postgres.pooler('transaction'))}?schema={schema}"
             yield Face(stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S)))
             return
         if face == "GroupsDB":

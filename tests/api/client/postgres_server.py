@@ -29,10 +29,13 @@ _DEADLINE_S = 60
 class Postgres:
     """A server. The user `marram` needs no password; other users do.
 
-    port: also listen on this port of loopback.
+    port: also listen on this port of loopback. primary: be a standby of that server.
     """
 
-    def __init__(self, directory: Path, *settings: str, port: int | None = None) -> None:
+    def __init__(
+        self, directory: Path, *settings: str, port: int | None = None,
+        primary: Postgres | None = None,
+    ) -> None:  # fmt: skip
         try:
             self._programs = postgres_programs()
         except Unsupported as error:
@@ -42,8 +45,23 @@ class Postgres:
         self._directory, self._settings = directory, settings
         self._address, self._port = ("", 5432) if port is None else ("127.0.0.1", port)
         self._process: subprocess.Popen[bytes] | None = None
-        self._how: dict[str, Any] = {"cwd": directory, **create_postgres(directory)}
-        rules = "local all marram trust\nlocal all all scram-sha-256\n"
+        if primary is not None:
+            self._how: dict[str, Any] = {**primary._how, "cwd": directory}
+            os.chown(directory, self._how.get("user", -1), -1)
+            source = ["-h", str(primary._directory), "-p", str(primary._port), "-U", "marram"]
+            copying = [
+                f"{self._programs}/pg_basebackup",
+                "-NR",
+                "-c",
+                "fast",
+                "-D",
+                "data",
+                *source,
+            ]
+            subprocess.run(copying, check=True, **self._how)
+            return
+        self._how = {"cwd": directory, **create_postgres(directory)}
+        rules = "local all,replication marram trust\nlocal all all scram-sha-256\n"
         rules += "host all marram 127.0.0.1/32 trust\n"
         (directory / "data" / "pg_hba.conf").write_text(rules)
 
@@ -51,6 +69,16 @@ class Postgres:
         """The URL of a store."""
         where = f"host={self._directory}&port={self._port}"
         return f"postgresql://{login}@/postgres?{where}&schema={schema}"
+
+    def url_with(self, other: Postgres, schema: str) -> str:
+        """The URL of a store on whichever of two servers is the primary."""
+        where = f"host={self._directory},{other._directory}&port={self._port},{other._port}"
+        return f"postgresql://marram@/postgres?{where}&schema={schema}"
+
+    def promote(self) -> None:
+        """Make this standby a primary."""
+        with self.session() as sql:
+            assert sql.execute("SELECT pg_promote()").fetchone() == (True,)
 
     def session(self) -> psycopg.Connection[Any]:
         """A connection for SQL."""
@@ -76,7 +104,7 @@ class Postgres:
             import pytest
 
             pytest.skip("there is no pgbouncer on this machine")
-        port, settings = free_port(), self._directory / f"pooler-{mode}.ini"
+        port, settings = free_port(), self._directory / "pooler.ini"
         settings.write_text(
             f"[databases]\npostgres = host={self._directory} port={self._port} user=marram\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
@@ -111,10 +139,10 @@ class Postgres:
 
 
 @contextmanager
-def postgres(*settings: str, port: int | None = None) -> Iterator[Postgres]:
+def postgres(*settings: str, **how: Any) -> Iterator[Postgres]:
     """A running one."""
     with tempfile.TemporaryDirectory(prefix="pg-") as directory:
-        server = Postgres(Path(directory), *settings, port=port)
+        server = Postgres(Path(directory), *settings, **how)
         try:
             server.start()
             yield server

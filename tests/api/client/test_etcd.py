@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import pickle
 import subprocess
 import sys
@@ -10,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 import grpc
@@ -29,7 +30,7 @@ from marram.api.client.sync import RemoteDB
 from marram.cli.prove.relay import Relay
 from marram.grpc import etcd_pb2 as messages
 from tests.api.client.dict_engine import DictEngine
-from tests.api.client.etcd_server import Etcd, etcd, shared, shared_url
+from tests.api.client.etcd_server import Etcd, Members, etcd, shared, shared_url
 from tests.depth import DEPTH
 from tests.hookless import HOOKLESS
 from tests.server.serving import DEADLINE_S
@@ -428,6 +429,63 @@ def test_a_handle_and_its_feed_go_on_after_a_restart(tmp_path):
         db.put(b"after", b"")
         assert next(changes).key == b"after"
         changes.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("connected_to", ["leader", "follower"])
+def test_the_death_of_the_leader_loses_no_write_and_no_event(tmp_path, connected_to):
+    written, stop = [], threading.Event()
+
+    def write(name: bytes) -> None:
+        for number in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
+            with suppress(marram.ConnectionLost, marram.OutcomeUnknown):
+                db.put(key := b"%b/%d" % (name, number), b"")
+                written.append(key)
+
+    def follow(count: int) -> list[bytes]:
+        return [event.key for event in itertools.islice(feed, count)]
+
+    with ExitStack() as stack:
+        members = Members(tmp_path, stack)
+        eventually(lambda: marram.connect(members.url, timeout=DEADLINE_S)).close()
+        leader, hosts = members.leader(), parse_foreign_url(members.url).hosts
+        hosts = sorted(hosts, key=lambda it: (it == leader.address) != (connected_to == "leader"))
+        db = stack.enter_context(marram.connect(f"etcd://{','.join(hosts)}/app", timeout=8))
+        feed = stack.enter_context(db.watch(timeout=DEADLINE_S))
+        threads = stack.enter_context(ThreadPoolExecutor(4))
+        stack.callback(stop.set)
+        writers = [threads.submit(write, name) for name in (b"a", b"b", b"c", b"d")]
+        events = follow(50)
+        leader.kill()
+        before = eventually(lambda: len(db))
+        events += follow(before)  # at least 50 of these were written afterwards
+        stop.set()
+        assert [writer.result() for writer in writers] == [None] * 4
+        stored = list(db)
+        events += follow(len(stored) - len(events))
+    assert set(written) <= set(stored)
+    assert sorted(events) == stored
+
+
+@pytest.mark.slow
+def test_a_quiet_watch_resumes_after_its_last_event_was_compacted(tmp_path):
+    with (
+        etcd(tmp_path, "--experimental-watch-progress-notify-interval", "100ms") as server,
+        marram.connect(f"etcd://{server.address}", timeout=DEADLINE_S) as db,
+        db.watch(b"quiet", timeout=0.05) as feed,
+    ):
+        for _ in range(3):
+            db.put(b"busy", b"")
+        deadline = time.monotonic() + DEADLINE_S
+        while feed.source._source.position != str(db.position):
+            assert list(feed) == []
+            assert time.monotonic() < deadline
+        compact(server, db.position.sequence)
+        server.kill()
+        server.start()
+        eventually(lambda: db.get(b"quiet"))
+        db.put(b"quiet", b"")
+        assert next(feed).key == b"quiet"
 
 
 def test_a_user_logs_in_again_when_etcd_has_forgotten_the_token(tmp_path):

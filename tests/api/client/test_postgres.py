@@ -279,10 +279,10 @@ def test_a_child_process_and_an_unpickled_handle_connect_by_themselves(db):
 @contextmanager
 def round_trips(db: Any) -> Iterator[list[Any]]:
     """Yield a list that gets an item for each round trip, with the upkeep turned off."""
-    run, sent = Connection.run, []
+    send, sent = Connection._send, []
     db._foreign_engine._upkeep_at_ns = 2**63
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Connection, "run", lambda *given: sent.append(given) or run(*given))
+        patch.setattr(Connection, "_send", lambda *a, **k: sent.append(a) or send(*a, **k))
         yield sent
 
 
@@ -471,7 +471,12 @@ def test_adjacent_puts_of_different_keys_are_one_commit(db, sql, many):
 def test_the_next_group_waits_for_the_callers_of_the_last(db, sql, monkeypatch):
     gathered, limits = db._foreign_engine._commits._gathered, []
     wait = gathered.wait
-    monkeypatch.setattr(gathered, "wait", lambda limit_s: limits.append(limit_s) or wait(60))
+
+    def wait_for_all(limit_s: float) -> bool:
+        """After a, b and c, wait for all of their callers, however slow this test is."""
+        return wait(limit_s) if queued(db) else limits.append(limit_s) or wait(60)
+
+    monkeypatch.setattr(gathered, "wait", wait_for_all)
     with grouped(db, sql, *(partial(db.put, key, b"") for key in (b"a", b"b", b"c"))):
         pass
     eventually(lambda: limits)
@@ -602,7 +607,7 @@ def test_a_server_killed_in_a_write_leaves_it_in_doubt_and_counts_nothing_twice(
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3], ids=["alone", "group"])
 def test_a_reply_lost_after_the_commit_is_in_doubt_and_counts_nothing_twice(count, monkeypatch):
-    port, run = free_port(), Connection.run
+    port, commit = free_port(), Connection.commit
     url = "postgresql://marram@127.0.0.1:{}/postgres?schema=app"
     with (
         postgres("fsync=off", port=port) as server,
@@ -617,12 +622,12 @@ def test_a_reply_lost_after_the_commit_is_in_doubt_and_counts_nothing_twice(coun
         commits = db._foreign_engine._commits
         db.increment(b"n")  # prepares the statements
 
-        async def lossy(connection: Connection, statements: Any, make: Any = None) -> Any:
-            if any(b"lost" in each for _, given in statements[1:] for each in given):
+        async def lossy(connection: Connection, checks: Any, changes: Any) -> Any:
+            if any(b"lost" in each for _, given in changes for each in given):
                 relay.lose("down")
-            return await run(connection, statements, make)
+            return await commit(connection, checks, changes)
 
-        monkeypatch.setattr(Connection, "run", lossy)
+        monkeypatch.setattr(Connection, "commit", lossy)
         commits._has_thread = count > 1  # so the commits stay queued until all are there
         calls = []
         for name in names:

@@ -25,7 +25,7 @@ def own(request: pytest.FixtureRequest, tmp_path: Any) -> Any:
         yield db
 
 
-@pytest.fixture(params=[*FACES, "EtcdDB", "PostgresDB"])
+@pytest.fixture(params=[*FACES, "EtcdDB", "PostgresDB", "PooledPostgresDB"])
 def db(request: pytest.FixtureRequest, tmp_path: Any) -> Any:
     with opened(request.param, tmp_path) as db:
         yield db

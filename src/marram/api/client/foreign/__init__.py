@@ -15,6 +15,7 @@ wire protocols. They are imported only when a URL names the engine.
     postgres.py             the engine for PostgreSQL
     postgres_url.py         postgresql://user@host/database?schema=name
     postgres_sql.py         its tables and statements
+    postgres_pipeline.py    what is sent around them: the lock, and the wait for the disk
     postgres_connection.py  one connection: the session, the schema's migration, errors
     postgres_pool.py        the pool of connections, and retries
     postgres_group.py       group commit: concurrent commits share a transaction

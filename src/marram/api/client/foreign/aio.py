@@ -156,14 +156,14 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         """Return the value of `key`, or `default` if the key is missing.
 
         at_least: every read sees the newest state, so this only raises Behind if the position is
-        not one of this engine's.
+        not one of this engine's, or was lost in a failover.
         """
         key = to_bytes(key, "key")
         if at_least is None:
             row = await self._keys.row(key)
         else:
             position, (row,) = await self._keys.read([key])
-            _check_reached(position, at_least)
+            await _check_reached(self._keys, position, at_least)
         return default if row is None else row.value
 
     async def put(
@@ -242,7 +242,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         if ttl is not None:
             check_seconds(ttl, "ttl")
         while True:
-            row = await keys.row(key)
+            at, (row,) = await keys.read([key])
             if row is None and not create:
                 raise NotFound(repr(key))
             count = added(value_of(row), by)
@@ -252,7 +252,9 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
                 else:  # the row has its lease, so Keys.commit() need not read it again
                     whole = keys.prefix + key
                     puts = [(whole, b"%d" % count, row.lease)]
-                    await keys.engine.commit(Commit(puts=puts, unchanged={whole: row.changed}))
+                    await keys.engine.commit(
+                        Commit(puts, unchanged={whole: row.changed}, seen=[at])
+                    )
                 return count
 
     async def ttl(self, key: bytes) -> float | None:
@@ -374,14 +376,14 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         found: list[bool] = []
         at_once = self._keys.engine.limits.checked_keys
         while part := wanted[len(found) : len(found) + at_once]:
-            rows, changes, unchanged = (await self._keys.read(part)).rows, Changes(), {}
+            (at, rows), changes, unchanged = await self._keys.read(part), Changes(), {}
             for key, row in zip(part, rows, strict=True):
                 if row is not None:
                     unchanged[key] = row.changed
                     changes = changes.put(key, row.value, left_s) if left_s else changes.delete(key)
             with suppress(Conflict):  # then read this part again
                 if changes:
-                    await self._keys.commit(changes, unchanged)
+                    await self._keys.commit(changes, unchanged, at=at)
                 found += [row is not None for row in rows]
         return found
 
@@ -390,7 +392,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     ) -> list[bytes | None]:
         """Return the values of `keys` at one point in time, in order; None for missing keys."""
         found = await self._keys.read([to_bytes(key, "key") for key in keys])
-        _check_reached(found.at, at_least)
+        await _check_reached(self._keys, found.at, at_least)
         return [value_of(row) for row in found.rows]
 
     async def count(
@@ -431,7 +433,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
 
         async def opened() -> AsyncSnapshot:
             position = await self._keys.position()
-            _check_reached(position, at_least)
+            await _check_reached(self._keys, position, at_least)
             return AsyncForeignSnapshot(self._keys, position)
 
         return Opening(opened)
@@ -476,11 +478,11 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
 
     async def ping(self) -> None:
         """Wait for an answer from the engine. Raises ConnectionLost."""
-        await self._keys.position()
+        await self._keys.engine.ping()
 
     async def sync(self) -> None:
-        """Wait for an answer from the engine. Every acknowledged write is durable already."""
-        await self._keys.position()
+        """Make every acknowledged write durable. Unless the engine is set otherwise, it is so."""
+        await self._keys.engine.sync()
 
     async def stats(self) -> dict[str, Any]:
         """Return statistics of the engine, as nested dicts; the names include units."""
@@ -575,7 +577,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         slices = Slices(*wanted)
         if at_least is None and slices.left == slices.wanted:
             return OnePage(self._keys, slices)
-        return _Reached(Pages(self._keys, slices, view := View()), view, at_least)
+        return _Reached(self._keys, slices, at_least)
 
     async def _modify(
         self, key: bytes, change: Callable[[Row | None], Changes | None]
@@ -587,12 +589,12 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         """
         key = checked_key(key)
         while True:
-            row = await self._keys.row(key)
+            at, (row,) = await self._keys.read([key])
             changes = change(row)
             if changes is None:
                 return row, False
             try:
-                await self._keys.commit(changes, {key: 0 if row is None else row.changed})
+                await self._keys.commit(changes, {key: 0 if row is None else row.changed}, at=at)
             except Conflict:
                 continue
             return row, True
@@ -601,22 +603,29 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
 class _Reached:
     """The pages of a scan, checked against `at_least`. Raises Behind."""
 
-    __slots__ = ("_at_least", "_pages", "_view")
+    __slots__ = ("_at_least", "_keys", "_pages", "_view")
 
-    def __init__(self, pages: Pages, view: View, at_least: Position | None) -> None:
-        self._pages = pages
-        self._view = view
+    def __init__(self, keys: Keys, slices: Slices, at_least: Position | None) -> None:
+        self._keys = keys
+        self._view = View()
+        self._pages = Pages(keys, slices, self._view)
         self._at_least = at_least
 
     async def fetch(self) -> list[Pair] | None:
         """The next chunk; None at the end."""
         rows = await self._pages.fetch()
         if self._view.position is not None:
-            _check_reached(self._view.position, self._at_least)
+            await _check_reached(self._keys, self._view.position, self._at_least)
         return rows
 
 
-def _check_reached(position: Position, at_least: Position | None) -> None:
-    """Raise Behind for another store's position. This store's own are always reached."""
-    if at_least is not None and (position[0] != at_least[0] or position < at_least):
-        raise Behind(f"the newest position is {position}, and {at_least[0]}-{at_least[1]} is not")
+async def _check_reached(keys: Keys, position: Position, at_least: Position | None) -> None:
+    """Raise Behind unless `at_least` is `position`, or came before it in this store's history."""
+    if at_least is None:
+        return
+    wanted = Position(*at_least)
+    is_of_an_earlier_epoch = wanted.epoch < position.epoch and await keys.engine.has(wanted)
+    if wanted.sequence > position.sequence or not (
+        wanted.epoch == position.epoch or is_of_an_earlier_epoch
+    ):
+        raise Behind(f"the newest position is {position}, and {wanted} is not")

@@ -10,6 +10,8 @@ API refuses that.
   acknowledged before the call.
 * A commit is applied completely or not at all, and at most once. If the engine can't tell whether
   it was applied, it raises OutcomeUnknown.
+* An engine may lose commits in a failover, and use their sequences again in a later epoch. It then
+  refuses their positions: a read or a feed raises LogGone, and a commit Conflict.
 * A method waits only through client/waiting.py, so that one class serves threads and event loops.
 
 Rule engine-ranges-not-empty: a range that is passed to an engine has room for a key. Its stop is
@@ -33,6 +35,8 @@ T_co = TypeVar("T_co", covariant=True)
 
 Range = tuple[bytes, bytes | None]
 """The keys in [start, stop). A stop of None means no upper bound."""
+At = Position | None
+"""The position to read at; None for the newest."""
 Put = tuple[bytes, bytes, int]
 """A key, its value, and its lease. The key expires when the lease ends; lease 0 means never."""
 
@@ -95,6 +99,7 @@ class Commit(NamedTuple):
 
     unchanged: for each key, the sequence that its last change must have; 0 if it must be missing.
     quiet: ranges in which nothing may have been put after the sequence `since`.
+    seen: the positions at which these sequences were read. None of them may have been lost.
     """
 
     puts: Sequence[Put] = ()
@@ -102,22 +107,27 @@ class Commit(NamedTuple):
     unchanged: Mapping[bytes, int] = MappingProxyType({})
     quiet: Sequence[Range] = ()
     since: int = 0
+    seen: Sequence[Position] = ()
 
 
 class Change(NamedTuple):
-    """A key was put, or deleted (value None), by the commit with this sequence."""
+    """A key was put, or deleted (value None), by the commit with this position."""
 
     key: bytes
     value: bytes | None
-    sequence: int
+    at: Position
 
 
 class Feed(Protocol):
     """Changes as they are committed."""
 
+    examined: Position | None
+    """Up to here the range has no changes but those that more() has returned, if that is known."""
+
     async def more(self, wait_s: float | None) -> list[Change]:
         """Return the changes of the next commits, each complete; [] if none came in time.
 
+        It does not time out while a change that was acknowledged before is still to come.
         Raises as Engine.read(), including LogGone.
         """
         ...
@@ -131,7 +141,7 @@ class Engine(Protocol):
     """The operations of an engine. Keys are never empty, but a range may start at b"".
 
     Sequences start at 1, which is also the sequence of an empty store. The argument `at` selects
-    the state after the commit with that sequence; 0 selects the newest.
+    the state at a position that the engine has returned; None selects the newest.
 
     Every method may raise ConnectionLost, Closed, and ServerError for a refusal that has no class
     of its own. An engine overrides the methods that have a body if it can do less work for them.
@@ -148,38 +158,49 @@ class Engine(Protocol):
         """Return the newest position."""
         return (await self.read([b"\0"])).at
 
-    async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
+    async def has(self, position: Position) -> bool:
+        """Return whether a position is part of this store's history."""
+        newest = await self.position()
+        return position.epoch == newest.epoch and position.sequence <= newest.sequence
+
+    async def ping(self) -> None:
+        """Wait for an answer."""
+        await self.position()
+
+    async def sync(self) -> None:
+        """Return once every acknowledged write is durable."""
+        await self.position()
+
+    async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
         """Read keys by name. Raises LogGone if the state at `at` is no longer kept."""
         ...
 
-    async def row(self, key: bytes, at: int = 0) -> Row | None:
+    async def row(self, key: bytes, at: At = None) -> Row | None:
         """As read(), for one key and without the position."""
         return (await self.read([key], at)).rows[0]
 
-    async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
-        """Return at most `limit` rows in key order. Raises as read()."""
+    async def scan(
+        self, within: Range, limit: int, *, reverse: bool = False, at: At = None
+    ) -> Page:
+        """Return 1 to `limit` rows in key order, unless the range has none. Raises as read()."""
         ...
 
     async def pairs(
-        self, within: Range, limit: int, *, reverse: bool = False, at: int = 0
+        self, within: Range, limit: int, *, reverse: bool = False, at: At = None
     ) -> Pairs:
         """As scan(), with only keys and values."""
         page = await self.scan(within, limit, reverse=reverse, at=at)
         return Pairs(page.at, [row[:2] for row in page.rows], page.more)
 
-    async def first(self, within: Range, limit: int, reverse: bool) -> list[tuple[bytes, bytes]]:
-        """Return the rows of pairs() at the newest position."""
-        return (await self.pairs(within, limit, reverse=reverse)).rows
+    async def first(
+        self, within: Range, limit: int, reverse: bool
+    ) -> list[tuple[bytes, bytes]] | None:
+        """Return the newest first `limit` rows; None if one page can't hold them."""
+        _, rows, more = await self.pairs(within, limit, reverse=reverse)
+        return None if more and len(rows) < limit else rows
 
     async def count(self, within: Range) -> Count:
         """Count the keys in a range."""
-        ...
-
-    async def unchanged(self, within: Range, since: int) -> Position | None:
-        """Return the newest position if the range is as it was at `since`, or else None.
-
-        Raises as read().
-        """
         ...
 
     async def commit(self, commit: Commit) -> int:
@@ -202,8 +223,11 @@ class Engine(Protocol):
         """Return the seconds until a lease ends; None if it has ended."""
         ...
 
-    async def watch(self, within: Range, after: int) -> Feed:
-        """Return a feed of the changes in a range after the sequence `after`."""
+    async def watch(self, within: Range, after: int, seen: Position) -> Feed:
+        """Return a feed of the changes in a range after the sequence `after`.
+
+        seen: the newest position of which the caller has received anything.
+        """
         ...
 
     async def stats(self) -> dict[str, Any]:

@@ -13,14 +13,17 @@ Threading: any thread, any event loop.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
 from threading import Event, Lock, Semaphore
 from typing import Any, Final
 
 import grpc
 
 from marram.api.client.foreign.engine import (
+    At,
     Change,
     Commit,
     Count,
@@ -34,7 +37,7 @@ from marram.api.client.foreign.engine import (
 )
 from marram.api.client.foreign.etcd_channels import EtcdChannels, Failure
 from marram.api.client.foreign.url import ForeignTarget
-from marram.api.client.waiting import until
+from marram.api.client.waiting import Timeouts, until
 from marram.api.handles.loading import Portion
 from marram.errors import Conflict, Error, LogGone, ServerError
 from marram.foundation.coding.position import Position
@@ -60,6 +63,9 @@ _ANSWERS_WAITING: Final = 16  # unread responses of a watch; with so many, readi
 
 _EPOCHS: Final = 2**31
 
+_Received = list[Change] | Position | Error
+"""What a watch reports. A position says how far it has got without a change."""
+
 _KV: Final = "/etcdserverpb.KV"
 _LEASE: Final = "/etcdserverpb.Lease"
 
@@ -75,26 +81,29 @@ class EtcdEngine(Engine):
     def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
         self._channels = EtcdChannels(target, timeout_s)
 
-    async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
+    async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
+        revision = 0 if at is None else at.sequence
         if len(keys) == 1:
-            page = await self._range(messages.RangeRequest(key=keys[0], revision=at))
+            page = await self._range(messages.RangeRequest(key=keys[0], revision=revision))
             return Found(page.at, [page.rows[0] if page.rows else None])
         rows: list[Row | None] = []
         position = None
         for begin in range(0, len(keys), _READS_AT_ONCE):
             asked = [
-                messages.Operation(range=messages.RangeRequest(key=key, revision=at))
+                messages.Operation(range=messages.RangeRequest(key=key, revision=revision))
                 for key in keys[begin : begin + _READS_AT_ONCE]
             ]
             answer = await self._txn(messages.TxnRequest(success=asked), writes=False)
             position = position or _position(answer)
-            at = at or position.sequence  # read the remaining keys at the same revision
+            revision = revision or position.sequence  # for the remaining keys
             for each in answer.responses:
                 rows.append(_row(each.range.kvs[0]) if each.range.kvs else None)
         return Found(position or (await self.read([b"\0"])).at, rows)
 
-    async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
-        request = _range_request(within, limit=limit, revision=at)
+    async def scan(
+        self, within: Range, limit: int, *, reverse: bool = False, at: At = None
+    ) -> Page:
+        request = _range_request(within, limit=limit, revision=0 if at is None else at.sequence)
         if reverse:
             request.sort_order = messages.RangeRequest.DESCEND
         return await self._range(request)
@@ -102,23 +111,6 @@ class EtcdEngine(Engine):
     async def count(self, within: Range) -> Count:
         answer = await self._ask_range(_range_request(within, count_only=True))
         return Count(_position(answer), answer.count)
-
-    async def unchanged(self, within: Range, since: int) -> Position | None:
-        # One key first, because etcd reads the whole range to answer the request below.
-        position = (await self.read([_bounds(within)[0]])).at
-        if position.sequence == since:
-            return position
-        # If no key is newer than `since`, only deletions are possible, and they change the count.
-        newer = _range_request(within, min_mod_revision=since + 1, keys_only=True, limit=1)
-        answer = await self._ask_range(newer)
-        if answer.kvs:
-            return None
-        position = _position(answer)
-        counts = [
-            (await self._ask_range(_range_request(within, count_only=True, revision=at))).count
-            for at in (since, position.sequence)
-        ]
-        return position if counts[0] == counts[1] else None
 
     async def commit(self, commit: Commit) -> int:
         compare = messages.Compare
@@ -167,10 +159,12 @@ class EtcdEngine(Engine):
         left_s: int = (await self._channels.call(f"{_LEASE}/LeaseTimeToLive", request, answer)).ttl
         return None if left_s < 0 else float(left_s)
 
-    async def watch(self, within: Range, after: int) -> EtcdFeed:
+    async def watch(self, within: Range, after: int, seen: Position) -> EtcdFeed:
         first, end = _bounds(within)
         asked = messages.WatchRequest(
-            create_request=messages.WatchCreate(key=first, range_end=end, start_revision=after + 1)
+            create_request=messages.WatchCreate(
+                key=first, range_end=end, start_revision=after + 1, progress_notify=True
+            )
         )
         over = Event()
 
@@ -180,7 +174,7 @@ class EtcdEngine(Engine):
 
         path = "/etcdserverpb.Watch/Watch"
         answers, failure = await self._channels.stream(path, asking(), messages.WatchResponse)
-        return EtcdFeed(answers, failure, over)
+        return EtcdFeed(answers, failure, over, after, partial(self._unchanged, within))
 
     async def stats(self) -> dict[str, Any]:
         path = "/etcdserverpb.Maintenance/Status"
@@ -198,6 +192,24 @@ class EtcdEngine(Engine):
     def close(self) -> None:
         self._channels.close()
 
+    async def _unchanged(self, within: Range, since: int) -> Position | None:
+        """Return the newest position if the range is as it was at `since`, or else None."""
+        # One key first, because etcd reads the whole range to answer the request below.
+        position = (await self.read([_bounds(within)[0]])).at
+        if position.sequence == since:
+            return position
+        # If no key is newer than `since`, only deletions are possible, and they change the count.
+        newer = _range_request(within, min_mod_revision=since + 1, keys_only=True, limit=1)
+        answer = await self._ask_range(newer)
+        if answer.kvs:
+            return None
+        position = _position(answer)
+        counts = [
+            (await self._ask_range(_range_request(within, count_only=True, revision=at))).count
+            for at in (since, position.sequence)
+        ]
+        return position if counts[0] == counts[1] else None
+
     async def _range(self, request: Any) -> Page:
         answer = await self._ask_range(request)
         return Page(_position(answer), [_row(pair) for pair in answer.kvs], answer.more)
@@ -212,34 +224,30 @@ class EtcdEngine(Engine):
 class EtcdFeed(Feed):
     """The changes from an etcd watch, which a thread of its own reads."""
 
-    def __init__(self, answers: Any, failure: Failure, over: Event) -> None:
+    def __init__(
+        self, answers: Any, failure: Failure, over: Event, after: int,
+        unchanged: Callable[[int], Awaitable[Position | None]],
+    ) -> None:  # fmt: skip
         """answers: the gRPC stream. over: set when the watch ends, which ends the request side."""
+        self.examined: Position | None = None
+        self._unchanged = unchanged
+        self._equal_at = after  # the range is at this sequence as the returned changes leave it
         self._answers = answers
         self._failure = failure
         self._over = over
         self._lock = Lock()
-        self._received: deque[list[Change] | Error] = deque()  # guarded by _lock
+        self._received: deque[_Received] = deque()  # guarded by _lock
         self._arrival: Future[None] = Future()  # guarded by _lock
         self._room = Semaphore(_ANSWERS_WAITING)
         posix_env().start("marram-watch", self._read)
 
     async def more(self, wait_s: float | None) -> list[Change]:
-        while True:
-            with self._lock:
-                if self._received:
-                    item = self._received[0]
-                    if isinstance(item, Error):
-                        raise item  # it stays queued, so later calls raise it too
-                    self._received.popleft()
-                    self._room.release()
-                    return item
-                if self._over.is_set():
-                    return []
-                arrival = self._arrival = Future()
-            try:
-                await until(arrival, wait_s)
-            except TimeoutError:
-                return []
+        changes = await self._next(wait_s)
+        if not changes and not self._over.is_set() and await self._is_behind():
+            changes = await self._next(None)
+        if changes:
+            self._equal_at = max(self._equal_at, changes[-1].at.sequence)
+        return changes
 
     def close(self) -> None:
         self._over.set()
@@ -247,13 +255,44 @@ class EtcdFeed(Feed):
         self._room.release()
         self._wake()
 
+    async def _is_behind(self) -> bool:
+        """Return whether the store has changes that the watch, which may lag, has not delivered."""
+        with suppress(LogGone):  # quiet for so long that the revision is compacted: it is current
+            newest = await self._unchanged(self._equal_at)
+            if newest is None:
+                return True
+            self._equal_at = newest.sequence
+        return False
+
+    async def _next(self, wait_s: float | None) -> list[Change]:
+        timeouts = Timeouts(None)
+        until_ns = timeouts.end_of(wait_s)
+        while True:
+            with self._lock:
+                while self._received:
+                    item = self._received[0]
+                    if isinstance(item, Error):
+                        raise item  # it stays queued, so later calls raise it too
+                    self._received.popleft()
+                    self._room.release()
+                    if not isinstance(item, Position):
+                        return item
+                    self.examined = item
+                if self._over.is_set():
+                    return []
+                arrival = self._arrival = Future()
+            try:
+                await until(arrival, timeouts.left_s(until_ns))
+            except TimeoutError:
+                return []
+
     def _read(self) -> None:
         try:
             for answer in self._answers:
                 changes = _changes(answer)
-                if changes:
+                if not answer.created:
                     self._room.acquire()
-                    self._enqueue(changes)
+                    self._enqueue(changes or _position(answer))
             self._enqueue(ServerError("etcd ended the watch"))
         except Error as error:
             self._enqueue(error)
@@ -262,7 +301,7 @@ class EtcdFeed(Feed):
         finally:
             self._over.set()
 
-    def _enqueue(self, item: list[Change] | Error) -> None:
+    def _enqueue(self, item: _Received) -> None:
         with self._lock:
             if not self._over.is_set():
                 self._received.append(item)
@@ -280,10 +319,12 @@ def _changes(answer: Any) -> list[Change]:
         raise LogGone(f"etcd has compacted its changes up to revision {answer.compact_revision}")
     if answer.canceled:
         raise ServerError(answer.cancel_reason or "etcd ended the watch")
-    deleted = messages.Event.DELETE
+    deleted, epoch = messages.Event.DELETE, _position(answer).epoch
     return [
         Change(
-            event.kv.key, None if event.type == deleted else event.kv.value, event.kv.mod_revision
+            event.kv.key,
+            None if event.type == deleted else event.kv.value,
+            Position(epoch, event.kv.mod_revision),
         )
         for event in answer.events
     ]

@@ -17,6 +17,7 @@ from typing import Final
 
 from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_value
 from marram.api.client.foreign.engine import (
+    At,
     Commit,
     Count,
     Engine,
@@ -65,7 +66,7 @@ class Keys:
         """Return the newest position."""
         return await self.engine.position()
 
-    async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
+    async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
         """Engine.read() for this handle's keys. The empty key is always missing."""
         if not self.prefix and all(keys):
             return await self.engine.read(keys, at)
@@ -73,14 +74,14 @@ class Keys:
         rows = iter(found.rows)
         return Found(found.at, [next(rows) if key else None for key in keys])
 
-    async def row(self, key: bytes, at: int = 0) -> Row | None:
+    async def row(self, key: bytes, at: At = None) -> Row | None:
         """Engine.row() for this handle's key."""
         if not key:
             return (await self.read([key], at)).rows[0]
         return await self.engine.row(self.prefix + key, at)
 
     async def scan(
-        self, slices: Slices, low: bytes, limit: int, at: int, changed: dict[bytes, int] | None
+        self, slices: Slices, low: bytes, limit: int, at: At, changed: dict[bytes, int] | None
     ) -> Pairs:
         """Engine.pairs() for the next `limit` rows of a scan, without the keys below `low`.
 
@@ -113,11 +114,15 @@ class Keys:
         changes: Changes,
         unchanged: Mapping[bytes, int] | None = None,
         quiet: Sequence[Range] = (),
-        since: int = 0,
+        at: At = None,
     ) -> int:
-        """Engine.commit(). A ttl counts from now. A key that keeps its ttl counts as read."""
+        """Engine.commit(). A ttl counts from now. A key that keeps its ttl counts as read.
+
+        at: the position at which `unchanged` and `quiet` were read.
+        """
+        seen, since = ([], 0) if at is None else ([at], at.sequence)
         prefix, leases = self.prefix, {0: 0, _KEEP: 0}
-        checks = {prefix + key: at for key, at in unchanged.items() if key} if unchanged else {}
+        checks = {prefix + key: was for key, was in unchanged.items() if key} if unchanged else {}
         puts: list[Put] = []
         kept: list[int] = []  # the indexes of the puts that keep their ttl
         for key, (value, ttl_ms) in changes.puts.items():
@@ -127,13 +132,14 @@ class Keys:
                 leases[ttl_ms] = await self.lease(ttl_ms)
             puts.append((prefix + key, value, leases[ttl_ms]))
         if kept:
-            found = await self.engine.read([puts[at][0] for at in kept])
-            for at, row in zip(kept, found.rows, strict=True):
-                key, value, _ = puts[at]
-                puts[at] = key, value, row.lease if row else 0
+            found = await self.engine.read([puts[index][0] for index in kept])
+            seen.append(found.at)
+            for index, row in zip(kept, found.rows, strict=True):
+                key, value, _ = puts[index]
+                puts[index] = key, value, row.lease if row else 0
                 checks.setdefault(key, row.changed if row else 0)
         deletes, quiet = self._ranges(changes.deletes()), quiet and self._ranges(quiet)
-        return await self.engine.commit(Commit(puts, deletes, checks, quiet, since))
+        return await self.engine.commit(Commit(puts, deletes, checks, quiet, since, seen))
 
     def _ranges(self, ranges: Iterable[Range]) -> list[Range]:
         """Convert ranges for the engine, and leave out the empty ones."""
@@ -229,32 +235,38 @@ class View:
         self.is_closed: bool = False
 
     @property
-    def at(self) -> int:
-        """The sequence to read at; 0 for the newest. Raises InvalidArgument once it is closed."""
+    def at(self) -> At:
+        """The position to read at. Raises InvalidArgument once it is closed."""
         if self.is_closed:
             raise InvalidArgument("the snapshot is closed")
-        return 0 if self.position is None else self.position.sequence
+        return self.position
 
 
 class OnePage:
-    """A scan of the newest state whose limit fits into one chunk. It needs no position."""
+    """A scan of the newest state whose limit fits into one chunk. It needs no position.
 
-    __slots__ = ("_keys", "_slices")
+    If the rows turn out too large for one page, they are read as Pages.
+    """
+
+    __slots__ = ("_keys", "_pages", "_slices")
 
     def __init__(self, keys: Keys, slices: Slices) -> None:
         self._keys = keys
         self._slices = slices
+        self._pages: Pages | None = None
 
     async def fetch(self) -> list[Pair] | None:
-        """The only chunk; then None."""
+        """The next chunk; None at the end."""
         keys, slices = self._keys, self._slices
+        if self._pages is not None:
+            return await self._pages.fetch()
         if slices.done or not has_room(within := keys.within(slices.low, slices.high)):
             return None
-        rows, bare = (
-            await keys.engine.first(within, slices.wanted, slices.reverse),
-            len(keys.prefix),
-        )
-        slices.done = True
+        rows = await keys.engine.first(within, slices.wanted, slices.reverse)
+        if rows is None:
+            self._pages = Pages(keys, slices, View())
+            return await self._pages.fetch()
+        slices.done, bare = True, len(keys.prefix)
         return [(key[bare:], value) for key, value in rows] if bare else rows
 
 

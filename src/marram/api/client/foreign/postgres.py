@@ -1,7 +1,9 @@
-"""PostgreSQL as an engine: three tables, which docs/formats/postgres.md describes.
+"""PostgreSQL as an engine: five tables, which docs/formats/postgres.md describes.
 
-* A position is (the schema's random epoch, sequence). A commit that conflicts or changes nothing
-  writes nothing, and gets no sequence.
+* A position is (epoch, sequence). The first commit after a failover begins a new epoch, and every
+  statement that is given a position checks it. A commit that conflicts or changes nothing writes
+  nothing, and gets no sequence.
+* No answer shows a commit that is not durable yet (rule durable-before-shown).
 * A read at a past position reads the newest state first, and asks the history only for what may
   have changed since. So a snapshot holds no connection and no transaction open.
 * A lease is a key's deadline in ms since 1970, by the server's clock. grant() returns the time to
@@ -16,15 +18,19 @@ Threading: any thread, any event loop.
 
 from __future__ import annotations
 
+import logging
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
 
 from psycopg.pq.abc import PGresult
 
 from marram.api.client.foreign import postgres_sql as sql
 from marram.api.client.foreign.engine import (
+    At,
     Commit,
     Count,
     Engine,
@@ -36,17 +42,19 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.client.foreign.postgres_connection import DECODED_ROWS, Statement, rows_of
+from marram.api.client.foreign.postgres_connection import DECODED_ROWS, Make, rows_of
 from marram.api.client.foreign.postgres_feed import Listener, PostgresFeed, check_kept
-from marram.api.client.foreign.postgres_group import LOCK, GroupCommit
+from marram.api.client.foreign.postgres_group import GroupCommit
 from marram.api.client.foreign.postgres_jobs import PostgresJobs
 from marram.api.client.foreign.postgres_pool import Pool
-from marram.api.client.foreign.postgres_sql import bigint, bigints, byteas
+from marram.api.client.foreign.postgres_sql import Statement, bigint, bigints, byteas
 from marram.api.client.foreign.postgres_url import PostgresTarget
 from marram.api.handles.loading import PORTION
-from marram.errors import Conflict, ReadOnly, ServerError, StoreFull
+from marram.errors import Conflict, LogGone, OutcomeUnknown, ReadOnly, ServerError, StoreFull
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+
+_logger = logging.getLogger("marram.postgres")
 
 LACKS: Final = {
     "acks": "the server's synchronous_commit and synchronous_standby_names decide that",
@@ -63,12 +71,22 @@ LACKS: Final = {
 """What PostgreSQL cannot do, or does by itself."""
 
 _PAST_ALL_KEYS: Final = b"\xff" * (sql.MAX_KEY_BYTES + 1)
+_AWAIT_ALL: Final[Statement] = sql.AWAIT, (b"", _PAST_ALL_KEYS)
+"""For an answer with the newest position, which stands for every commit up to it."""
 _NEWEST: Final = 2**63 - 1
 _RECENT_COMMITS: Final = 256  # up to here, reading all their changes beats a range's whole history
 _UPKEEP_NS: Final = 200 * 10**6
+_UPKEEP_RETRY_NS: Final = 60 * 10**9
 _UPKEEP_ROWS: Final = 2 * PORTION.rows  # more than a commit of load() adds, so that it keeps up
 
 _row: Final = partial(tuple.__new__, Row)  # HOT: makes a Row without a Python frame
+
+
+class _Head(NamedTuple):
+    """The newest position that a query saw, and the time of that commit."""
+
+    position: Position
+    made_ms: int
 
 
 class PostgresEngine(Engine):
@@ -81,74 +99,83 @@ class PostgresEngine(Engine):
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
         self._pool = Pool(target, timeout_s)
         self._commits = GroupCommit(self._pool)
-        self.job_steps = PostgresJobs(self._commit)
+        self.job_steps = PostgresJobs(self._commit, self.row)
         self._listener = Listener(self._pool)
         self._now_ns = posix_env().monotonic_ns
         self._upkeep_at_ns = 0
 
     async def position(self) -> Position:
-        return _position((await self._pool.run((sql.POSITION, ())))[0])
+        return _position((await self._pool.run((sql.POSITION, ()), _AWAIT_ALL))[0])
 
-    async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
-        position, found = await self._rows(sql.GET_MANY, [byteas(keys)])
-        rows = _in_order(keys, found)
-        if not at or at >= position.sequence:
-            return Found(position, rows)
-        known = [row for row in rows if row is not None and row.changed <= at]
-        if len(known) < len(keys):
-            others = [*set(keys).difference(row.key for row in known)]
-            _, replaced = await self._rows(sql.GET_PAST, [byteas(others), bigint(at)], at)
-            rows = _in_order(keys, known + replaced)
-        return Found(position, rows)
+    async def has(self, position: Position) -> bool:
+        if not all(0 <= number <= _NEWEST for number in position):
+            return False
+        (result,) = await self._pool.run((sql.HAS, sql.check(position)[1]))
+        return bool(_number(result, 0))
 
-    async def row(self, key: bytes, at: int = 0) -> Row | None:
-        (result,) = await self._pool.run((sql.GET_SINCE if at else sql.GET, (key,)))
+    async def ping(self) -> None:
+        await self.now_ms()
+
+    async def sync(self) -> None:
+        await self.ping()
+        if not self._pool.is_distributed:
+            await self._pool.run((sql.SYNC, ()))
+
+    async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
+        query: Statement = sql.GET_MANY, [byteas(keys)]
+        if at is not None:
+            query = sql.GET_AT, [*query[1], bigint(at.sequence)]
+        head, rows = await self._rows(query, at)
+        by_key = {row.key: row for row in rows}
+        return Found(at or head.position, [by_key.get(key) for key in keys])
+
+    async def row(self, key: bytes, at: At = None) -> Row | None:
+        if at is not None:
+            return await super().row(key, at)
+        result, _ = await self._pool.run((sql.GET, (key,)), (sql.AWAIT, (key, key + b"\0")))
         if not result.ntuples:
             return None
-        value, since = result.get_value(0, 0), _number(result, 1)
-        if not at or since <= at:
-            return None if value is None else _row((key, value, since, _number(result, 2)))
-        _, replaced = await self._rows(sql.GET_PAST, [byteas([key]), bigint(at)], at)
-        return replaced[0] if replaced else None
+        return _row((key, result.get_value(0, 0), _number(result, 1), _number(result, 2)))
 
-    async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
+    async def scan(
+        self, within: Range, limit: int, *, reverse: bool = False, at: At = None
+    ) -> Page:
         return Page(*await self._scan(within, limit, reverse, at, is_bare=False))
 
     async def pairs(
-        self, within: Range, limit: int, *, reverse: bool = False, at: int = 0
+        self, within: Range, limit: int, *, reverse: bool = False, at: At = None
     ) -> Pairs:
         return Pairs(*await self._scan(within, limit, reverse, at, is_bare=True))
 
-    async def first(self, within: Range, limit: int, reverse: bool) -> list[tuple[bytes, bytes]]:
-        query = sql.LAST if reverse else sql.FIRST, (*_bounds(within), bigint(limit))
-        return rows_of((await self._pool.run(query))[0])
+    async def first(
+        self, within: Range, limit: int, reverse: bool
+    ) -> list[tuple[bytes, bytes]] | None:
+        bounds = _bounds(within)
+        query = sql.first(reverse), (*bounds, bigint(limit))
+        rows = rows_of((await self._pool.run(query, (sql.AWAIT, bounds)))[0])
+        return rows if _fitting(rows, limit) == len(rows) else None
 
     async def count(self, within: Range) -> Count:
-        (result,) = await self._pool.run((sql.COUNT, _bounds(within)))
+        result, _ = await self._pool.run((sql.COUNT, _bounds(within)), _AWAIT_ALL)
         return Count(_position(result), _number(result, 2))
 
-    async def unchanged(self, within: Range, since: int) -> Position | None:
-        (result,) = await self._pool.run((sql.UNCHANGED, (*_bounds(within), bigint(since))))
-        check_kept(since, _number(result, 2))
-        return _position(result) if result.get_value(0, 3) is None else None
-
     async def commit(self, commit: Commit) -> int:
-        puts, deletes, unchanged, quiet, _ = commit
+        puts, deletes, unchanged, quiet, _, seen = commit
         only_puts = puts and not deletes and not quiet
         if only_puts and not unchanged:
             await self.put(puts)
             return 0
         sql.check_size(puts)
         if only_puts and len(puts) <= sql.FEW_PUTS and len(unchanged) <= sql.FEW_CHECKS:
-            if (await self._commit(sql.putting(puts, unchanged.items()))).command_tuples:
+            if (await self._commit(sql.putting(puts, unchanged.items()), seen)).command_tuples:
                 return 0
-        elif (result := await self._commit(_statement(commit))).ntuples:
+        elif (result := await self._commit(_statement(commit), seen)).ntuples:
             return _number(result, 0)
         raise Conflict("something that was read has changed or expired since")
 
     async def put(self, puts: Sequence[Put]) -> None:
         sql.check_size(puts)
-        await self._commit(sql.putting(puts), puts)
+        await self._commit(sql.putting(puts), puts=puts)
 
     async def grant(self, ttl_ms: int) -> int:
         return -ttl_ms
@@ -161,14 +188,15 @@ class PostgresEngine(Engine):
         """Return the server's time, in ms since 1970."""
         return _number((await self._pool.run((sql.NOW, ())))[0], 0)
 
-    async def watch(self, within: Range, after: int) -> PostgresFeed:
-        return PostgresFeed(self._pool, self._listener, self._upkeep, _bounds(within), after)
+    async def watch(self, within: Range, after: int, seen: Position) -> PostgresFeed:
+        return PostgresFeed(self._pool, self._listener, self._upkeep, _bounds(within), after, seen)
 
     async def stats(self) -> dict[str, Any]:
         (result,) = await self._pool.run((sql.STATS, ()))
         return {
             "durability": "interval" if result.get_value(0, 2) == b"off" else "sync",
             "version": self._pool.version,
+            "layout": _number(result, 3),
             "history": {"oldest_sequence": _number(result, 0), "kept_s": _number(result, 1)},
         }
 
@@ -179,63 +207,93 @@ class PostgresEngine(Engine):
         self._pool.close()
 
     async def _scan(
-        self, within: Range, limit: int, reverse: bool, at: int, *, is_bare: bool
+        self, within: Range, limit: int, reverse: bool, at: At, *, is_bare: bool
     ) -> tuple[Position, list[Any], bool]:
         low, high = _bounds(within)
-        rest = bigint(limit + 1), bigint(at or _NEWEST)
-        text = sql.scan(reverse, is_bare, self._pool.is_distributed)
-        if limit <= DECODED_ROWS:
-            position, rows = await self._rows(text, (low, high, *rest))
-        else:
-            rows = await self._pool.run((text, (low, high, *rest)), make=tuple if is_bare else _row)
-            position = _pop_head(rows, _NEWEST)
-        if at and at < position.sequence:
-            if len(rows) > limit:  # what lies beyond these rows is for a later page
+        rest = bigint(limit + 1), bigint(_NEWEST if at is None else at.sequence)
+        query = sql.scan(reverse, is_bare, self._pool.is_distributed), (low, high, *rest)
+        make = None if limit <= DECODED_ROWS else tuple if is_bare else _row
+        head, rows = await self._rows(query, at, make)
+        count, newest = _fitting(rows, limit), head.position.sequence
+        if at is not None and at.sequence < newest:
+            if count < len(rows):  # what lies beyond these rows is for a later page
+                del rows[count + 1 :]
                 low, high = (rows[-1][0], high) if reverse else (low, rows[-1][0])
-            text = sql.scan_past(reverse, is_bare, position.sequence - at <= _RECENT_COMMITS)
-            _, replaced = await self._rows(text, (low, high, *rest, bigint(position.sequence)), at)
+            text = sql.scan_past(reverse, is_bare, newest - at.sequence <= _RECENT_COMMITS)
+            past, _, still_made = await self._pool.run(
+                (text, (low, high, *rest, bigint(newest))),
+                sql.check(at),
+                (sql.STILL_MADE, (bigint(newest), bigint(head.made_ms))),
+            )
+            _, replaced = _with_head(past, at)
+            if rows_of(still_made) != [(True,)]:  # the first query has seen commits that are lost
+                return await self._scan(within, limit, reverse, at, is_bare=is_bare)
             if replaced:
-                rows = sorted(rows + replaced, reverse=reverse)
-        more = len(rows) > limit
-        del rows[limit:]
-        return position, rows, more
+                rows = sorted(rows + replaced, key=itemgetter(0), reverse=reverse)
+                count = next((n for n, row in enumerate(rows[:limit]) if row[1] is None), limit)
+        more = count < len(rows)
+        del rows[count:]
+        return at or head.position, rows, more
 
     async def _rows(
-        self, text: str, parameters: Sequence[bytes], at: int = _NEWEST
-    ) -> tuple[Position, list[Any]]:
-        """Run a query that has the head among its rows. Raises LogGone if `at` is too old."""
-        (result,) = await self._pool.run((text, parameters))
-        rows = rows_of(result, tuple if result.nfields == 2 else _row)
-        return _pop_head(rows, at), rows
+        self, query: Statement, at: At, make: Make | None = None
+    ) -> tuple[_Head, list[Any]]:
+        """Run a query that has the head among its rows. Raises LogGone."""
+        last = _AWAIT_ALL if at is None else sql.check(at)
+        return _with_head((await self._pool.run(query, last, make=make))[0], at)
 
-    async def _commit(self, statement: Statement, puts: Sequence[Put] = ()) -> PGresult:
+    async def _commit(
+        self, statement: Statement, seen: Sequence[Position] = (), puts: Sequence[Put] = ()
+    ) -> PGresult:
         if self._now_ns() >= self._upkeep_at_ns:
-            await self._upkeep()  # first, so that its failure says nothing about this commit
-        return await self._commits.run(statement, puts)
+            await self._upkeep(warns=True)  # first: its failure says nothing about this commit
+        try:
+            return await self._commits.run([*map(sql.check, seen)], statement, puts)
+        except LogGone:
+            raise Conflict("something that was read has been lost in a failover") from None
 
-    async def _upkeep(self) -> None:
-        """Remove some expired keys and old history, if it is time to look for them."""
+    async def _upkeep(self, *, warns: bool = False) -> None:
+        """Remove some expired keys and old history, if it is time to look for them.
+
+        warns: log a failure. A watch does not, because its role may be one that only reads.
+        """
         if self._now_ns() < self._upkeep_at_ns:
             return
         self._upkeep_at_ns = self._now_ns() + _UPKEEP_NS
         run, most = self._pool.run, [bigint(_UPKEEP_ROWS)]
         ((has_expired, has_old),) = rows_of((await run((sql.DUE, ())))[0])
-        removed = []
-        with suppress(ReadOnly, ServerError, StoreFull):  # a role that only reads can still watch
+        try:
             if has_expired:
-                removed.append((await run(LOCK, (sql.EXPIRE, most)))[1])
+                with suppress(OutcomeUnknown):  # either outcome will do
+                    await self._pool.commit((), [(sql.EXPIRE, most)])
             if has_old:
                 await run((sql.RAISE_OLDEST, most))  # by itself, because ROW_LOCK waits for it
-                removed += await run((sql.TRIM, most))
-        if any(result.command_tuples == _UPKEEP_ROWS for result in removed):
-            self._upkeep_at_ns = 0  # there is more
+                await run((sql.TRIM, most), (sql.TRIM_MARKS, ()))
+        except (ReadOnly, ServerError, StoreFull) as error:
+            self._upkeep_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
+            if warns:
+                _logger.warning("expired keys and old history are not being removed: %s", error)
+        else:
+            if has_expired or has_old:
+                self._upkeep_at_ns = 0  # there may be more
 
 
-def _pop_head(rows: list[Any], at: int) -> Position:
-    """Remove the head from a query's rows, and return its position. Raises LogGone."""
-    epoch, sequence, oldest = map(int, rows.pop(-1 if rows[0][0] else 0)[1].split())
-    check_kept(at, oldest)
-    return Position(epoch, sequence)
+def _with_head(result: PGresult | list[Any], at: At) -> tuple[_Head, list[Any]]:
+    """Return the head and the other rows of a result. Raises LogGone if `at` is too old."""
+    rows = (
+        result
+        if isinstance(result, list)
+        else rows_of(result, tuple if result.nfields == 2 else _row)
+    )
+    epoch, sequence, made_ms, oldest = map(int, rows.pop(-1 if rows[0][0] else 0)[1].split())
+    if at is not None:
+        check_kept(at.sequence, oldest)
+    return _Head(Position(epoch, sequence), made_ms), rows
+
+
+def _fitting(rows: list[Any], limit: int) -> int:
+    """Return how many of a query's rows belong to the page. Those past its size have no value."""
+    return bisect_left(rows, True, hi=min(limit, len(rows)), key=lambda row: row[1] is None)
 
 
 def _statement(commit: Commit) -> Statement:
@@ -268,11 +326,6 @@ def _disjoint(ranges: Sequence[Range]) -> tuple[bytes, bytes]:
 def _bounds(within: Range) -> tuple[bytes, bytes]:
     start, stop = within
     return start, _PAST_ALL_KEYS if stop is None else stop
-
-
-def _in_order(keys: Sequence[bytes], rows: list[Row]) -> list[Row | None]:
-    by_key = {row.key: row for row in rows}
-    return [by_key.get(key) for key in keys]
 
 
 def _number(result: PGresult, column: int) -> int:

@@ -2,6 +2,8 @@
 
 It has no gaps, because sequences become visible in order (rule lock-orders-commits). A feed
 polls; a notification only ends the pause between two polls, so a lost one delays and loses nothing.
+A poll waits for a sync only if it has found a change that may not be durable yet. So an idle feed
+costs the writers nothing.
 
 Threading: a feed's more() by one thread or task at a time, its close() from any thread. One thread
 for each engine receives the notifications, while feeds are waiting.
@@ -20,12 +22,14 @@ from marram.api.client.foreign.engine import Change, Feed
 from marram.api.client.foreign.postgres_connection import Refused, rows_of
 from marram.api.client.foreign.postgres_pool import Pool
 from marram.api.client.waiting import Timeouts, block_on, until
-from marram.errors import Error, LogGone
+from marram.errors import ConnectionLost, Error, LogGone
+from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 
 _POLL_S: Final = 0.05
 _LISTENING_POLL_S: Final = 0.25  # an expiry sends no notification until a poll has removed the key
 _LINGER_NS: Final = 5 * 10**9  # how long the listener stays after the last wait
+_RETRY_NS: Final = 30 * 10**9  # after LISTEN has failed, as it does on a standby
 
 
 def check_kept(sequence: int, oldest: int) -> None:
@@ -48,13 +52,15 @@ class Listener:
         self._lock = Lock()
         self._alarms: set[Future[None]] = set()  # guarded by _lock
         self._is_running = False  # guarded by _lock
-        self._used_ns = 0
+        self._used_ns = self._retry_at_ns = 0
         self._pid = posix_env().pid()
 
     @property
     def is_possible(self) -> bool:
         """Whether the server has LISTEN, no pooler is in between, and the URL allows it."""
         pool = self._pool
+        if posix_env().monotonic_ns() < self._retry_at_ns:
+            return False
         return pool.target.listens and pool.has_sessions and not pool.is_distributed
 
     @contextmanager
@@ -83,7 +89,7 @@ class Listener:
         pool, now_ns = self._pool, posix_env().monotonic_ns
         listen = f'LISTEN "{pool.target.schema}"'
         try:
-            with suppress(Error, Refused), closing(pool.connect()) as connection:
+            with closing(pool.connect()) as connection:
                 if not connection.has_session:  # the URL's host leads to a pooler now
                     return
                 block_on(connection.run([(sql.LISTENING, ()), (listen, ())]))
@@ -91,6 +97,10 @@ class Listener:
                 while not pool.is_closed and now_ns() - self._used_ns < _LINGER_NS:
                     if block_on(connection.is_notified(_LISTENING_POLL_S)):
                         self._wake()
+        except ConnectionLost:
+            pass  # the polls go on, and start another listener
+        except (Error, Refused):
+            self._retry_at_ns = now_ns() + _RETRY_NS
         finally:
             with self._lock:
                 self._is_running = False
@@ -112,7 +122,10 @@ class PostgresFeed(Feed):
         upkeep: Callable[[], Awaitable[None]],
         bounds: tuple[bytes, bytes],
         after: int,
+        seen: Position,
     ) -> None:
+        self.examined: Position | None = None
+        self._seen = seen
         self._pool = pool
         self._listener = listener
         self._upkeep = upkeep
@@ -145,15 +158,22 @@ class PostgresFeed(Feed):
     async def _read(self) -> list[Change]:
         """Return the next changes; [] only if there are none up to the newest commit."""
         while True:
-            (result,) = await self._pool.run(
-                (sql.CHANGES, (*self._bounds, sql.bigint(self._after)))
+            result, *_ = await self._pool.run(
+                (sql.CHANGES, (*self._bounds, sql.bigint(self._after))),
+                sql.check(self._seen),
+                (sql.AWAIT, self._bounds),
             )
             rows = rows_of(result)
-            oldest, last, newest = rows[0][:3]
+            oldest, has_more, epoch, sequence = rows[0][:4]
             check_kept(self._after, oldest)
-            self._after = last
-            changes = [Change(key, value, at) for *_, at, key, value in rows if key is not None]
-            if changes or last == newest:
+            changes = [Change(row[6], row[7], Position(*row[4:6])) for row in rows if row[6]]
+            if changes and changes[-1].at.sequence > sequence:
+                epoch, sequence = changes[-1].at
+            if sequence <= self._after:
+                return []
+            self._after = sequence
+            self.examined = self._seen = Position(epoch, sequence)
+            if changes or not has_more:
                 return changes
 
 

@@ -10,6 +10,7 @@ only its own commit: that is withdrawn if it is still queued.
 * Commit delay: the next group waits for the callers of the last one to commit again. It waits at
   most as long as that group took, and at most 2 ms. Otherwise busy callers would form two groups
   that alternate, each with its own sync.
+* A group that is too long for one send is sent in halves (rule no-lock-while-receiving).
 * If the server refuses a group, each caller sends its commit alone and gets its own answer.
 * If the outcome of a group is unknown, each of its callers gets OutcomeUnknown.
 
@@ -27,11 +28,10 @@ from typing import Final, NamedTuple
 
 from psycopg.pq.abc import PGresult
 
-from marram.api.client.foreign import postgres_sql as sql
 from marram.api.client.foreign.engine import Put
-from marram.api.client.foreign.postgres_connection import Statement
+from marram.api.client.foreign.postgres_pipeline import fit_one_send
 from marram.api.client.foreign.postgres_pool import Pool
-from marram.api.client.foreign.postgres_sql import putting
+from marram.api.client.foreign.postgres_sql import Statement, putting
 from marram.api.client.waiting import block_on, until
 from marram.errors import Error, OutcomeUnknown
 from marram.foundation.env import posix_env
@@ -41,15 +41,13 @@ _SMALL_BYTES: Final = 64 << 10  # a larger commit is sent alone, which bounds th
 _DELAY_MAX_NS: Final = 2 * 10**6
 
 
-LOCK: Final[Statement] = sql.LOCK, ()
-
-
 class _Queued(NamedTuple):
     """A commit. puts: if it does nothing else.
 
     result: None if it was not applied, and its caller has to send it.
     """
 
+    checks: Sequence[Statement]
     statement: Statement
     puts: Sequence[Put]
     result: Future[PGresult | None]
@@ -72,8 +70,10 @@ class GroupCommit:
         self._is_caller_sending = False  # a hint: a wrong value only costs time
         self._pid = self._current_pid()
 
-    async def run(self, statement: Statement, puts: Sequence[Put] = ()) -> PGresult:
-        """Run the statement of one commit, and return its result. Raises as Pool.run().
+    async def run(
+        self, checks: Sequence[Statement], statement: Statement, puts: Sequence[Put]
+    ) -> PGresult:
+        """Run the statement of one commit, and return its result. Raises as Pool.commit().
 
         puts: if the statement is putting(puts); then it may be merged with others.
         """
@@ -81,12 +81,12 @@ class GroupCommit:
         if is_busy and self._pid != self._current_pid():
             self._start_empty()
         elif is_busy and sum(map(len, statement[1])) <= _SMALL_BYTES:
-            result = await self._in_group(_Queued(statement, puts, Future()))
+            result = await self._in_group(_Queued(checks, statement, puts, Future()))
             if result is not None:
                 return result
         try:
             self._is_caller_sending = True
-            return (await self._pool.run(LOCK, statement, writes=True))[1]
+            return (await self._pool.commit(checks, [statement]))[0]
         finally:
             self._is_caller_sending = False
 
@@ -117,17 +117,25 @@ class GroupCommit:
                 taken = [self._queue.popleft() for _ in range(len(self._queue))[:_GROUP_COMMITS]]
             if group := [each for each in taken if each.result.set_running_or_notify_cancel()]:
                 began_ns = now_ns()
-                self._send(group)
+                self._send(_merged(group), len(group))
                 delay_ns = min(now_ns() - began_ns, _DELAY_MAX_NS)
 
-    def _send(self, group: list[_Queued]) -> None:
+    def _send(self, runs: list[list[_Queued]], callers: int) -> None:
+        """Send runs of commits, and give each its result. callers: those of the whole group."""
+        group = [each for run in runs for each in run]
         try:
-            runs = _merged(group)
-            statements = [
+            checks = [*{check: None for each in group for check in each.checks}]
+            changes = [
                 putting([put for each in run for put in each.puts]) if run[1:] else run[0].statement
                 for run in runs
             ]
-            _, *results = block_on(self._pool.run(LOCK, *statements, writes=True))
+            if runs[1:] and not fit_one_send(
+                checks + changes, are_prepared=self._pool.has_sessions
+            ):
+                self._send(runs[: len(runs) // 2], 0)
+                self._send(runs[len(runs) // 2 :], callers)
+                return
+            results = block_on(self._pool.commit(checks, changes))
         except Exception as error:
             is_unapplied = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
             for each in group:
@@ -137,7 +145,7 @@ class GroupCommit:
                     each.result.set_exception(OutcomeUnknown(str(error)))
         else:
             with self._lock:
-                self._expected = min(len(self._queue) + len(group), _GROUP_COMMITS)
+                self._expected = min(len(self._queue) + callers, _GROUP_COMMITS)
             for run, result in zip(runs, results, strict=True):
                 for each in run:
                     each.result.set_result(result)

@@ -15,18 +15,24 @@ from functools import lru_cache
 from psycopg.pq.abc import PGresult
 
 from marram.api.client.foreign import postgres_sql as sql
-from marram.api.client.foreign.postgres_connection import KeyExists, Statement
-from marram.api.client.foreign.postgres_sql import bigint
+from marram.api.client.foreign.engine import Row
+from marram.api.client.foreign.postgres_connection import KeyExists
+from marram.api.client.foreign.postgres_sql import Statement, bigint
 from marram.api.recipes.jobs import FIRST_DELIVERY, NOT_DELIVERED, JobSteps
 from marram.api.recipes.queue_keys import QueueKeys
 from marram.foundation.coding.prefix import after_prefix
 
 
 class PostgresJobs(JobSteps):
-    """See JobSteps. commit: runs the statement of a commit."""
+    """See JobSteps. commit: runs the statement of a commit. row: reads a key."""
 
-    def __init__(self, commit: Callable[[Statement], Awaitable[PGresult]]) -> None:
+    def __init__(
+        self,
+        commit: Callable[[Statement], Awaitable[PGresult]],
+        row: Callable[[bytes], Awaitable[Row | None]],
+    ) -> None:
         self._commit = commit
+        self._row = row
 
     async def add(self, job: bytes, data: bytes, state: bytes, row: bytes) -> None:
         sql.check_size(((job, data, 0), (state, row, 0)))
@@ -42,7 +48,11 @@ class PostgresJobs(JobSteps):
             return None
         if not claimed.ntuples:
             return None
-        return claimed.get_value(0, 0) or b"", claimed.get_value(0, 1) or b""
+        id_, data = claimed.get_value(0, 0) or b"", claimed.get_value(0, 1)
+        if data is not None:
+            return id_, data
+        job = await self._row(keys.job + id_)  # it is long
+        return None if job is None else (id_, job.value)  # None: it was dropped meanwhile
 
     async def complete(self, taken: bytes, lease: bytes, job: bytes, state: bytes) -> bool:
         removed = await self._commit((sql.COMPLETE, (taken, lease, job, state)))

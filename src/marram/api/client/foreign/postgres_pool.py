@@ -2,6 +2,7 @@
 
 * A transaction that the server rolled back for a serialization failure or a deadlock is sent again
   until the handle's timeout has passed.
+* If the server has no further connection for this client, calls wait for those that the pool has.
 * If a connection breaks, a read is sent once more. A write is not (rule write-sent-once).
 * A connection whose call was cancelled or timed out is closed, because its results are still due.
 
@@ -11,25 +12,28 @@ Threading: any thread, any event loop. After fork() the child opens its own conn
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from threading import Lock
-from typing import Any, overload
+from typing import Any
 
 from psycopg.pq.abc import PGresult
 
 from marram.api.client.foreign.postgres_connection import (
+    TOO_MANY,
     Connection,
     Make,
     Refused,
-    Statement,
     check_options,
 )
+from marram.api.client.foreign.postgres_sql import Statement
 from marram.api.client.foreign.postgres_url import PostgresTarget
 from marram.api.client.waiting import Timeouts, pause, until
 from marram.api.recipes.steps import backoff
 from marram.errors import Closed, ConnectionLost, OutcomeUnknown
 from marram.foundation.env import posix_env
+
+_Work = Callable[[Connection], Awaitable[list[Any]]]
 
 
 class Pool:
@@ -51,33 +55,20 @@ class Pool:
     def _start_empty(self) -> None:
         self._lock = Lock()
         self._idle: list[Connection] = []  # guarded by _lock
-        self._room = self.target.max_connections  # for calls; guarded by _lock
+        self._calls = 0  # that have a place; guarded by _lock
+        self._places = self.target.max_connections  # guarded by _lock
         self._waiting: deque[Future[None]] = deque()  # guarded by _lock
         self._pid = self._current_pid()
 
-    @overload
-    async def run(self, *statements: Statement, writes: bool = False) -> list[PGresult]: ...
-    @overload
-    async def run(self, *statements: Statement, make: Make) -> list[Any]: ...
-    async def run(
-        self, *statements: Statement, writes: bool = False, make: Make | None = None
-    ) -> list[Any]:
-        """Run statements as one transaction, and return their results.
+    async def run(self, *statements: Statement, make: Make | None = None) -> list[Any]:
+        """Connection.run(), for statements that do no harm if they run twice."""
+        return await self._retried(lambda used: used.run(statements, make), writes=False)
 
-        writes: whether it would do harm to run them twice. Then this may raise OutcomeUnknown.
-        make: as for Connection.run().
-        """
-        retries = None
-        while True:
-            try:
-                return await self._run_once(statements, writes, make)
-            except Refused as refused:
-                if not refused.is_transient:
-                    raise refused.error() from None
-                retries = retries or (Timeouts(self._timeout_s), backoff(0.002, 0.2))
-                timeouts, pause_s = retries
-                timeouts.lost(refused.error())
-            await pause(pause_s())
+    async def commit(
+        self, checks: Sequence[Statement], changes: Sequence[Statement]
+    ) -> list[PGresult]:
+        """Connection.commit(). Raises OutcomeUnknown, too."""
+        return await self._retried(lambda used: used.commit(checks, changes), writes=True)
 
     def connect(self) -> Connection:
         """Open a connection that the caller owns. This blocks."""
@@ -100,14 +91,25 @@ class Pool:
             self.is_closed = True
             self._close_idle()
 
-    async def _run_once(
-        self, statements: Sequence[Statement], writes: bool, make: Make | None
-    ) -> list[Any]:
+    async def _retried(self, work: _Work, *, writes: bool) -> list[Any]:
+        retries = None
+        while True:
+            try:
+                return await self._run_once(work, writes)
+            except Refused as refused:
+                if not refused.is_transient:
+                    raise refused.error() from None
+                retries = retries or (Timeouts(self._timeout_s), backoff(0.002, 0.2))
+                timeouts, pause_s = retries
+                timeouts.lost(refused.error())
+            await pause(pause_s())
+
+    async def _run_once(self, work: _Work, writes: bool) -> list[Any]:
         self.check_open()
         with self._lock:
             turn: Future[None] | None = None
-            if self._room:
-                self._room -= 1
+            if self._calls < self._places:
+                self._calls += 1
             else:
                 self._waiting.append(turn := Future())
         connection = None
@@ -119,7 +121,7 @@ class Pool:
                 taken = self._take_idle(writes)
                 used = taken or await self._open()
                 try:
-                    results = await used.run(statements, make)
+                    results = await work(used)
                     connection = used
                     return results
                 except Refused as refused:
@@ -167,6 +169,11 @@ class Pool:
         posix_env().start("marram-connect", work)
         try:
             return await until(opened)
+        except Refused as refused:
+            if refused.state == TOO_MANY:
+                with self._lock:
+                    self._places = max(1, self._calls - 1)  # until the pool is idle
+            raise
         except BaseException:
             opened.add_done_callback(discard)
             raise
@@ -178,10 +185,12 @@ class Pool:
                 self._idle.append(connection)
             if turn is not None and not turn.done():  # it was cancelled before it had a place
                 self._waiting.remove(turn)
-            elif self._waiting:
+            elif self._waiting and self._calls <= self._places:
                 self._waiting.popleft().set_result(None)
             else:
-                self._room += 1
+                self._calls -= 1
+                if not self._calls:
+                    self._places = self.target.max_connections
         if self.is_closed:
             self._close_idle()
 

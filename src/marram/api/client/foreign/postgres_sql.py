@@ -8,26 +8,39 @@ Rule lock-orders-commits: a transaction that changes keys begins with LOCK, and 
 until it ends. Sequences therefore become visible in order, and its later statements, one for each
 commit, see every earlier commit.
 
+Rule durable-before-shown: in layout 2 that transaction does not wait for the disk, so that writers
+share syncs. The writer then runs MARK, which does wait, and without the lock. The server's log is
+sequential, and shows a transaction only after its sync; so every commit up to the highest visible
+mark is durable. A read that may have seen a later one ends with AWAIT, which waits in the same way.
+
 All parts of a statement read the tables as they were before it. So a commit finds the rows that it
 replaces, and a read returns a position and rows that are of one point in time.
 
-Except for LOCK and LISTENING, the statements keep to what CockroachDB and YugabyteDB document too:
-no functions, triggers or transaction ids.
-
+Not here: what a connection sends around these statements (postgres_pipeline.py).
 Threading: constants and pure functions.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Mapping, Sequence
-from functools import cache, lru_cache
+from collections.abc import Collection, Sequence
+from functools import cache
 from struct import Struct
 from typing import Final
 
 from marram.errors import InvalidArgument
+from marram.foundation.coding.position import Position
+
+Statement = tuple[str, Sequence[bytes]]
+"""SQL, and its parameters in binary format."""
+
+PAGE_BYTES: Final = 4 << 20
+"""The values of a page of a scan or a feed, and of a step of upkeep, end once they exceed this."""
 
 _CLOCK: Final = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"
+_NEWEST: Final = "(SELECT sequence FROM marram_history ORDER BY sequence DESC LIMIT 1)"
+_TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
+_ORIGIN: Final = f"({_TIMELINE} || ' ' || 'marram_history'::regclass::oid)"
+"""This changes when a standby is promoted, and when the tables are restored from a dump."""
 
 # -- the layout ------------------------------------------------------------------------------------
 
@@ -70,36 +83,40 @@ CREATE TABLE IF NOT EXISTS marram_history (
 CREATE INDEX IF NOT EXISTS marram_history_sequence ON marram_history (sequence ASC)""",
         f"INSERT INTO marram_history VALUES ('', 1, {_CLOCK}, true)",  # the empty store's sequence
     ),
+    (
+        "CREATE TABLE marram_marks (sequence bigint NOT NULL)",
+        "CREATE INDEX marram_marks_sequence ON marram_marks (sequence)",
+        f"INSERT INTO marram_marks SELECT {_NEWEST}",
+        """
+CREATE TABLE marram_epochs (
+    step bigint PRIMARY KEY,
+    first bigint NOT NULL,
+    origin text NOT NULL
+)""",
+        f"INSERT INTO marram_epochs VALUES (0, 1, {_ORIGIN})",
+        """
+DO $$ DECLARE step text; BEGIN  -- the new tables get the owner and the grants of the history
+    FOR step IN SELECT format('ALTER TABLE %s OWNER TO %s', new, relowner::regrole)
+        FROM pg_class, unnest(ARRAY['marram_marks', 'marram_epochs']) AS new
+        WHERE oid = 'marram_history'::regclass
+    UNION ALL SELECT format('GRANT %s ON marram_marks, marram_epochs TO %s', privilege_type,
+            CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
+        FROM pg_class, aclexplode(relacl) WHERE oid = 'marram_history'::regclass
+    LOOP EXECUTE step; END LOOP;
+END $$""",
+    ),
 )
 """MIGRATIONS[n] turns layout n into n + 1. {ascending}: YugabyteDB hashes a key without ASC."""
 
 VERSION: Final = "SELECT version()"
 HAS_SCHEMA: Final = "SELECT 1 FROM pg_namespace WHERE nspname = $1::text"
 HAS_HEAD: Final = "SELECT 1 FROM pg_tables WHERE schemaname = $1::text AND tablename = $2::text"
+TIMELINE: Final = f"SELECT {_TIMELINE}"
 LAYOUT: Final = "SELECT layout FROM marram_head WHERE id = 1"
 RAISE_LAYOUT: Final = (
-    "UPDATE marram_head SET layout = CASE WHEN layout = $1::bigint THEN layout + 1 END WHERE id = 1"
+    "UPDATE marram_head SET layout = CASE WHEN layout = $1::bigint THEN $2::bigint END WHERE id = 1"
 )
-"""Go from the layout $1 to the next. It fails with 23502 if another session has done so."""
-
-# -- sessions --------------------------------------------------------------------------------------
-
-PROCESS_ID: Final = "SELECT pg_backend_pid()"
-BEGIN: Final = "BEGIN ISOLATION LEVEL READ COMMITTED"
-_TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history)\b')  # not a quoted schema's name
-
-
-@lru_cache(1024)
-def in_schema(text: str, schema: str) -> bytes:
-    """Return a statement as it is sent: for the tables of this schema, whatever the search path."""
-    return _TABLE.sub(rf'"{schema}".\g<0>', text).encode()
-
-
-def setting(settings: Mapping[str, str], *, is_local: bool) -> tuple[str, Sequence[bytes]]:
-    """Return the statement that makes these settings, for the transaction or for the session."""
-    calls = [f"set_config('{name}', '{value}', {is_local})" for name, value in settings.items()]
-    return f"SELECT {', '.join(calls)}", ()
-
+"""Go from the layout $1 to $2. It fails with 23502 if another session has done so."""
 
 # -- parts -----------------------------------------------------------------------------------------
 
@@ -108,7 +125,6 @@ _ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_NOW})"
 _ONE_ALIVE: Final = f"(deadline_ms = 0 OR deadline_ms > {_CLOCK})"  # cheaper for a single row
 _WAS_ALIVE: Final = "(deadline_ms = 0 OR deadline_ms > made_ms)"
 _HEAD: Final = "FROM marram_head WHERE id = 1"
-_NEWEST: Final = "(SELECT sequence FROM marram_history ORDER BY sequence DESC LIMIT 1)"
 _ROW: Final = "key, value, changed, deadline_ms"
 _IN_RANGE: Final = "key >= $1::bytea AND key < $2::bytea"
 # No index has this expression, so the planner has to find the rows by their sequence. The index by
@@ -116,13 +132,36 @@ _IN_RANGE: Final = "key >= $1::bytea AND key < $2::bytea"
 _RECENT_KEY: Final = "(key || ''::bytea)"
 _RECENT_IN_RANGE: Final = f"{_RECENT_KEY} >= $1::bytea AND {_RECENT_KEY} < $2::bytea"
 
+MARKED: Final = "(SELECT coalesce(max(sequence), 0) FROM marram_marks)"
+"""The sequence up to which all commits are known to be durable."""
+EPOCHS: Final = "FROM marram_epochs"
+
+
+def _epoch_of(sequence: str) -> str:
+    """The epoch in which a commit was made. The query must have the head's `epoch`."""
+    return f"(epoch + (SELECT max(step) {EPOCHS} WHERE first <= {sequence}))"
+
+
+def _bytes_before(value: str, order: str) -> str:
+    """The length of the values of the earlier rows. The server knows it without reading them."""
+    frame = "ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING"
+    return f"coalesce(sum(octet_length({value})) OVER (ORDER BY {order} {frame}), 0)"
+
+
+def _page(order: str, *, is_bare: bool) -> str:
+    """The columns of a scan. The rows that are beyond PAGE_BYTES have NULL for a value."""
+    value = f"CASE WHEN {_bytes_before('value', order)} < {PAGE_BYTES} THEN value END"
+    return f"key, {value}" if is_bare else f"key, {value}, changed, deadline_ms"
+
 
 def _with_head(rows: str, order: str | None = "", *, is_bare: bool = False) -> str:
-    """Add the head to a query's rows: a row with the empty key, and "epoch sequence oldest".
+    """Add the head to a query's rows: one with the empty key, and "epoch sequence made_ms oldest".
 
     order: None to rely on the order of the query.
     """
-    numbers = f"(epoch::text || ' ' || {_NEWEST}::text || ' ' || oldest::text)::bytea"
+    last = f"""(SELECT {_epoch_of("sequence")}::text || ' ' || sequence::text || ' ' ||
+        made_ms::text FROM marram_history ORDER BY sequence DESC LIMIT 1)"""
+    numbers = f"({last} || ' ' || oldest::text)::bytea"
     head = f"SELECT ''::bytea AS key, {numbers}{'' if is_bare else ', 0, 0'} {_HEAD}"
     return f"{head} UNION ALL ({rows})" + ("" if order is None else f" ORDER BY key {order}")
 
@@ -136,49 +175,95 @@ def _next_change(key: str, after: str) -> str:
 # -- reads of the newest state ---------------------------------------------------------------------
 
 NOW: Final = f"SELECT {_NOW}"
-POSITION: Final = f"SELECT epoch, {_NEWEST} {_HEAD}"
+POSITION: Final = f"SELECT {_epoch_of(_NEWEST)}, {_NEWEST} {_HEAD}"
 GET: Final = f"""SELECT value, changed, deadline_ms FROM marram_keys
     WHERE key = $1::bytea AND {_ONE_ALIVE}"""
-GET_SINCE: Final = f"""SELECT value, coalesce(changed, {_NEWEST}), deadline_ms
-    FROM (SELECT 1) AS one LEFT JOIN marram_keys ON key = $1::bytea AND {_ONE_ALIVE}"""
-"""Like GET, but a missing key has a row too: NULL, and the sequence at which it is missing."""
-_PAIRS: Final = f"SELECT key, value FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE} ORDER BY key"
-FIRST: Final = f"{_PAIRS} LIMIT $3::bigint"
-LAST: Final = f"{_PAIRS} DESC LIMIT $3::bigint"
 GET_MANY: Final = _with_head(
     f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}"
 )
-COUNT: Final = f"""SELECT epoch, {_NEWEST},
+COUNT: Final = f"""SELECT {_epoch_of(_NEWEST)}, {_NEWEST},
     (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE}) {_HEAD}"""
-STATS: Final = f"SELECT oldest, history_s, current_setting('synchronous_commit') {_HEAD}"
+STATS: Final = f"SELECT oldest, history_s, current_setting('synchronous_commit'), layout {_HEAD}"
 
 # -- reads of the history --------------------------------------------------------------------------
 
-GET_PAST: Final = _with_head(
-    f"""SELECT key, value, changed, deadline_ms FROM unnest($1::bytea[]) AS asked (name),
-    LATERAL ({_next_change("name", "$2::bigint")}) AS replaced WHERE key = name AND {_WAS_ALIVE}"""
+GET_AT: Final = _with_head(
+    f"""SELECT {_ROW} FROM marram_keys
+        WHERE key = ANY($1::bytea[]) AND changed <= $2::bigint AND {_ALIVE}
+    UNION ALL SELECT {_ROW} FROM unnest($1::bytea[]) AS asked (name),
+        LATERAL ({_next_change("name", "$2::bigint")}) AS replaced
+        WHERE key = name AND {_WAS_ALIVE}"""
 )
-"""The rows that these keys had at the sequence $2, and that have been replaced since."""
-UNCHANGED: Final = f"""SELECT epoch, {_NEWEST}, oldest, (SELECT sequence FROM marram_history
-    WHERE sequence > $3::bigint AND {_RECENT_IN_RANGE} ORDER BY sequence LIMIT 1) {_HEAD}"""
+"""The rows that these keys had at the sequence $2: those that they still have, and the others."""
 CHANGES: Final = f"""
-    WITH part AS (SELECT oldest, coalesce((SELECT sequence FROM marram_history
-        WHERE sequence > $3::bigint ORDER BY sequence LIMIT 1 OFFSET 1000), {_NEWEST}) AS last,
-        {_NEWEST} AS newest {_HEAD})
-    SELECT oldest, last, newest, made.sequence, made.key,
+    WITH part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {MARKED} AS marked,
+        coalesce((SELECT sequence FROM marram_history
+            WHERE sequence > $3::bigint ORDER BY sequence LIMIT 1 OFFSET 1000), {_NEWEST}) AS last
+        {_HEAD}),
+    found AS (SELECT made.sequence, made.key, made.is_delete,
         CASE WHEN NOT made.is_delete THEN coalesce(
         (SELECT value FROM ({_next_change("made.key", "made.sequence")}) AS replaced
             WHERE key = made.key),
-        (SELECT value FROM marram_keys WHERE key = made.key)) END
-    FROM part LEFT JOIN LATERAL (SELECT key, sequence, is_delete FROM marram_history
-        WHERE sequence > $3::bigint AND sequence <= last AND {_RECENT_IN_RANGE}) AS made ON true
-    ORDER BY made.sequence, made.is_delete DESC, made.key"""
-"""The changes in a range by the commits after $3, up to `last`: whole commits, about 1,000 rows.
+        (SELECT value FROM marram_keys WHERE key = made.key)) END AS value
+        FROM marram_history AS made WHERE sequence > $3::bigint
+        AND sequence <= (SELECT last FROM part) AND {_RECENT_IN_RANGE}),
+    stop AS (SELECT least(min(sequence), (SELECT last FROM part)) AS last FROM
+        (SELECT sequence, sum(octet_length(value)) OVER (ORDER BY sequence) AS size FROM found)
+        AS sums WHERE size >= {PAGE_BYTES})
+    SELECT oldest, stop.last < newest, {_epoch_of("examined")}, examined,
+        {_epoch_of("sequence")}, sequence, key, value
+    FROM part, stop LEFT JOIN found ON sequence <= stop.last,
+        LATERAL (SELECT least(stop.last, marked) AS examined) AS durable
+    ORDER BY sequence, is_delete DESC, key"""
+"""The changes in a range after $3: whole commits, of about 1,000 rows or PAGE_BYTES at most.
 
+Each row begins with the oldest sequence, whether later commits exist, and the position up to which
+the commits were examined and are durable. Without changes there is one row, which has only these.
 The value that a change put is the one that the key's next change replaced, or else its newest.
 """
+STILL_MADE: Final = """SELECT made_ms = $2::bigint FROM marram_history
+    WHERE sequence >= $1::bigint ORDER BY sequence LIMIT 1"""
+"""Whether the commit $1 is still the one that was made at $2. A crash may lose an unmarked one."""
+
+# -- durability and epochs -------------------------------------------------------------------------
+
+_FLUSH: Final = "pg_logical_emit_message(true, 'marram', '')"  # any role may write this to the log
+
+MARK: Final = f"INSERT INTO marram_marks SELECT {_NEWEST} WHERE {_NEWEST} > {MARKED}"
+AWAIT: Final = f"""SELECT {_FLUSH} WHERE NOT pg_is_in_recovery() AND EXISTS
+    (SELECT 1 FROM marram_history WHERE sequence > {MARKED} AND {_RECENT_IN_RANGE})"""
+"""Make this transaction wait for a sync, if a commit that is not marked has changed the range."""
+SYNC: Final = f"""SELECT set_config('synchronous_commit', 'on', true), {_FLUSH}
+    WHERE current_setting('synchronous_commit') = 'off' AND NOT pg_is_in_recovery()"""
+BEGIN_EPOCH: Final = f"""INSERT INTO marram_epochs
+    SELECT step + 1 + (random() * 65535)::bigint, {_NEWEST} + 1, {_ORIGIN}
+    FROM (SELECT * FROM marram_epochs ORDER BY step DESC LIMIT 1) AS last
+    WHERE origin <> {_ORIGIN}"""
+"""Begin an epoch if the origin has changed. It is random, as two standbys may get one timeline."""
+_HAS: Final = f"""coalesce((SELECT $2::bigint <= {_NEWEST}
+    AND {_epoch_of("$2::bigint")} <= $1::bigint
+    AND EXISTS (SELECT 1 {EPOCHS} WHERE epoch + step = $1::bigint) {_HEAD}), false)"""
+HAS: Final = f"SELECT {_HAS}"
+"""Whether the epoch $1 is one of this store's, and the commit $2 was made in it or before it."""
+_CHECK: Final = f"SELECT 1 / {_HAS}::int AS the_position_was_lost"
+LOST: Final = "22012"
+"""The SQLSTATE of check(): division by zero. Plain SQL has no other way to raise an error."""
+
+
+def check(position: Position) -> Statement:
+    """Return the statement that fails its transaction with LOST unless the store HAS a position."""
+    return _CHECK, (bigint(position.epoch), bigint(position.sequence))
+
 
 # -- scans: $3 is the limit, and $4 the sequence to read at; is_bare: only keys and values ---------
+
+
+@cache
+def first(reverse: bool) -> str:
+    """Return the query for the newest pairs of a range, without the head."""
+    order = "key DESC" if reverse else "key ASC"
+    return f"""SELECT {_page(order, is_bare=True)} FROM marram_keys
+        WHERE {_IN_RANGE} AND {_ALIVE} ORDER BY {order} LIMIT $3::bigint"""
 
 
 @cache
@@ -189,7 +274,7 @@ def scan(reverse: bool, is_bare: bool, is_distributed: bool) -> str:
     has to merge the head in by key, which costs 8 % more.
     """
     order = "DESC" if reverse else "ASC"
-    rows = f"""SELECT {"key, value" if is_bare else _ROW} FROM marram_keys
+    rows = f"""SELECT {_page(f"key {order}", is_bare=is_bare)} FROM marram_keys
         WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE}
         ORDER BY key {order} LIMIT $3::bigint"""
     return _with_head(rows, order if is_distributed else None, is_bare=is_bare)
@@ -200,7 +285,7 @@ def scan_past(reverse: bool, is_bare: bool, is_recent: bool) -> str:
     """Return the query for the rows that a range had at $4, and that were replaced up to $5."""
     order = "DESC" if reverse else "ASC"
     key, in_range = (_RECENT_KEY, _RECENT_IN_RANGE) if is_recent else ("key", _IN_RANGE)
-    rows = f"""SELECT {"key, value" if is_bare else _ROW} FROM marram_history
+    rows = f"""SELECT {_page(f"{key} {order}", is_bare=is_bare)} FROM marram_history
         WHERE {in_range} AND changed <= $4::bigint AND {_WAS_ALIVE}
         AND sequence > $4::bigint AND sequence <= $5::bigint
         ORDER BY {key} {order} LIMIT $3::bigint"""
@@ -211,12 +296,14 @@ def scan_past(reverse: bool, is_bare: bool, is_recent: bool) -> str:
 
 _ADVISORY: Final = "'marram_head'::regclass::int"  # the first half of this store's lock keys
 
-LOCK: Final = f"""SELECT pg_advisory_xact_lock({_ADVISORY}, 1),
-    CASE WHEN NOT pg_try_advisory_xact_lock({_ADVISORY}, 2)
-    THEN pg_notify(current_schema(), '') END"""
-"""Wait for the earlier commits, and announce this one if a session is LISTENING.
+LOCK: Final = f"SELECT pg_advisory_xact_lock({_ADVISORY}, 1)"
+LOCK_UNSYNCED: Final = f"{LOCK}, set_config('synchronous_commit', 'off', true)"
+NOTIFY: Final = f"""SELECT pg_notify($1::text, '')
+    WHERE NOT pg_try_advisory_xact_lock({_ADVISORY}, 2)"""
+"""Announce a commit if a session is LISTENING.
 
-The transactions that notify are synced one after the other, in all databases of a server.
+The transactions that notify end one after the other, in all databases of a server. So this runs in
+a transaction of its own, which writes nothing and waits for no sync.
 """
 LISTENING: Final = f"SELECT pg_advisory_lock_shared({_ADVISORY}, 2)"
 ROW_LOCK: Final = "UPDATE marram_head SET layout = layout WHERE id = 1"
@@ -332,8 +419,10 @@ CLAIM: Final = f"""WITH claimed AS (
         FROM claimed, LATERAL (VALUES (ready, true, $3::bytea, since, 0),
             ({_TAKEN}, false, NULL, NULL, NULL), ({_HELD}, false, NULL, NULL, NULL))
         AS changes (key, is_delete, value, changed, deadline_ms) RETURNING 1)
-    SELECT name, data FROM claimed"""
+    SELECT name, CASE WHEN octet_length(data) <= 4096 THEN data END FROM claimed"""
 """Take the first job from $1 to $2, if its state is $3. Return its id and its value, or no row.
+
+A long value is NULL, because the server would hold the lock until the client has read it.
 
 $4 is the length of the prefix of ready/, and $5, $6 and $7 are the prefixes of job/, taken/ and
 held/. $8 is the new state. $9, $10 and $11 are the lease's suffix, holder and time to live.
@@ -345,36 +434,43 @@ COMPLETE: Final = f"""WITH removed AS (
     {_NOTE} {_NOTE_REMOVED}"""
 """Delete three keys, if the first has the value $4."""
 
-# -- upkeep: $1 is the most rows to remove ---------------------------------------------------------
+# -- upkeep: $1 is the most rows to remove, which have about PAGE_BYTES at most --------------------
 
 _EXPIRED: Final = f"FROM marram_keys WHERE deadline_ms > 0 AND deadline_ms <= {_NOW}"
 
 DUE: Final = f"""SELECT
     (SELECT deadline_ms + 200 <= {_NOW} {_EXPIRED} ORDER BY deadline_ms LIMIT 1),
-    (SELECT made_ms <= {_NOW} - 1010 * history_s AND sequence < {_NEWEST}
+    (SELECT abs({_NOW} - made_ms) >= 1010 * history_s AND sequence < {_NEWEST}
         FROM marram_history ORDER BY sequence LIMIT 1)
     {_HEAD}"""
 """Whether a key is 200 ms overdue, and whether the history is 1 % too long.
 
 Without these margins every handle of a busy store would find a little to do each time it looks,
-and their upkeep would compete with the commits for the lock.
+and their upkeep would compete with the commits for the lock. A time that is far ahead counts as
+old, because a clock that was wrong must not keep the history for ever.
 """
 EXPIRE: Final = f"""WITH removed AS (DELETE FROM marram_keys
-        WHERE key IN (SELECT key {_EXPIRED} ORDER BY deadline_ms LIMIT $1::bigint) RETURNING {_ROW})
+        WHERE key IN (SELECT key FROM (SELECT key, {_bytes_before("value", "deadline_ms")} AS size
+            {_EXPIRED} ORDER BY deadline_ms LIMIT $1::bigint) AS due WHERE size < {PAGE_BYTES})
+        RETURNING {_ROW})
     {_NOTE} {_NOTE_REMOVED}"""
 RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (
     SELECT max(sequence) FROM
     (SELECT sequence, made_ms FROM marram_history ORDER BY sequence LIMIT $1::bigint) AS earliest
-    WHERE made_ms <= {_NOW} - 1000 * history_s)) WHERE id = 1"""
+    WHERE abs({_NOW} - made_ms) >= 1000 * history_s)) WHERE id = 1"""
 TRIM: Final = f"""DELETE FROM marram_history AS old USING (
-        SELECT key, max(sequence) AS last FROM (SELECT key, sequence FROM marram_history
+        SELECT key, max(sequence) AS last FROM (
+            SELECT key, sequence, {_bytes_before("value", "sequence")} AS size FROM marram_history
             WHERE sequence <= least((SELECT oldest {_HEAD}), {_NEWEST} - 1)
-            ORDER BY sequence LIMIT $1::bigint) AS earliest GROUP BY key) AS due
+            ORDER BY sequence LIMIT $1::bigint) AS earliest
+        WHERE size < {PAGE_BYTES} GROUP BY key) AS due
     WHERE old.key = due.key AND old.sequence <= due.last"""
 """The last commit stays, because the next one counts on from its sequence.
 
 With "sequence =" the planner would find each row by its sequence, among all of its commit.
 """
+TRIM_MARKS: Final = f"""DELETE FROM marram_marks WHERE sequence < {MARKED}
+    AND sequence < (SELECT min(sequence) FROM marram_history)"""
 
 # -- parameters, in PostgreSQL's binary format -----------------------------------------------------
 
@@ -421,7 +517,7 @@ def columns(puts: Sequence[tuple[bytes, bytes, int]]) -> tuple[bytes, bytes, byt
 
 def putting(
     puts: Sequence[tuple[bytes, bytes, int]], unchanged: Collection[tuple[bytes, int]] = ()
-) -> tuple[str, Sequence[bytes]]:
+) -> Statement:
     """Return put() and its parameters. unchanged: at most FEW_CHECKS, and only beside FEW_PUTS."""
     if len(puts) > FEW_PUTS:
         assert not unchanged

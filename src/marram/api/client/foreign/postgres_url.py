@@ -1,6 +1,6 @@
 """URLs of PostgreSQL: postgresql://[user[:password]@][host[:port][,host...]][/database][?options].
 
-The options are libpq's (sslmode, host, ...), and two of marram's: `schema`, and `listen=off`.
+The options are libpq's (sslmode, host, ...), and marram's `schema`, `listen=off`, `upgrade=on`.
 This module parses the URL itself, because libpq repeats a bad URL in its error, password included.
 
 Threading: frozen values.
@@ -32,6 +32,7 @@ class PostgresTarget(ForeignTarget):
     database: str = ""
     schema: str = "marram"
     listens: bool = True
+    upgrades: bool = False
     options: tuple[tuple[str, str], ...] = field(default=(), repr=False)
 
     @property
@@ -61,6 +62,7 @@ class PostgresTarget(ForeignTarget):
         login += f":{shown('password', self.password)}" if self.password else ""
         options = [("schema", self.schema), *self.options]
         options += [] if self.listens else [("listen", "off")]
+        options += [("upgrade", "on")] if self.upgrades else []
         query = "&".join(f"{name}={shown(name, value)}" for name, value in options)
         place = f"{','.join(self.hosts)}/{quote(self.database, safe='')}"
         return f"postgresql://{login}{'@' if login else ''}{place}?{query}"
@@ -82,13 +84,14 @@ def parse_postgres_url(url: str) -> PostgresTarget:
             "[?schema=NAME&option=value...]; write @ / & in a password as %40 %2F %26"
         )
     options = {name: unquote(value) for name, _, value in pairs}
-    schema, listen = options.pop("schema", "marram"), options.pop("listen", "on")
+    schema = options.pop("schema", "marram")
+    listen, upgrade = options.pop("listen", "on"), options.pop("upgrade", "off")
     if not _SCHEMA.fullmatch(schema):
         raise InvalidArgument(
             "the schema's name must be 1 to 63 of a-z, 0-9 and _, and not start with a digit or pg_"
         )
-    if listen not in ("on", "off"):
-        raise InvalidArgument("listen in the URL must be on or off")
+    if not {listen, upgrade} <= {"on", "off"}:
+        raise InvalidArgument("listen and upgrade in the URL must be on or off")
     return PostgresTarget(
         "postgresql",
         hosts,
@@ -97,6 +100,7 @@ def parse_postgres_url(url: str) -> PostgresTarget:
         database=unquote(match["database"] or ""),
         schema=schema,
         listens=listen == "on",
+        upgrades=upgrade == "on",
         options=tuple(options.items()),
     )
 

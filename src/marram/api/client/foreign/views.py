@@ -124,7 +124,7 @@ class AsyncForeignTransaction(AsyncTransaction):
         """Commit now. Raises Conflict; nothing is written then."""
         log, self._log = self._log, ReadsAndWrites(Changes())
         self._has_ended = True
-        at = self._snapshot.view.at if log.writes else 0
+        at = self._snapshot.view.at if log.writes else None
         await self._snapshot.close()
         if log.writes:
             await self._keys.commit(log.writes, self._shown, log.ranges, at)

@@ -5,8 +5,8 @@ resumes the feed after a broken connection.
 
 * A position within a commit counts only the changes that have the feed's prefix, so it is valid
   only for a feed with the same prefix.
-* An iteration does not time out while the store has changes that were not delivered. The engine's
-  feed may lag, so the store is asked before a timeout is reported.
+* The position also moves on while only other keys change. So a watch on a quiet prefix can resume
+  after the engine has dropped the history that followed its last event.
 * An initial copy starts with the deletion of the whole range, and shows one point in time. The
   changes continue from there.
 
@@ -23,6 +23,7 @@ from marram.api.client.waiting import PAUSE_S, Timeouts, pause
 from marram.api.handles.opening import CHUNK_ROWS
 from marram.errors import ConnectionLost, LogGone
 from marram.foundation.coding.event import Event, FeedPosition
+from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import after_prefix
 
 
@@ -48,7 +49,6 @@ class AsyncForeignSource:
         self._has_begun = False
         self._feed: Feed | None = None
         self._copy: _Copy | None = None
-        self._equal_at = 0  # the range is known to be unchanged from `after` up to this sequence
 
     @property
     def position(self) -> str:
@@ -62,9 +62,11 @@ class AsyncForeignSource:
         if self._after is None:
             self._after = FeedPosition(*await self._keys.position())
         else:
-            newest = await self._check_known(self._after)
-            first = min(_last_complete(self._after) + 1, newest)
-            await self._keys.read([b"\0"], first)  # raises if that revision was compacted
+            await self._check_known(self._after)
+            newest = await self._keys.position()
+            first = min(_last_complete(self._after) + 1, newest.sequence)
+            # This raises if that state is no longer kept.
+            await self._keys.read([b"\0"], Position(newest.epoch, first))
         self._has_begun = True
 
     async def more(self, wait_s: float | None) -> list[Event]:
@@ -116,41 +118,33 @@ class AsyncForeignSource:
             return events
         if self._feed is None:
             self._feed = await self._follow(self._after)
-        changes = await self._feed.more(wait_s)
-        if not changes and self._is_open and await self._is_behind(self._after):
-            changes = await self._feed.more(None)
-        return self._events_of(changes, self._after) if changes else []
+        feed = self._feed
+        try:
+            return self._events_of(await feed.more(wait_s), self._after)
+        finally:
+            if feed.examined is not None and feed.examined.sequence > self._after.sequence:
+                self._after = FeedPosition(*feed.examined)
 
     async def _follow(self, after: FeedPosition) -> Feed:
         """Open the engine's feed after a position. Raises LogGone."""
         await self._check_known(after)
-        return await self._keys.engine.watch(self._within, _last_complete(after))
+        return await self._keys.engine.watch(
+            self._within, _last_complete(after), Position(*after[:2])
+        )
 
-    async def _check_known(self, after: FeedPosition) -> int:
-        """Return the newest sequence. Raises LogGone: `after` is later, or of another store."""
-        newest = await self._keys.position()
-        if after.epoch != newest.epoch or after.sequence > newest.sequence:
-            raise LogGone(f"{after} is not here, the newest position is {newest}")
-        return newest.sequence
-
-    async def _is_behind(self, after: FeedPosition) -> bool:
-        """Return whether the store has changes that the feed has not delivered yet."""
-        try:
-            since = max(_last_complete(after), self._equal_at)
-            newest = await self._keys.engine.unchanged(self._within, since)
-        except LogGone:
-            return False  # quiet for so long that the revision is compacted: the feed is current
-        self._equal_at = self._equal_at if newest is None else newest.sequence
-        return newest is None
+    async def _check_known(self, after: FeedPosition) -> None:
+        """Raise LogGone unless `after` is part of this store's history."""
+        if not await self._keys.engine.has(Position(*after[:2])):
+            raise LogGone(f"{after} is not here: it was lost in a failover, or is another store's")
 
     def _events_of(self, changes: list[Change], after: FeedPosition) -> list[Event]:
         """Convert complete commits to events, skipping the changes up to `after`."""
         events = []
         bare, number, last = len(self._keys.prefix), 0, len(changes) - 1
-        for at, (key, value, sequence) in enumerate(changes):
+        for at, (key, value, (epoch, sequence)) in enumerate(changes):
             number += 1
-            is_last = at == last or changes[at + 1].sequence != sequence
-            position = FeedPosition(after.epoch, sequence, 0 if is_last else number)
+            is_last = at == last or changes[at + 1].at.sequence != sequence
+            position = FeedPosition(epoch, sequence, 0 if is_last else number)
             if sequence > after.sequence or number > after.part:
                 kind = "delete" if value is None else "put"
                 events.append(Event(kind, key[bare:], value, 0, str(position)))

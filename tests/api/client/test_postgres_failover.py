@@ -1,0 +1,241 @@
+"""On a replicated PostgreSQL, nothing is shown before it is durable, and every loss is reported."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+import pytest
+
+import marram
+from tests.api.client.postgres_server import postgres
+from tests.api.client.test_postgres import eventually
+from tests.server.serving import DEADLINE_S
+
+pytestmark = pytest.mark.slow
+
+SETTINGS = "fsync=off", "shared_buffers=16MB"
+AWAY = marram.ConnectionLost, marram.OutcomeUnknown
+WAITING = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+
+
+@contextmanager
+def replicated(*, is_synchronous):
+    """A primary with the store `app`, its standby, and the URL of both."""
+    with postgres(*SETTINGS) as primary:
+        marram.connect(primary.url("app")).close()
+        with postgres(*SETTINGS, primary=primary) as standby, primary.session() as sql:
+            if is_synchronous:
+                sql.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
+                sql.execute("SELECT pg_reload_conf()")
+            state = "sync" if is_synchronous else "async"
+            query = f"SELECT FROM pg_stat_replication WHERE sync_state = '{state}'"
+            eventually(lambda: sql.execute(query).rowcount)
+            yield primary, standby, primary.url_with(standby, "app")
+
+
+def connect(url):
+    return marram.connect(url, timeout=DEADLINE_S)
+
+
+def test_no_answer_shows_a_commit_that_the_synchronous_standby_lacks():
+    with (
+        ThreadPoolExecutor(12) as threads,
+        replicated(is_synchronous=True) as (primary, standby, url),
+        primary.session() as sql,
+        ExitStack() as stack,
+    ):
+        db, *others = (stack.enter_context(connect(url)) for _ in range(12))
+        db.put_many({b"deleted": b"old", b"untouched": b"old"})
+        before, feed, idle = db.snapshot(), db.watch(), db.watch(b"quiet", timeout=0)
+        standby.kill()
+        calls = [
+            lambda it: it.commit_if({}, {b"deleted": None, b"new": b"new"}).committed,
+            lambda it: it.get(b"new") == b"new",
+            lambda it: it.get(b"deleted") is None,
+            lambda it: it.get_many([b"new"]) == [b"new"],
+            lambda it: len(list(it.scan())) == 2,
+            lambda it: next(it.scan(limit=1))[0] == b"new",
+            lambda it: it.count(b"new") == 1,
+            lambda it: it.position > before.position,
+            lambda it: not it.delete(b"deleted"),
+            lambda it: not it.compare_and_set(b"new", None, b"mine"),
+            lambda _: next(feed).key == b"deleted",
+        ]
+        futures = []
+        for call, handle in zip(calls, others, strict=True):
+            futures.append(threads.submit(call, handle))
+            eventually(lambda: futures[-1].done() or sql.execute(WAITING).rowcount == len(futures))
+            assert not futures[-1].done(), f"call {len(futures)} has answered"
+
+        connect(url).close()
+        assert (db.get(b"untouched"), list(idle)) == (b"old", [])
+        assert dict(before.scan()) == {b"deleted": b"old", b"untouched": b"old"}
+        standby.start()
+        assert [future.result(DEADLINE_S) for future in futures] == [True] * len(calls)
+
+
+def test_writers_of_different_handles_wait_for_the_standby_together():
+    with (
+        ThreadPoolExecutor(4) as threads,
+        replicated(is_synchronous=True) as (primary, standby, url),
+        primary.session() as sql,
+        ExitStack() as stack,
+    ):
+        handles = [stack.enter_context(connect(url)) for _ in range(4)]
+        stack.enter_context(primary.session()).execute(
+            "SELECT pg_advisory_lock_shared('app.marram_head'::regclass::int, 2)"  # an idle watch
+        )
+        standby.kill()
+        futures = [threads.submit(db.put, b"%d" % n, b"") for n, db in enumerate(handles)]
+        eventually(lambda: sql.execute(WAITING).rowcount == 4)
+        standby.start()
+        assert [future.result(DEADLINE_S) for future in futures] == [None] * 4
+
+
+class Load:
+    """Writers, and workers on a queue, which note what was acknowledged."""
+
+    def __init__(self, url):
+        self.url, self.stop = url, threading.Event()
+        self.written, self.added, self.done = [], [], []
+
+    def write(self, name):
+        with connect(self.url) as db:
+            jobs = db.queue("jobs", str)
+            for number in itertools.takewhile(lambda _: not self.stop.is_set(), itertools.count()):
+                key = f"key/{name}/{number}"
+                with suppress(*AWAY):
+                    db.put(key.encode(), b"v")
+                    self.written.append(key.encode())
+                    jobs.put(key)
+                    self.added.append(key)
+
+    def work(self, is_last):
+        with connect(self.url) as db:
+            jobs = db.queue("jobs", str, lease=1, attempts=1000)
+            while not self.stop.is_set() or (is_last and any(jobs.counts())):
+                with suppress(*AWAY, marram.JobLost):
+                    if job := jobs.take(timeout=0.1):
+                        with job:
+                            self.done.append(job.value)
+
+    def goes_on(self):
+        goals = [(notes, len(notes) + 30) for notes in (self.written, self.added, self.done)]
+        eventually(lambda: all(len(notes) >= goal for notes, goal in goals))
+
+
+def test_a_synchronous_failover_loses_no_write_no_job_and_no_event():
+    with replicated(is_synchronous=True) as (primary, standby, url), connect(url) as db:
+        load, begin, events = Load(url), db.position, []
+        feed = db.watch(b"key/")
+
+        def follow():
+            events.extend(itertools.takewhile(lambda event: event.key != b"key/end", feed))
+
+        with ThreadPoolExecutor(6) as threads:
+            follower = threads.submit(follow)
+            try:
+                busy = [threads.submit(load.write, name) for name in "abc"]
+                busy += [threads.submit(load.work, False) for _ in range(2)]
+                load.goes_on()
+                primary.kill()
+                standby.promote()
+                load.goes_on()
+                load.stop.set()
+                assert [future.result(DEADLINE_S) for future in busy] == [None] * 5
+                load.work(is_last=True)
+                stored = [key for key, _ in db.scan(b"key/")]
+                db.put(b"key/end", b"")
+                follower.result(DEADLINE_S)
+            finally:
+                load.stop.set()
+                feed.close()
+
+        assert set(load.written) <= set(stored)
+        assert set(load.added) <= set(load.done)
+        assert sorted(event.key for event in events) == stored
+        assert db.position.epoch > begin.epoch
+        assert list(db.watch(b"key/", after=begin, timeout=0))[:-1] == events
+
+
+def test_an_asynchronous_failover_reports_every_loss_and_keeps_what_survived(monkeypatch):
+    with replicated(is_synchronous=False) as (primary, standby, url), connect(url) as db:
+        db.put(b"balance", b"50")
+        kept, kept_snapshot, kept_transaction = db.position, db.snapshot(), db.transaction()
+        kept_transaction.put(b"copy", kept_transaction.get(b"other") or b"none")
+        with connect(f"{standby.url('app')}&target_session_attrs=any") as replica:
+            eventually(lambda: replica.position == kept)
+        standby.kill()
+        db.put(b"lost", b"")
+        db.put(b"balance", b"100")
+        lost, snapshot, transaction = db.position, db.snapshot(), db.transaction()
+        transaction.put(b"balance", b"%d" % (int(transaction.get(b"balance")) - 10))
+        feed, restarting, copy = db.watch(timeout=0), db.watch(snapshot=True, timeout=0), {}
+        assert list(feed) == []
+        for event in restarting:
+            event.apply(copy)
+        engine, commit = db._foreign_engine, db._foreign_engine.commit
+
+        async def fail_over_first(changes):
+            """Between the read and the commit of increment(), the same sequences are used again."""
+            monkeypatch.undo()
+            primary.kill()
+            standby.start()
+            standby.promote()
+            with connect(url) as other:
+                with pytest.raises(marram.LogGone):  # also before the next epoch has begun
+                    snapshot.get(b"balance")
+                other.put(b"new", b"")
+                other.put(b"balance", b"5")
+                assert other.position.sequence == lost.sequence
+            return await commit(changes)
+
+        monkeypatch.setattr(engine, "commit", fail_over_first)
+        assert db.increment(b"balance", 0) == 5
+
+        for call, error in [
+            (lambda: snapshot.get(b"balance"), marram.LogGone),
+            (lambda: list(snapshot.scan()), marram.LogGone),
+            (lambda: next(feed), marram.LogGone),
+            (lambda: db.watch(after=lost), marram.LogGone),
+            (lambda: db.get(b"new", at_least=lost), marram.Behind),
+            (transaction.commit, marram.Conflict),
+        ]:
+            with pytest.raises(error):
+                call()
+        for event in restarting:
+            event.apply(copy)
+        assert copy == dict(db.scan()) == {b"balance": b"5", b"new": b""}
+
+        assert dict(kept_snapshot.scan()) == {b"balance": b"50"}
+        assert db.get(b"balance", at_least=kept) == b"5"
+        kept_transaction.commit()
+        later = [event.key for event in db.watch(after=kept, timeout=0)]
+        assert later == [b"new", b"balance", b"balance", b"copy"]
+
+
+def test_a_watch_on_a_standby_does_not_keep_opening_connections():
+    with replicated(is_synchronous=False) as (_, standby, url), connect(url) as db:
+        with connect(f"{standby.url('app')}&target_session_attrs=any") as replica:
+            pool, opened = replica._foreign_engine._pool, []
+            pool.connect = lambda connect=pool.connect: opened.append(1) or connect()
+            feed = replica.watch(timeout=DEADLINE_S)
+            for number in range(5):
+                assert list(replica.watch(b"quiet", timeout=0.1)) == []
+                db.put(b"%d" % number, b"")
+                assert next(feed).key == b"%d" % number
+        assert len(opened) == 1
+
+
+def test_sync_makes_writes_durable_where_commits_do_not_wait():
+    with postgres(*SETTINGS, "synchronous_commit=off", "wal_writer_delay=10s") as server:
+        with connect(server.url("app")) as db:
+            db.put(b"k", b"v")
+            db.sync()
+            server.kill()
+        server.start()
+        with connect(server.url("app")) as db:
+            assert db.get(b"k") == b"v"

@@ -1,0 +1,286 @@
+"""On PostgreSQL, long values, stopped clients, few rights and old layouts hurt no other call."""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+
+import marram
+from marram.api.client.foreign import postgres_sql
+from marram.api.client.foreign.postgres_connection import Connection
+from tests.api.client.postgres_server import new_schema, postgres, shared
+from tests.api.client.test_postgres import db, eventually, schema, sql, url  # noqa: F401
+from tests.ports import free_port
+from tests.server.serving import DEADLINE_S
+
+# ruff: noqa: F811 - the fixtures are imported
+MIB = 1 << 20
+PAGE_VALUES = postgres_sql.PAGE_BYTES // MIB
+
+
+@pytest.fixture
+def role(sql, schema):
+    """The URL of a role that has the grants which the manual lists for a writer."""
+    sql.execute(f"""CREATE ROLE {schema} LOGIN PASSWORD 'secret';
+        GRANT USAGE ON SCHEMA {schema} TO {schema};
+        GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {schema}""")
+    return shared().url(schema, f"{schema}:secret")
+
+
+# -- the lock --------------------------------------------------------------------------------------
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size_bytes", [20_000, 4 * MIB])
+def test_a_client_that_stops_in_the_middle_of_a_commit_holds_no_lock(size_bytes):
+    port, value, stopped, go_on = (
+        free_port(),
+        b"v" * size_bytes,
+        threading.Event(),
+        threading.Event(),
+    )
+
+    def forward(source, target):
+        with suppress(OSError):
+            while data := source.recv(4096):
+                target.sendall(data)
+                if data.endswith(value[:2000]) and not stopped.is_set():
+                    stopped.set()
+                    go_on.wait(DEADLINE_S)
+            target.shutdown(socket.SHUT_RDWR)
+
+    with (
+        ThreadPoolExecutor(4) as threads,
+        postgres("fsync=off", port=port) as server,
+        server.session() as session,
+        socket.create_server(("127.0.0.1", 0)) as relay,
+        marram.connect(server.url("app"), timeout=2) as other,
+    ):
+
+        def put():
+            relayed = f"postgresql://marram@127.0.0.1:{relay.getsockname()[1]}/postgres?schema=app"
+            with marram.connect(f"{relayed}&sslmode=disable", timeout=DEADLINE_S) as slow:
+                slow.put(b"long", value)
+
+        written = threads.submit(put)
+        with relay.accept()[0] as near, socket.create_connection(("127.0.0.1", port)) as far:
+            threads.submit(forward, near, far), threads.submit(forward, far, near)
+            assert stopped.wait(DEADLINE_S)
+            reading = (
+                "SELECT FROM pg_stat_activity WHERE xact_start IS NOT NULL AND wait_event = %s"
+            )
+            eventually(lambda: session.execute(reading, ["ClientRead"]).rowcount)
+            other.put(b"short", b"")
+            go_on.set()
+            written.result(DEADLINE_S)
+        assert other.get(b"long") == value
+
+
+@pytest.mark.parametrize("mode", ["direct", "transaction"])
+def test_what_follows_the_lock_fits_one_send_and_gets_a_short_reply(mode, monkeypatch):
+    send, sizes = Connection._send, []
+
+    async def measured(connection, statements, *given, **named):
+        results = await send(connection, statements, *given, **named)
+        if named:  # a commit
+            texts = [b"" if connection.has_session else connection._text(t) for t, _ in statements]
+            values = [value for _, parameters in statements for value in parameters]
+            replies = [
+                r.get_value(0, n) or b"" for r in results for n in range(r.nfields * r.ntuples)
+            ]
+            sent = 45 * len(statements) + 6 * len(values) + sum(map(len, texts + values))
+            sizes.extend([sent, sum(map(len, replies))])
+        return results
+
+    def work(number):
+        value = os.urandom(number**3)
+        keys = [b"%d/%d" % (number, each) for each in range(postgres_sql.FEW_PUTS)]
+        with handle.transaction() as t:
+            for key in keys[: postgres_sql.FEW_CHECKS]:
+                t.get(key)
+            for key in keys:
+                t.put(key, value)
+        jobs = handle.queue(str(number), bytes)
+        for _ in range(2):
+            jobs.put(value)
+            with jobs.take() as job:
+                assert job.value == value
+        assert handle.get_many(keys) == [value] * len(keys)
+
+    monkeypatch.setattr(Connection, "_send", measured)
+    name = new_schema()
+    with shared().pooler("transaction") as pooled, ThreadPoolExecutor(24) as threads:
+        where = shared().url(name) if mode == "direct" else f"{pooled}?schema={name}"
+        with marram.connect(where, timeout=DEADLINE_S) as handle:
+            list(threads.map(work, range(30)))
+    assert max(sizes[::2]) < 8192
+    assert max(sizes[1::2]) < 65536
+
+
+# -- bytes -----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_page_of_long_values_is_bounded_in_bytes(db, reverse):
+    pairs = [(b"%02d" % number, bytes([number]) * MIB) for number in range(3 * PAGE_VALUES)]
+    db.put_many(pairs)
+    ordered = pairs[::-1] if reverse else pairs
+    with db.snapshot() as snapshot:
+        for limit in None, 100:
+            chunks = list(db.scan_chunks(reverse=reverse, limit=limit))
+            assert chunks == [
+                ordered[at:][:PAGE_VALUES] for at in range(0, len(pairs), PAGE_VALUES)
+            ]
+        db.put_many({key: b"new" for key, _ in pairs[::3]})
+        chunks = list(snapshot.scan_chunks(reverse=reverse))
+    assert [pair for chunk in chunks for pair in chunk] == ordered
+    assert max(map(len, chunks)) <= 2 * PAGE_VALUES
+
+
+def test_a_feed_reads_whole_commits_up_to_a_size(db):
+    feed = db.watch(timeout=0)
+    for number in range(2 * PAGE_VALUES):
+        db.put_many({b"%d/a" % number: bytes(MIB), b"%d/b" % number: b""})
+    assert [len(feed.source.more(0)) for _ in range(3)] == [2 * PAGE_VALUES, 2 * PAGE_VALUES, 0]
+
+
+def test_a_step_of_upkeep_is_bounded_in_bytes(db, sql):
+    db.put_many({b"%d" % number: bytes(MIB) for number in range(3 * PAGE_VALUES)}, ttl=3600)
+    sql.execute("UPDATE marram_keys SET deadline_ms = 1")
+    db._foreign_engine._upkeep_at_ns = 0
+    left = []
+    for _ in range(3):
+        db.put(b"k", b"")
+        left.append(sql.execute("SELECT FROM marram_keys WHERE deadline_ms > 0").rowcount)
+    assert left == [2 * PAGE_VALUES, PAGE_VALUES, 0]
+
+
+# -- upkeep, clocks and rights ---------------------------------------------------------------------
+
+
+def test_history_and_marks_from_a_clock_that_was_far_ahead_are_trimmed(role, sql):
+    with marram.connect(role) as writer:
+        for _ in range(3):
+            writer.put(b"k", b"")
+        sql.execute("UPDATE marram_history SET made_ms = made_ms + 365 * 86400000::bigint")
+        writer._foreign_engine._upkeep_at_ns = 0
+        writer.put(b"k", b"")
+    for table in "marram_history", "marram_marks":
+        assert sql.execute(f"SELECT sequence FROM {table} ORDER BY 1").fetchall() == [(4,), (5,)]
+
+
+def test_a_writer_that_may_not_trim_the_history_says_so_once(role, sql, schema, caplog):
+    sql.execute(f"REVOKE DELETE ON marram_history FROM {schema}")
+    with marram.connect(role) as writer:
+        writer.put(b"k", b"")
+        sql.execute("UPDATE marram_head SET history_s = 0")
+        writer._foreign_engine._upkeep_at_ns = 0
+        for _ in range(3):
+            writer.put(b"k", b"")
+    (record,) = caplog.records
+    assert "not being removed" in record.message
+    assert "permission denied for table marram_history" in record.message
+
+
+def test_a_write_whose_mark_fails_is_in_doubt_and_readers_still_see_it(role, db, sql, schema):
+    feed = db.watch(timeout=0)
+    with marram.connect(role) as writer:
+        sql.execute(f"REVOKE INSERT ON marram_marks FROM {schema}")
+        with pytest.raises(marram.OutcomeUnknown, match="permission denied"):
+            writer.put(b"k", b"v")
+    assert (db.get(b"k"), [event.key for event in feed]) == (b"v", [b"k"])
+
+
+def test_a_role_whose_transactions_are_read_only_can_read(role, db, sql, schema):
+    db.put(b"k", b"v")
+    sql.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")
+    sql.execute("DELETE FROM marram_marks")  # so a reader has to wait for the disk by itself
+    with marram.connect(role) as reader:
+        assert reader.get(b"k") == b"v"
+        with pytest.raises(marram.ReadOnly):
+            reader.put(b"k", b"")
+
+
+def test_a_role_without_usage_is_told_so(role, sql, schema):
+    sql.execute(f"REVOKE USAGE ON SCHEMA {schema} FROM {schema}")
+    with pytest.raises(marram.ServerError, match="permission denied for schema"):
+        marram.connect(role)
+
+
+def test_threads_share_the_few_connections_that_a_role_may_have(role, sql, schema):
+    sql.execute(f"ALTER ROLE {schema} CONNECTION LIMIT 2")
+    with marram.connect(role, timeout=DEADLINE_S) as handle, ThreadPoolExecutor(12) as threads:
+        handle.put(b"k", b"v")
+        assert list(threads.map(handle.get, [b"k"] * 300)) == [b"v"] * 300
+
+
+def test_a_quiet_watch_resumes_after_the_history_of_its_last_event_is_gone(db, sql):
+    with db.watch(b"quiet", timeout=0) as feed:
+        for _ in range(5):
+            db.put(b"busy", b"")
+        assert list(feed) == []
+        sql.execute(
+            "UPDATE marram_head SET oldest = 6; DELETE FROM marram_history WHERE sequence < 6"
+        )
+        feed.source._source._close_feed()  # as after a lost connection
+        db.put(b"quiet", b"")
+        assert next(feed).key == b"quiet"
+
+
+def test_a_store_that_was_dropped_and_made_again_refuses_the_old_positions(db, url, sql, schema):
+    db.put(b"k", b"old")
+    snapshot, feed = db.snapshot(), db.watch(timeout=0)
+    assert list(feed) == []
+    sql.execute(f"DROP SCHEMA {schema} CASCADE")
+    with marram.connect(url) as new:
+        new.put_many({b"k": b"new"})
+        new.put(b"later", b"")
+    for call in (lambda: snapshot.get(b"k")), (lambda: next(feed)):
+        with pytest.raises(marram.LogGone):
+            call()
+
+
+# -- the layout of 0.3 -----------------------------------------------------------------------------
+
+
+@pytest.fixture
+def layout_1(url, monkeypatch):
+    """Comes before the other fixtures, and creates the store as 0.3 did."""
+    with monkeypatch.context() as patch:
+        patch.setattr(postgres_sql, "MIGRATIONS", postgres_sql.MIGRATIONS[:1])
+        marram.connect(url).close()
+
+
+@pytest.mark.usefixtures("layout_1")
+def test_layout_1_stays_until_a_url_asks_for_the_upgrade(url, role, sql):
+    with marram.connect(role) as writer:
+        begin = writer.position
+        writer.put(b"k", bytes(10_000))
+        writer.queue("jobs").put("first")
+        assert writer.increment(b"n") == 1
+        events = list(writer.watch(after=begin, timeout=0))
+        assert writer.stats()["layout"] == 1
+    with pytest.raises(marram.ServerError, match="permission denied"):
+        marram.connect(f"{role}&upgrade=on")
+
+    for _ in range(2):
+        marram.connect(f"{url}&upgrade=on").close()
+
+    with marram.connect(role) as writer:  # its grants hold for the new tables, too
+        assert writer.stats()["layout"] == 2
+        assert list(writer.watch(after=begin, timeout=0)) == events
+        assert (writer.increment(b"n"), writer.queue("jobs").take().value) == (2, "first")
+        assert writer.position.epoch == begin.epoch
+
+
+def test_a_server_without_timelines_gets_layout_1_and_no_upgrade(url, monkeypatch):
+    monkeypatch.setattr(postgres_sql, "TIMELINE", "SELECT no_such_function()")
+    with marram.connect(url) as handle:
+        assert (handle.increment(b"n"), handle.stats()["layout"]) == (1, 1)
+    with pytest.raises(marram.Unsupported, match="can't be upgraded"):
+        marram.connect(f"{url}&upgrade=on")
