@@ -31,7 +31,7 @@ async def fake(script: Script) -> AsyncIterator[str]:
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            await reader.readuntil(b"SLOTS\r\n")
+            await reader.readuntil(b"POSITION\r\n")
             writer.write(GREETING)
             await reader.readuntil(b"PING\r\n")
             writer.write(b"+PONG\r\n")
@@ -111,7 +111,7 @@ def test_a_read_whose_connection_breaks_is_sent_again_once():
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal seen
         seen += 1
-        await reader.readuntil(b"SLOTS\r\n")
+        await reader.readuntil(b"POSITION\r\n")
         writer.write(GREETING)
         if seen == 1:
             await reader.readuntil(b"PING\r\n")

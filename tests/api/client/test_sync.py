@@ -34,8 +34,8 @@ from marram.server.node.snapshots import Snapshots
 from tests.api.client.faces import url_of
 from tests.server.serving import DEADLINE_S, Running, config_for, serving
 
-GREETING = b"%1\r\n+server\r\n+x\r\n+OK\r\n+OK\r\n" + b"-ERR no cluster\r\n" * 2
-"""Answers to the four commands that a client begins with."""
+GREETING = b"%1\r\n+server\r\n+x\r\n+OK\r\n+OK\r\n" + b"-ERR no cluster\r\n" * 2 + b"+1-1\r\n"
+"""Answers to the commands that a client begins with."""
 
 
 @pytest.fixture
@@ -81,10 +81,8 @@ class Fake:
 
 
 def greet(connection: socket.socket) -> None:
-    """Take the greeting; it ends with CLUSTER SLOTS."""
-    heard = b""
-    while not heard.endswith(b"SLOTS\r\n"):
-        heard += connection.recv(4096)
+    """Take the greeting; it ends with POSITION."""
+    hear(connection, b"POSITION\r\n")
     connection.sendall(GREETING)
 
 
