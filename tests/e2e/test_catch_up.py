@@ -13,7 +13,7 @@ import pytest
 
 from tests.depth import deep
 from tests.e2e.cluster import Cluster, mark, until
-from tests.e2e.disks import small_disk
+from tests.e2e.disks import mount, small_disk
 from tests.e2e.process import Replies, ServerProcess, command
 
 __all__ = ["small_disk"]
@@ -96,7 +96,8 @@ def test_a_replica_whose_disk_is_full_serves_what_it_has_and_goes_on_when_there_
     small_disk: Path, tmp_path: Path
 ) -> None:
     ballast = small_disk / "ballast"
-    ballast.write_bytes(b"x" * 300_000)
+    mount("-o", "remount,size=2m", str(small_disk))  # for all the data, and the reserve for it
+    ballast.write_bytes(b"x" * 1_750_000)
     with Cluster(tmp_path) as cluster:
         primary = cluster.start("a")
         (small_disk / "data").mkdir()
