@@ -714,7 +714,8 @@ def main():
             facts = {
                 "fds": descriptors() if sys.platform == "linux" else [],
                 "nice": os.nice(0), "sid": os.getsid(0), "pid": os.getpid(),
-                "marram": marram.__file__, "isolated": sys.flags.isolated,
+                "marram": marram.__file__,
+                "isolated": [sys.flags.safe_path, sys.flags.no_site, os.getenv("PYTHONPATH")],
             }
             data = json.dumps(facts).encode()
             channel.send(len(data).to_bytes(4, "little") + data)
@@ -818,7 +819,8 @@ def test_a_child_is_nice_isolated_and_out_of_the_terminals_reach(helper: Child) 
     facts = facts_of(helper)
     assert facts["pid"] == facts["sid"] == helper.pid
     assert facts["nice"] == min(os.nice(0) + 5, 19)
-    assert facts["isolated"] == 1
+    assert facts["isolated"][:2] == [True, 1]
+    assert facts["isolated"][2] is None or sys.platform == "darwin"  # whose simulation sets it
 
 
 def test_a_child_runs_the_same_marram(

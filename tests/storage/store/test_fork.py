@@ -144,7 +144,7 @@ snapshot = db.snapshot()
 hold(db.store, db, snapshot)
 
 def reads():
-    assert (db[b"a"], db[b"long"], len(list(db.scan()))) == (b"1", bytes(100_000), 2)
+    assert (db[b"a"], db[b"long"], len(db), len(list(db.scan()))) == (b"1", bytes(100_000), 2, 2)
     assert snapshot.get(b"a") == b"1" and db.stats()["read_only"] and db.verify().ok
     with pickle.loads(pickle.dumps(db)) as copy:
         assert copy[b"a"] == b"1" and copy.stats()["read_only"]

@@ -31,6 +31,7 @@ from marram.api.client.tls import connected, reason
 from marram.api.client.url import DEFAULT_PORT, Target
 from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError, Unsupported
 from marram.foundation.env import posix_env
+from marram.foundation.env.green import is_patched
 from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
 from marram.foundation.native.sockets import receive
 from marram.foundation.native.sockets import send as send_pieces
@@ -167,7 +168,8 @@ class Connection:
         self._socket = _connected(target, timeout_s)
         self._timeout_s = self._socket.gettimeout()  # the socket's
         # HOT: an owner's socket has no TLS, so its descriptor can be used directly; else -1.
-        self._fd = -1 if target.connector is None else self._socket.fileno()
+        # Not under eventlet, whose os.write() tries again for ever once the owner has exited.
+        self._fd = -1 if target.connector is None or is_patched() else self._socket.fileno()
         self._poll = new_poll()
         self._poll.register(self._socket.fileno(), READABLE)
         self._parser = ReplyParser()

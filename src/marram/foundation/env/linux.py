@@ -55,7 +55,7 @@ def lock_holder(fd: int) -> int:
     status = os.fstat(fd)
     device = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}"
     found = 0
-    with suppress(OSError), open("/proc/locks", encoding="ascii") as locks:
+    with suppress(OSError), open("/proc/locks", encoding="utf-8") as locks:
         # 1: FLOCK  ADVISORY  WRITE 7952 fe:00:2146449 0 EOF
         for line in locks:
             *_, pid, place, _, _ = line.split()
@@ -70,7 +70,7 @@ def lock_holder(fd: int) -> int:
 def is_stopped(pid: int) -> bool:
     """Whether a process is stopped: by SIGSTOP, Ctrl-Z or a debugger."""
     try:
-        with open(f"/proc/{pid}/stat", encoding="ascii", errors="replace") as file:
+        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
             return file.read().rpartition(") ")[2][:1] in ("T", "t")
     except OSError:
         return False

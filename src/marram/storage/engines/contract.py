@@ -158,6 +158,8 @@ class Absent:
         self._error = error
 
     def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("__"):  # no use of it: eventlet, for one, inspects every object
+            raise AttributeError(name)
         raise type(self._error)(str(self._error))  # a new one, or its traceback would grow
 
 

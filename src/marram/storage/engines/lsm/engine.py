@@ -66,6 +66,7 @@ from marram.foundation.coding.entry import (
 from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, edited, live_in
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.foundation.env.forks import freed_lock
 from marram.foundation.options import Options
 from marram.storage.engines.contract import (
     SMALLEST_LIMIT_BYTES,
@@ -160,7 +161,7 @@ class LsmEngine(EngineBase):
         self._backlog_bytes: Callable[[], int] = int
         self._kept_since_ms = NEVER_MS
         self.compactor: Compactor | None = None
-        self.counting: threading.Lock = threading.Lock()
+        self.counting: threading.Lock = freed_lock()
         self._pinned: list[tuple[int, Pins]] = []  # (last batch, pins) of frozen memtables
         self._prepared: dict[tuple[int, bytes], Stored | None] = {}
         self.hashes: dict[int, Hashes] = {}  # those with field deadlines, by physical keyspace
