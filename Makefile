@@ -10,7 +10,7 @@ PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/py
 	 install --quiet --disable-pip-version-check --no-compile
 
 .PHONY: serve test test-slow test-adapters test-benchmarks test-bucket test-upgrade test-wear \
-	test-interpreted test-macos lint install build check-c bench peers wheels pages docs clean
+	test-hosts test-interpreted test-macos lint install build check-c bench peers wheels pages docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -33,7 +33,7 @@ $(VENV)/.has-%: pyproject.toml | $(VENV)/.made
 	@touch $@
 
 # Two pips at once in one environment would be in each other's way.
-$(VENV)/.has-dev: | $(VENV)/.has-test
+$(VENV)/.has-dev $(VENV)/.has-test-hosts: | $(VENV)/.has-test
 $(VENV)/.has-test: | $(VENV)/.compiles
 
 $(VENV)/.compiles: | $(VENV)/.made
@@ -60,8 +60,8 @@ serve: $(VENV)/.has-server,scripts
 
 # Tests start hundreds of processes, which must not compile Python's modules anew each time, also if
 # the environment forbids Python to keep them.
-test test-slow test-benchmarks test-bucket test-interpreted test-macos test-upgrade test-wear: export PYTHONDONTWRITEBYTECODE =
-test test-slow test-benchmarks test-bucket test-interpreted test-macos test-upgrade test-wear: export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
+test test-slow test-benchmarks test-bucket test-hosts test-interpreted test-macos test-upgrade test-wear: export PYTHONDONTWRITEBYTECODE =
+test test-slow test-benchmarks test-bucket test-hosts test-interpreted test-macos test-upgrade test-wear: export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
 
 # One test more runs at a time than there are processors, for tests wait for disks and processes.
 SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
@@ -71,7 +71,7 @@ test: MARKS := not slow
 test-slow: MARKS := slow
 test test-slow:
 	@$(MAKE) --no-print-directory --jobs=2 install
-	$(BIN)/python -m pytest $(SPREAD) $(patsubst %,--ignore=tests/%,adapters benchmarks bucket upgrade wear) \
+	$(BIN)/python -m pytest $(SPREAD) $(patsubst %,--ignore=tests/%,adapters benchmarks bucket hosts upgrade wear) \
 	    $(or $(ARGS),-m '$(MARKS)')
 
 # What other projects ask of what plugs into them, asked of marram.adapters. These projects and their
@@ -87,6 +87,10 @@ $(ADAPTERS)/.made: pyproject.toml
 
 test-adapters: $(ADAPTERS)/.made
 	MARRAM_PURE=1 $(ADAPTERS)/bin/python -m pytest -c tests/adapters/pytest.ini -n 2 --dist loadfile $(or $(ARGS),tests/adapters)
+
+# One application under uWSGI, gunicorn, uvicorn, Celery and multiprocessing; gevent and eventlet.
+test-hosts: install $(VENV)/.has-test-hosts
+	$(BIN)/python -m pytest -n 2 $(or $(ARGS),tests/hosts)
 
 # Upgrades from the last release under load, and back: in some minutes. UPGRADE_FROM: a commit, or a checkout.
 test-upgrade: install

@@ -1,4 +1,4 @@
-"""For every test: how hypothesis runs, and no compiled leaf that is older than its source."""
+"""For every test: how hypothesis runs, no outdated compiled module, no import on a thread."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from marram import compiled
+from tests.audited import sitecustomize as audit
 from tests.depth import DEPTH, deep
 
 # A busy machine is no failure: neither a slow example nor slow data counts as one.
@@ -35,6 +36,25 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
     if compiled.state() == "compiled" and (changed := compiled.outdated()):
         pytest.exit(f"changed and not compiled again: {', '.join(changed)}: make build", 3)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def thread_imports(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The file in which this process, and those that it starts, record imports on threads."""
+    records = tmp_path_factory.mktemp("audit") / "imports"
+    os.environ[audit.RECORDS] = str(records)
+    paths = os.environ.get("PYTHONPATH"), os.path.dirname(audit.__file__)
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+    return records
+
+
+@pytest.fixture(autouse=True)
+def _no_thread_imports(thread_imports: Path) -> Iterator[None]:
+    yield
+    if os.access(thread_imports, os.F_OK):
+        places = dict.fromkeys(thread_imports.read_text().splitlines())
+        thread_imports.unlink()
+        pytest.fail("\n".join(["a thread of marram's has imported a module:", *places]))
 
 
 def _import_share(config: pytest.Config) -> None:
