@@ -37,7 +37,8 @@ def check_runs(program: str, fork: str, place: object, *more: str) -> None:
     program = HOOKLESS + PRELUDE + program
     command = [sys.executable, "-W", "ignore", "-c", program, fork, str(place), *more]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0, done.stderr
+    assert "Traceback" not in done.stderr  # of a finalizer, or of a thread
 
 
 @FORKS

@@ -20,6 +20,7 @@ from typing import Final, Generic, TypeVar
 
 from marram.errors import Error, LogGone, Moved, StoreFull
 from marram.foundation.coding.event import Event, FeedPosition, Scope
+from marram.foundation.env.forks import notice_fork
 from marram.storage.store.feed import Feed
 from marram.storage.store.store import Store
 from marram.storage.store.wait_queue import CommitListener, ThreadListener
@@ -45,6 +46,7 @@ class LocalFeed(Generic[B]):
         """copies: start with a copy of all keys if `after` is None or no longer in the log."""
         if store.has_moved:
             raise Moved
+        notice_fork()  # the feed takes the history's lock before the store's
         self._store = store
         self._is_open = True
         self._checked_ns = _NEVER_NS
