@@ -175,3 +175,11 @@ def test_commands_that_wait_do_so_one_after_the_other(running: Running, web: Web
             client.ask(b"RPUSH", b"a", value)
     waiting.join(DEADLINE_S)
     assert found == [{"replies": [["a", "1"], ["a", "2"]]}]
+
+
+def test_checked_commands_do_not_run_if_their_transaction_is_refused(web: Web) -> None:
+    body = {"command": ["SET", "k", "v"], "checks": [{"command": ["GET", "k"], "reply": None}]}
+    run(web, "ACL", "SETUSER", "default", "-multi")
+    answer = web.ask("POST", "/v1/command", body)
+    run(web, "ACL", "SETUSER", "default", "+@all")
+    assert answer.status == 403 and run(web, "GET", "k").body == {"reply": None}

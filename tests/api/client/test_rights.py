@@ -66,3 +66,24 @@ def test_each_documented_row_of_rules_is_enough(tmp_path: Path) -> None:
             assert purpose.startswith(start)
             with marram.connect(url_of_user(running, first, rules)) as db:
                 call(db)
+
+
+@pytest.mark.parametrize("lacking", ["acks", "multi"])
+def test_a_write_behind_a_refused_command_is_not_reported_as_refused(
+    tmp_path: Path, lacking: str
+) -> None:
+    def write(db: marram.RemoteDB) -> None:
+        if lacking == "acks":
+            db.put(b"k", b"1", acks=1)
+        else:
+            db.hash(b"k").setdefault(b"a", b"1")
+
+    with serving(tmp_path, durability="none") as running:
+        with marram.connect(url_of_user(running, ["+@all", "-@write", f"-{lacking}"])) as db:
+            with pytest.raises(marram.ServerError, match="NOPERM"):
+                db.put(b"k", b"1", acks=1)
+            assert running.server.store.last == 1  # the user
+        with marram.connect(url_of_user(running, ["+@all", f"-{lacking}"])) as db:
+            with pytest.raises(marram.OutcomeUnknown, match=f"NOPERM.*'{lacking}'"):
+                write(db)
+            assert b"k" in db

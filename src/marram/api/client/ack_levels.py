@@ -11,7 +11,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from marram.api.client.calls import Call, read_int, read_ok
+from marram.api.client.calls import Call, read_int
+from marram.api.client.refusals import check_modifier
 from marram.errors import Behind, InvalidArgument
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.position import Position
@@ -78,7 +79,7 @@ def acked(call: Call[T], acks: int | Acks) -> Call[T]:
         command += (b"TIMEOUT", b"%d" % max(1, round(wanted.timeout_s * 1000)))
 
     def read(replies: list[Reply]) -> T:
-        read_ok(replies)
+        check_modifier(replies, call.writes)
         return call.read(replies[1:])
 
     return Call([command, *call.commands], read, call.writes, call.patient, call.key)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Protocol, TypeVar
 
 from marram.api.client.calls import MAX_ARGUMENTS, checked_key
-from marram.api.client.refusals import refusal
+from marram.api.client.refusals import check_modifier, refusal
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.element_methods import AsyncRun
 from marram.commands.call import Call
@@ -30,6 +30,7 @@ def in_one_step(call: Call[T]) -> Call[T]:
         return call._replace(read=lambda replies: call.read(_answers(replies)))
 
     def read(replies: list[Reply]) -> T:
+        check_modifier(replies, call.writes)
         *_, found = _answers(replies)
         if not isinstance(found, list) or len(found) != len(call.commands):
             raise ProtocolError("EXEC did not answer every command")

@@ -7,6 +7,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 from marram.api.client.route import Redirected
 from marram.errors import (
@@ -28,7 +29,7 @@ from marram.errors import (
 )
 from marram.foundation.arguments import WRITE_LOCKED
 from marram.foundation.coding.entry import WrongType
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
 
 _PRIMARY = re.compile(r"the primary at (\S+)$")
 
@@ -47,6 +48,20 @@ _CLASSES: dict[str, type[Error]] = {
     "READONLY": ReadOnly,
     "WRONGTYPE": WrongType,
 }
+
+
+def check_modifier(replies: Sequence[Reply], writes: bool) -> None:
+    """Raise if the first command was refused: an ACKS or MULTI, which modifies the others.
+
+    Those were sent together with it, so a write among them has run all the same, unless it was
+    refused too. Then this raises OutcomeUnknown, because any refusal says that nothing has changed.
+    """
+    first, *others = replies
+    if not isinstance(first, ErrorReply):
+        return
+    if writes and any(not isinstance(r, ErrorReply) or r.code == "OUTCOMEUNKNOWN" for r in others):
+        raise OutcomeUnknown(f"{first.text}; the write may have happened without that command")
+    raise refusal(first)
 
 
 def refusal(reply: ErrorReply) -> Error:

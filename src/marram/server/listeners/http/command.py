@@ -119,7 +119,9 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Any]:
             await calls.wait_committed(call, reply)  # the error reveals something about the data
             message = f"checks[{at}] does not hold; nothing was changed"
             raise Refused(409, "check_failed", message, fields={"op": at})
-    _, *queued, replies = await call.execute([b"MULTI"], *body.commands, [b"EXEC"])
+    (begun,) = await call.execute([b"MULTI"])
+    calls.raise_for(begun)  # or the commands would run outside a transaction
+    *queued, replies = await call.execute(*body.commands, [b"EXEC"])
     for reply in queued:
         calls.raise_for(reply)
     calls.raise_for(replies)
