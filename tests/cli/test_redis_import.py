@@ -358,8 +358,9 @@ def test_keys_that_change_under_the_copy_are_counted_for_what_they_became(
         client.pexpireat("expires", 1)
 
     before(monkeypatch, RedisSource, "read", change)
-    done = cli("import", source.url, "--dir", tmp_path / "d", "--json")
+    done = cli("import", source.url, "--dir", tmp_path / "d", "--json", "--skip-other-types")
     report = json.loads(done.text)
+    assert done.code == 1 and not report["ok"] and "run it again" in str(done.err)
     assert (report["copied"], report["gone"]) == (2, 2)
     assert report["other_types"]["changed meanwhile"]["examples"] == [
         {"database": 0, "key": "turns"}

@@ -10,7 +10,7 @@ Threading: the main thread.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 import click
 
@@ -19,6 +19,9 @@ from marram.cli.options import print_json
 from marram.cli.render import size_text
 from marram.cli.sink import Sink
 from marram.storage.interchange.dump import Row
+
+CHANGED: Final = "changed meanwhile"
+"""Stands for the type in Tally.others, if a key got another type while it was read."""
 
 
 @dataclass(slots=True)
@@ -86,7 +89,7 @@ def report(tally: Tally, outcome: dict[str, Any], skips: bool, as_json: bool) ->
 
     skips: keys of unsupported types are no error (--skip-other-types).
     """
-    skipped = [] if skips else [*tally.others.items()]
+    skipped = [(name, keys) for name, keys in tally.others.items() if name == CHANGED or not skips]
     ok = not skipped and not tally.unfit
     if as_json:
         print_json({"ok": ok, **_figures(tally), **outcome})
@@ -105,7 +108,9 @@ def report(tally: Tally, outcome: dict[str, Any], skips: bool, as_json: bool) ->
     if ok:
         return
     reasons = skipped_text([*skipped, *tally.unfit.items()])
-    hint = "; --skip-other-types skips them without an error" if skipped and not tally.unfit else ""
+    hint = "" if tally.unfit else "; --skip-other-types skips them without an error"
+    if CHANGED in tally.others:
+        hint = "; run it again for those that changed"
     count = sum(each.count for _, each in [*skipped, *tally.unfit.items()])
     raise click.ClickException(
         f"{number_of(count, 'key')} cannot be stored and {'was' if count == 1 else 'were'} "

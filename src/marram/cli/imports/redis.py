@@ -28,7 +28,7 @@ import click
 
 from marram.api.client.tls import Tls
 from marram.cli import progress
-from marram.cli.imports.importer import Importer, Tally, fail, report, so_far
+from marram.cli.imports.importer import CHANGED, Importer, Tally, fail, report, so_far
 from marram.cli.imports.rdb import Selection, copy_file
 from marram.cli.imports.redis_source import MAX_VALUE_BYTES, RedisSource, RedisUrl, parse_redis_url
 from marram.cli.imports.redis_values import READS
@@ -317,7 +317,7 @@ class _Copy:
         now_ms = self._sink.now_ms()
         for (key, _), found in zip(keys, self._source.read_collections(keys), strict=True):
             if found is None:
-                self._tally.others.setdefault("changed meanwhile", SkippedKeys()).add(database, key)
+                self._tally.others.setdefault(CHANGED, SkippedKeys()).add(database, key)
             elif found[0] in (-2, 0):
                 self._tally.gone += 1
             elif importer.takes_value(database, key, len(found[2]), longest):
@@ -348,7 +348,7 @@ class _Copy:
         now_ms = self._sink.now_ms()  # taken before the read, so that no deadline becomes later
         for key, found in zip(keys, self._source.read(keys, limit), strict=True):
             if found is None:
-                tally.others.setdefault("changed meanwhile", SkippedKeys()).add(database, key)
+                tally.others.setdefault(CHANGED, SkippedKeys()).add(database, key)
             elif found.left_ms in (-2, 0):
                 tally.gone += 1
             elif not importer.takes_value(database, key, found.size_bytes, longest):
