@@ -137,6 +137,20 @@ def test_a_stop_does_not_wait_for_a_hanging_bucket(tmp_path: Path, objects: Unre
     goes_on.set()
 
 
+def test_a_stop_uploads_the_rest_although_no_thread_can_be_started(
+    tmp_path: Path, objects: Unreliable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    with monkeypatch.context() as patched, serving(tmp_path / "a", backup_to=URL) as running:
+        ask(running, b"SET", b"a", b"1")
+        patched.setattr(threading.Thread, "start", refuse)
+    assert running.server.store.closed is not None and not running.server.has_failed
+    with serving(tmp_path / "b", restore_from=URL) as restored:
+        assert ask(restored, b"GET", b"a") == b"1"
+
+
 @pytest.mark.parametrize("trouble", ["none", "is emptied", "refuses writes", "cannot be checked"])
 def test_a_stop_succeeds_only_if_the_bucket_is_seen_to_have_all_writes(
     tmp_path: Path, objects: Unreliable, trouble: str, caplog: pytest.LogCaptureFixture

@@ -279,8 +279,7 @@ class Server:
         stopped = asyncio.gather(*[each.stop() for each in self._request_listeners])
         await self._drain(deadline)
         await stopped
-        backup, timeout_s = self.node.upkeep.backups.continuous, self.config.shutdown_timeout_s
-        is_backed_up = backup is None or not await asyncio.to_thread(backup.close, timeout_s)
+        is_backed_up = await self._close_backup()
         await self._end_links()
         if self._tick_timer is not None:
             self._tick_timer.cancel()
@@ -291,6 +290,16 @@ class Server:
         self.store.close()
         self.has_failed = self.store.failure is not None or not is_backed_up
         event(_logger, logging.INFO, "stopped")
+
+    async def _close_backup(self) -> bool:
+        """Return whether the bucket has all writes. It polls, because threads may have run out."""
+        backup, loop = self.node.upkeep.backups.continuous, asyncio.get_running_loop()
+        if backup is None:
+            return True
+        deadline = loop.time() + self.config.shutdown_timeout_s
+        while not backup.begin_close() and loop.time() < deadline:
+            await asyncio.sleep(0.01)
+        return not backup.close(0)
 
     # -- figures -----------------------------------------------------------------------------------
 

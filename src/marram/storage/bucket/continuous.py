@@ -85,6 +85,7 @@ class ContinuousBackup:
         self._new_copy: NewCopy | None = None
         self._errors = {"upload": "", "job": "", "watch": ""}
         self._safe = -1  # the position that the last check found restorable, or a successor has
+        self._wanted = 0  # the committed position when closing began
         self._failures = 0
         self._upload_s = 0.0
 
@@ -101,19 +102,25 @@ class ContinuousBackup:
             self.close()
             raise self._refusal
 
+    def begin_close(self) -> bool:
+        """Begin the work of close() without waiting for it; return whether it has ended."""
+        if not self._closing.is_set():
+            self._wanted = self._store.committed
+            self._closing.set()
+        return self._task is None or self._task.join(0)
+
     def close(self, timeout_s: float | None = None) -> str:
         """Upload the rest, check the archive, finish a copy, and stop; give up after the timeout.
 
-        Returns "" if the archive can restore all that was committed before the call. Otherwise it
-        logs the reason, and returns it.
+        Returns "" if the archive can restore all that was committed when closing began. Otherwise
+        it logs the reason, and returns it.
         """
         atexit.unregister(self.close)
         if self._store.closed is not None:  # as in a forked child, which has none of the threads
             return ""
-        committed = self._store.committed
-        self._closing.set()
+        self.begin_close()
         self._is_given_up = self._task is not None and not self._task.join(timeout_s)
-        if self._safe >= committed or self._refusal is not None or not self._is_responsible():
+        if self._safe >= self._wanted or self._refusal is not None or not self._is_responsible():
             return ""
         why = "the upload did not finish in time" if self._is_given_up else self._last_error()
         why = why or "only a leader can upload them, and this node is none"
