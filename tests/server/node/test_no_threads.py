@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 
 from marram.foundation.protocol.replies import ErrorReply
-from marram.server.node.work import RETRY_S
+from marram.server.node.work import RETRY_S, Work
 from tests.server.node.harness import World
 from tests.server.node.replicas import Net, told
 from tests.server.node.test_large_values import ELEMENTS, begin
@@ -58,3 +59,19 @@ def test_a_shard_elects_a_leader_and_a_replica_catches_up_later() -> None:
     net.advance(3000)
     assert told(founder.client(), "GET", "k") is None
     assert told(replica.client(), "GET", "k") == b"v"
+
+
+def test_the_jobs_behind_one_that_ends_its_thread_are_done(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, threads, outcomes = World(durability="none"), [], []
+    with monkeypatch.context() as patched:
+        patched.setattr(FaultyEnv, "start", lambda env, name, run: threads.append(run))
+        work = Work(world.node.env, world.node.loop, "marram-any")
+        work.do(sys.exit, outcomes.append)
+        work.do(lambda: "queued", outcomes.append)
+        with pytest.raises(SystemExit):
+            threads.pop()()
+    world.advance(1)
+    work.do(lambda: "later", outcomes.append)
+    world.advance(1)
+    assert "SystemExit" in str(outcomes[0]) and outcomes[1:] == ["queued", "later"]
+    world.close()

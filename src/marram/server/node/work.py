@@ -71,5 +71,12 @@ class Work:
                 outcome = job()
             except Exception as error:  # passed to the job's callback
                 outcome = error
-            with suppress(RuntimeError):  # the loop has stopped, so the result is not needed
-                self._loop.call_soon_threadsafe(partial(then, outcome))
+            except BaseException as error:  # the env records it; the other jobs get a new thread
+                self._on_loop(partial(then, RuntimeError(f"{self._name} has ended: {error!r}")))
+                self._on_loop(partial(self._start, is_first_try=True))
+                raise
+            self._on_loop(partial(then, outcome))
+
+    def _on_loop(self, call: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # the loop has stopped, so the result is not needed
+            self._loop.call_soon_threadsafe(call)
