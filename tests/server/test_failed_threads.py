@@ -12,6 +12,10 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 import marram
+from marram import diskcache
+from marram.api.client import calls
+from marram.api.recipes import leases
+from marram.foundation.env import posix_env
 from marram.storage.bucket.uploader import Uploader
 from marram.storage.store.log_files import LogFiles
 from tests.cli.running import Cli
@@ -78,3 +82,42 @@ def test_a_server_shows_it_in_readyz_the_metrics_and_doctor(
         cli = Cli(monkeypatch, capfdbinary)
         done = cli("doctor", "--connect", "{}:{}".format(*running.address()))
         assert done.code == 1 and b"marram-any: Panic" in done.out
+
+
+@pytest.fixture
+def process(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the failures of the process's own threads from later tests."""
+    monkeypatch.setattr(posix_env(), "_failed_threads", {})
+
+
+@pytest.mark.usefixtures("process")
+def test_every_handle_shows_a_lost_thread_of_the_process_and_leases_get_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with marram.open(tmp_path / "data") as db, serving(tmp_path / "served") as running:
+        with monkeypatch.context() as patch:
+            patch.setattr(leases._Renewer, "_tick", panic)
+            with db.lock("first"):
+                assert "marram-leases" in until(lambda: db.stats()["failed_threads"])
+        assert "marram-leases" in running.call(lambda server: server.why_not_ready())
+        ticked = threading.Event()
+        monkeypatch.setattr(leases._Renewer, "_tick", lambda self: ticked.set())
+        with db.lock("second"):
+            assert ticked.wait(DEADLINE_S)
+    assert "marram-leases" in calls.stats().read([b""])["failed_threads"]  # in a client
+
+
+@pytest.mark.usefixtures("process")
+def test_an_exception_of_the_callers_function_is_no_lost_thread(tmp_path: Path) -> None:
+    threads: list[threading.Thread] = []
+    with diskcache.Cache(tmp_path) as cache:
+
+        @diskcache.memoize_stampede(cache, 3600, beta=1e30)
+        def compute() -> None:
+            threads.append(threading.current_thread())
+            assert len(threads) == 1
+
+        compute()
+        compute()
+        until(lambda: threads[1:])[0].join()
+    assert not posix_env().failed_threads

@@ -51,7 +51,7 @@ from marram.foundation.env.api import (
     Task,
     Timer,
 )
-from marram.foundation.env.posix import posix_env
+from marram.foundation.env.posix import PosixEnv
 
 T = TypeVar("T")
 
@@ -243,7 +243,7 @@ class MemoryEnv:
 
     def start(self, name: str, work: Callable[[], None]) -> Task:
         if self._threads:
-            return posix_env().start(name, work)
+            return PosixEnv().start(name, work)  # whose failures stay out of later tests
         task = _QueuedTask(self, name, work)
         with self._lock:
             self._tasks.append(task)

@@ -236,7 +236,10 @@ def memoize_stampede(
             result, took_s = found
             is_due = expires_s is not None and took_s * beta * _exponential() >= expires_s - now()
             if is_due and cache.add((*key, Name(_RECOMPUTING)), None, took_s, retry=True):
-                posix_env().start("marram-recompute", lambda: compute(key, args, kwargs))
+                from marram.foundation.env.posix import PosixEnv  # it refuses Windows
+
+                # A new env, so that an exception of the function counts as no failure of a store.
+                PosixEnv().start("marram-recompute", lambda: compute(key, args, kwargs))
             return result
 
         memoized.__cache_key__ = key_maker(function, name, typed, ignore)  # type: ignore[attr-defined]

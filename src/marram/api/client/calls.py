@@ -38,6 +38,7 @@ from marram.foundation.arguments import (
 )
 from marram.foundation.coding.event import Event, from_fields
 from marram.foundation.coding.position import Position
+from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import ErrorReply, Reply, Verbatim
 from marram.storage.tools.verify import Report
 
@@ -315,7 +316,9 @@ def stats() -> Call[dict[str, Any]]:
     def read(replies: list[Reply]) -> dict[str, Any]:
         reply = replies[0]
         data = reply.data if isinstance(reply, Verbatim) else _bytes(reply)
-        return store_figures(info_sections(data))
+        figures = store_figures(info_sections(data))
+        figures["failed_threads"] |= posix_env().failed_threads  # such as the renewer of leases
+        return figures
 
     return Call([STATS_COMMAND], read)
 

@@ -152,7 +152,11 @@ class _Renewer:
 
     def _run(self) -> None:
         while True:
-            self._tick()
+            try:
+                self._tick()
+            except BaseException:
+                self._has_thread.release()  # so that the next lease starts another thread
+                raise
             try:
                 may_end = self._wakeups.get(timeout=self._tick_s)
             except queue.Empty:

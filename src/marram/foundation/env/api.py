@@ -340,7 +340,8 @@ class Env(Protocol):
         """The work of start() and later() that an exception has ended: that exception, by name.
 
         The env of a lock has a record of its own. So a store, and a server on it, start all their
-        threads through the store's env, and report this as a failure.
+        threads through the store's env, and report this as a failure. Threads that serve the whole
+        process are started through posix_env(), and every real env includes those.
         """
         ...
 

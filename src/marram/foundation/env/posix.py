@@ -236,13 +236,13 @@ class PosixEnv:
     directories: a path at or below one of these is resolved from that directory's descriptor.
     """
 
-    __slots__ = ("_directories", "failed_threads")
+    __slots__ = ("_directories", "_failed_threads")
 
     _rest_at = 0.0  # when a background thread of this process makes the next long pause
 
     def __init__(self, directories: tuple[_Directory, ...] = ()) -> None:
         self._directories = directories
-        self.failed_threads: dict[str, str] = {}
+        self._failed_threads: dict[str, str] = {}
 
     # -- files ---------------------------------------------------------------------------------
 
@@ -424,12 +424,17 @@ class PosixEnv:
     def later(self, seconds: float, name: str, work: Callable[[], None]) -> Timer:
         return _Timer(seconds, name, partial(self._run, name, work))
 
+    @property
+    def failed_threads(self) -> dict[str, str]:
+        forks.notice_fork()
+        return _POSIX_ENV._failed_threads | self._failed_threads
+
     def _run(self, name: str, work: Callable[[], None]) -> None:
         try:
             work()
         except BaseException as error:
             # A new dict, because another thread may be iterating over the old one.
-            self.failed_threads = {**self.failed_threads, name: repr(error)}
+            self._failed_threads = {**self._failed_threads, name: repr(error)}
             raise  # for threading.excepthook, which prints the traceback
 
     if TYPE_CHECKING:
@@ -487,7 +492,8 @@ def parent_env() -> Env:
     return _ChildEnv((_Directory(path, int(fd)),) if path else ())
 
 
-_POSIX_ENV: Env = PosixEnv()
+_POSIX_ENV = PosixEnv()
+forks.in_child(lambda: _POSIX_ENV._failed_threads.clear())  # noqa: PLW0108 - the dict is replaced
 
 
 def posix_env() -> Env:
