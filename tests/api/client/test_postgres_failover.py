@@ -239,3 +239,21 @@ def test_sync_makes_writes_durable_where_commits_do_not_wait():
         server.start()
         with connect(server.url("app")) as db:
             assert db.get(b"k") == b"v"
+
+
+def test_a_write_waits_for_the_standby_though_a_writer_that_does_not_wait_has_marked_it():
+    with (
+        ThreadPoolExecutor(1) as threads,
+        replicated(is_synchronous=True) as (primary, standby, url),
+        primary.session() as sql,
+        connect(url) as db,
+    ):
+        # As if a role with synchronous_commit = off had come between the commit and its mark.
+        sql.execute("INSERT INTO app.marram_marks VALUES (%s)", [db.position.sequence + 1])
+        standby.kill()
+        assert not db.delete(b"k")  # what changes nothing waits for nothing
+        written = threads.submit(db.put, b"k", b"v")
+        eventually(lambda: written.done() or sql.execute(WAITING).rowcount)
+        assert not written.done()
+        standby.start()
+        written.result(DEADLINE_S)

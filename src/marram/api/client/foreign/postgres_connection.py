@@ -201,7 +201,16 @@ class Connection:
         before, after = self._around
         start = len(first) + len(before)
         stop = start + len(changes)
-        results = await self._send([*first, *before, *changes, *after], commits_at=stop)
+        has_marks = self._layout > 1 and not self.is_distributed
+        statements = [*first, *before, *changes, *after]
+        results = await self._send(statements, commits_at=stop + 1 if has_marks else stop)
+        if has_marks:
+            wrote, _, marked = results[stop : stop + 3]
+            if wrote.ntuples and not marked.command_tuples:
+                try:
+                    await self.run([(sql.FLUSH, ())])
+                except Refused as refused:
+                    raise ConnectionLost(f"{refused}, while it waited for the disk") from None
         return results[start:stop]
 
     async def is_notified(self, wait_s: float) -> bool:

@@ -2,8 +2,8 @@
 
 A commit is one pipeline, and so one round trip:
 
-    BEGIN  LOCK  BEGIN_EPOCH  the changes  COMMIT      visible now, and the lock is free
-           MARK  COMMIT                                waits for the disk and synchronous standbys
+    BEGIN  LOCK  BEGIN_EPOCH  the changes  WROTE  COMMIT    visible now, and the lock is free
+           MARK  COMMIT                                     waits for the disk and the standbys
            NOTIFY
 
 A store of layout 1 has neither marks nor epochs. There the first COMMIT waits, and holds the lock.
@@ -69,7 +69,7 @@ def around_changes(
         return [(sql.ROW_LOCK, ())], [COMMIT]
     if layout == 1:
         return [(sql.LOCK, ())], [COMMIT, notify]
-    after = [("COMMIT AND CHAIN", ()), (sql.MARK, ()), COMMIT, notify]
+    after = [(sql.WROTE, ()), ("COMMIT AND CHAIN", ()), (sql.MARK, ()), COMMIT, notify]
     return [(sql.LOCK_UNSYNCED, ()), (sql.BEGIN_EPOCH, ())], after
 
 

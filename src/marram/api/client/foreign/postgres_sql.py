@@ -230,6 +230,9 @@ STILL_MADE: Final = """SELECT made_ms = $2::bigint FROM marram_history
 _FLUSH: Final = "pg_logical_emit_message(true, 'marram', '')"  # any role may write this to the log
 
 MARK: Final = f"INSERT INTO marram_marks SELECT {_NEWEST} WHERE {_NEWEST} > {MARKED}"
+WROTE: Final = "SELECT WHERE txid_current_if_assigned() IS NOT NULL"
+FLUSH: Final = f"SELECT {_FLUSH}"
+"""For a commit that another session has marked: its synchronous_commit may ask for less."""
 AWAIT: Final = f"""SELECT {_FLUSH} WHERE NOT pg_is_in_recovery() AND EXISTS
     (SELECT 1 FROM marram_history WHERE sequence > {MARKED} AND {_RECENT_IN_RANGE})"""
 """Make this transaction wait for a sync, if a commit that is not marked has changed the range."""
