@@ -80,6 +80,19 @@ class Postgres:
         with self.session() as sql:
             assert sql.execute("SELECT pg_promote()").fetchone() == (True,)
 
+    def dump(self) -> bytes:
+        """Its database as SQL, from pg_dump."""
+        return self._client("pg_dump")
+
+    def restore(self, dump: bytes) -> None:
+        """Run the SQL of a dump."""
+        self._client("psql", "-Xq", "-v", "ON_ERROR_STOP=1", given=dump)
+
+    def _client(self, program: str, *options: str, given: bytes = b"") -> bytes:
+        where = ["-h", str(self._directory), "-p", str(self._port), "-U", "marram", "postgres"]
+        command = [str(self._programs / program), *options, *where]
+        return subprocess.run(command, input=given, stdout=subprocess.PIPE, check=True).stdout
+
     def session(self) -> psycopg.Connection[Any]:
         """A connection for SQL."""
         host = str(self._directory)

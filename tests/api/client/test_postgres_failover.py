@@ -257,3 +257,28 @@ def test_a_write_waits_for_the_standby_though_a_writer_that_does_not_wait_has_ma
         assert not written.done()
         standby.start()
         written.result(DEADLINE_S)
+
+
+def test_each_restore_of_a_dump_on_a_new_server_begins_an_epoch():
+    with postgres(*SETTINGS) as server:
+        connect(server.url("app")).close()
+        dump = server.dump()
+    with postgres(*SETTINGS) as server:
+        server.restore(dump)
+        with connect(server.url("app")) as db:
+            db.put(b"kept", b"")
+            kept, dump = db.position, server.dump()
+            db.put(b"lost", b"")
+            lost = db.position
+    with postgres(*SETTINGS) as server:  # it gives the tables the same OIDs as the last one did
+        server.restore(dump)
+        with connect(server.url("app")) as db:
+            db.put(b"new", b"")
+            begun = db.position
+            assert [event.key for event in db.watch(after=kept, timeout=0)] == [b"new"]
+            with pytest.raises(marram.LogGone):
+                db.watch(after=lost)
+            with server.session() as sql:
+                sql.execute("VACUUM (FULL, FREEZE) app.marram_epochs, app.marram_history")
+            db.put(b"later", b"")
+            assert db.position.epoch == begun.epoch

@@ -39,8 +39,11 @@ PAGE_BYTES: Final = 4 << 20
 _CLOCK: Final = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"
 _NEWEST: Final = "(SELECT sequence FROM marram_history ORDER BY sequence DESC LIMIT 1)"
 _TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
-_ORIGIN: Final = f"({_TIMELINE} || ' ' || 'marram_history'::regclass::oid)"
-"""This changes when a standby is promoted, and when the tables are restored from a dump."""
+_PLACE: Final = f"{_TIMELINE} || ' ' || 'marram_history'::regclass::oid || ' '"
+_ORIGIN: Final = f"({_PLACE} || txid_current() % 4294967296)"
+"""The timeline changes when a standby is promoted. A restore from a dump changes the table's OID,
+unless both servers were new; but then the row's xmin is no longer the transaction that it names.
+"""
 
 # -- the layout ------------------------------------------------------------------------------------
 
@@ -240,8 +243,8 @@ SYNC: Final = f"""SELECT set_config('synchronous_commit', 'on', true), {_FLUSH}
     WHERE current_setting('synchronous_commit') = 'off' AND NOT pg_is_in_recovery()"""
 BEGIN_EPOCH: Final = f"""INSERT INTO marram_epochs
     SELECT step + 1 + (random() * 65535)::bigint, {_NEWEST} + 1, {_ORIGIN}
-    FROM (SELECT * FROM marram_epochs ORDER BY step DESC LIMIT 1) AS last
-    WHERE origin <> {_ORIGIN}"""
+    FROM (SELECT *, xmin AS writer FROM marram_epochs ORDER BY step DESC LIMIT 1) AS last
+    WHERE origin <> ({_PLACE} || writer::text)"""
 """Begin an epoch if the origin has changed. It is random, as two standbys may get one timeline."""
 _HAS: Final = f"""coalesce((SELECT $2::bigint <= {_NEWEST}
     AND {_epoch_of("$2::bigint")} <= $1::bigint
