@@ -160,6 +160,24 @@ def test_a_step_of_upkeep_is_bounded_in_bytes(db, sql):
     assert left == [2 * PAGE_VALUES, PAGE_VALUES, 0]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "size_bytes"), [(3 * PAGE_VALUES, MIB), (100, 1)])
+@pytest.mark.parametrize("expires", [False, True])
+def test_upkeep_keeps_up_with_commits_that_are_larger_than_its_steps(
+    db, sql, monkeypatch, count, size_bytes, expires
+):
+    monkeypatch.setattr("marram.api.client.foreign.postgres._UPKEEP_ROWS", 20)
+    monkeypatch.setattr("marram.api.client.foreign.postgres._UPKEEP_NS", 0)
+    sql.execute("UPDATE marram_head SET history_s = 0")
+    db._foreign_engine._upkeep_at_ns = 0
+    for turn in range(6):
+        keys = [b"%d/%d" % (turn * expires, number) for number in range(count)]
+        db.put_many(dict.fromkeys(keys, bytes(size_bytes)), ttl=3600)
+        sql.execute("UPDATE marram_keys SET deadline_ms = 1 WHERE %s", [expires])
+    assert sql.execute("SELECT FROM marram_keys").rowcount == count
+    assert sql.execute("SELECT FROM marram_history").rowcount <= 2 * count
+
+
 # -- upkeep, clocks and rights ---------------------------------------------------------------------
 
 

@@ -77,7 +77,7 @@ _NEWEST: Final = 2**63 - 1
 _RECENT_COMMITS: Final = 256  # up to here, reading all their changes beats a range's whole history
 _UPKEEP_NS: Final = 200 * 10**6
 _UPKEEP_RETRY_NS: Final = 60 * 10**9
-_UPKEEP_ROWS: Final = 2 * PORTION.rows  # more than a commit of load() adds, so that it keeps up
+_UPKEEP_ROWS: Final = 2 * PORTION.rows
 
 _row: Final = partial(tuple.__new__, Row)  # HOT: makes a Row without a Python frame
 
@@ -169,13 +169,13 @@ class PostgresEngine(Engine):
         if only_puts and len(puts) <= sql.FEW_PUTS and len(unchanged) <= sql.FEW_CHECKS:
             if (await self._commit(sql.putting(puts, unchanged.items()), seen)).command_tuples:
                 return 0
-        elif (result := await self._commit(_statement(commit), seen)).ntuples:
+        elif (result := await self._commit(_statement(commit), seen, rows=len(puts))).ntuples:
             return _number(result, 0)
         raise Conflict("something that was read has changed or expired since")
 
     async def put(self, puts: Sequence[Put]) -> None:
         sql.check_size(puts)
-        await self._commit(sql.putting(puts), puts=puts)
+        await self._commit(sql.putting(puts), puts=puts, rows=len(puts))
 
     async def grant(self, ttl_ms: int) -> int:
         return -ttl_ms
@@ -243,10 +243,15 @@ class PostgresEngine(Engine):
         return _with_head((await self._pool.run(query, last, make=make))[0], at)
 
     async def _commit(
-        self, statement: Statement, seen: Sequence[Position] = (), puts: Sequence[Put] = ()
-    ) -> PGresult:
+        self, statement: Statement, seen: Sequence[Position] = (), puts: Sequence[Put] = (),
+        rows: int = 0,
+    ) -> PGresult:  # fmt: skip
+        """puts: if the commit does nothing else. rows: how many keys it puts, if they are many."""
         if self._now_ns() >= self._upkeep_at_ns:
-            await self._upkeep(warns=True)  # first: its failure says nothing about this commit
+            # To keep up, remove more than this commit adds: for each key a put, and an expiry.
+            size_bytes = sum(map(len, statement[1]))
+            for _ in range(1 + max(2 * rows // _UPKEEP_ROWS, size_bytes // sql.PAGE_BYTES)):
+                await self._upkeep(warns=True)  # first: its failure says nothing about this commit
         try:
             return await self._commits.run([*map(sql.check, seen)], statement, puts)
         except LogGone:
