@@ -214,6 +214,14 @@ def test_a_write_whose_mark_fails_is_in_doubt_and_readers_still_see_it(role, db,
     assert (db.get(b"k"), [event.key for event in feed]) == (b"v", [b"k"])
 
 
+def test_a_feed_reads_past_a_large_commit_whose_mark_was_lost(db, sql):
+    begin = db.position
+    db.put_many({b"other/%d" % number: b"" for number in range(1100)})
+    db.put(b"k", b"v")
+    sql.execute("DELETE FROM marram_marks WHERE sequence > %s", [begin.sequence])
+    assert [event.key for event in db.watch(b"k", after=begin, timeout=0)] == [b"k"]
+
+
 def test_a_role_whose_transactions_are_read_only_can_read(role, db, sql, schema):
     db.put(b"k", b"v")
     sql.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")

@@ -201,7 +201,8 @@ GET_AT: Final = _with_head(
 CHANGES: Final = f"""
     WITH part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {MARKED} AS marked,
         coalesce((SELECT sequence FROM marram_history
-            WHERE sequence > $3::bigint ORDER BY sequence LIMIT 1 OFFSET 1000), {_NEWEST}) AS last
+            WHERE sequence > $3::bigint AND sequence <= {MARKED}
+            ORDER BY sequence LIMIT 1 OFFSET 1000), {_NEWEST}) AS last
         {_HEAD}),
     found AS (SELECT made.sequence, made.key, made.is_delete,
         CASE WHEN NOT made.is_delete THEN coalesce(
@@ -222,6 +223,7 @@ CHANGES: Final = f"""
 
 Each row begins with the oldest sequence, whether later commits exist, and the position up to which
 the commits were examined and are durable. Without changes there is one row, which has only these.
+Rows above the mark don't count towards the 1,000, because the next read can't begin after them.
 The value that a change put is the one that the key's next change replaced, or else its newest.
 """
 STILL_MADE: Final = """SELECT made_ms = $2::bigint FROM marram_history
