@@ -122,6 +122,14 @@ def test_what_follows_the_lock_fits_one_send_and_gets_a_short_reply(mode, monkey
     assert max(sizes[1::2]) < 65536
 
 
+def test_a_long_commit_goes_ahead_in_hex_whatever_the_role_prefers(role, sql, schema):
+    sql.execute(f"""ALTER ROLE {schema} SET bytea_output = escape;
+        ALTER TABLE marram_keys ADD CHECK (length(current_setting('marram.p2', true)) < 30000)""")
+    with marram.connect(role) as writer:
+        writer.put(b"k", bytes(10_000))
+        assert writer.get(b"k") == bytes(10_000)
+
+
 # -- bytes -----------------------------------------------------------------------------------------
 
 

@@ -63,6 +63,8 @@ _SETTINGS: Final = {
     "enable_mergejoin": "off",
     "max_parallel_workers_per_gather": "0",
     "jit": "off",
+    # Parameters that go ahead are kept as text. With `escape`, 205 MiB would exceed a value's size.
+    "bytea_output": "hex",
 }
 """Settings for PostgreSQL, and for YugabyteDB, which has its planner."""
 _SESSION_SETTINGS: Final = {
