@@ -110,7 +110,7 @@ class Postgres:
         self._wait_until_open(self._process, self.session)
 
     @contextmanager
-    def pooler(self, mode: str) -> Iterator[str]:
+    def pooler(self, mode: str, clients: int = 100) -> Iterator[str]:
         """Run PgBouncer in front of it, in this pool mode. Yields its URL."""
         program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
         if program is None:
@@ -121,7 +121,7 @@ class Postgres:
         settings.write_text(
             f"[databases]\npostgres = host={self._directory} port={self._port} user=marram\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
-            f"auth_type = any\npool_mode = {mode}\n"
+            f"auth_type = any\npool_mode = {mode}\nmax_client_conn = {clients}\n"
             f"default_pool_size = {2 if mode == 'transaction' else 50}\n"
         )
         url = f"postgresql://marram@127.0.0.1:{port}/postgres"

@@ -253,6 +253,16 @@ def test_threads_share_the_few_connections_that_a_role_may_have(role, sql, schem
         assert list(threads.map(handle.get, [b"k"] * 300)) == [b"v"] * 300
 
 
+def test_threads_share_the_few_connections_that_a_pooler_allows():
+    with (
+        shared().pooler("transaction", clients=2) as pooled,
+        marram.connect(f"{pooled}?schema={new_schema()}", timeout=DEADLINE_S) as handle,
+        ThreadPoolExecutor(12) as threads,
+    ):
+        handle.put(b"k", b"v")
+        assert list(threads.map(handle.get, [b"k"] * 100)) == [b"v"] * 100
+
+
 def test_a_quiet_watch_resumes_after_the_history_of_its_last_event_is_gone(db, sql):
     with db.watch(b"quiet", timeout=0) as feed:
         for _ in range(5):

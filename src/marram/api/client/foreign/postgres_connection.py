@@ -89,7 +89,12 @@ _RETRIED: Final = ("40001", "40P01")  # serialization failure, deadlock
 _CREATED_MEANWHILE: Final = ("23502", "23505", "42P06", "42P07", "42710", *_RETRIED)
 _IN_DOUBT: Final = ("08", "40003", "57P", "58", "XX")
 _REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba", "permission")
-_NO_ROOM: Final = ("too many connections", "too many clients", "remaining connection slots")
+_NO_ROOM: Final = (
+    "too many connections",
+    "too many clients",
+    "remaining connection slots",
+    "no more connections allowed",  # PgBouncer
+)
 
 _SYNC: Final = int(pq.ExecStatus.PIPELINE_SYNC)
 _FAILED: Final = int(pq.ExecStatus.FATAL_ERROR)
