@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import marram
+from marram.storage.bucket.continuous import ContinuousBackup
 from tests.server.test_bucket import until
 
 
@@ -146,3 +148,31 @@ def test_a_program_that_was_replaced_and_lost_nothing_closes_normally(
         until(lambda: old.stats()["backup"]["last_sequence"])
         with marram.open(tmp_path / "new", backup_to=bucket, restore_from=bucket) as new:
             assert dict(new) == {b"a": b"1"}
+
+
+def test_closing_uploads_the_writes_that_tasks_still_wait_for(tmp_path: Path, bucket: Path) -> None:
+    async def write() -> None:
+        async with await marram.open_async(tmp_path / "data", backup_to=bucket) as db:
+            waiting = asyncio.ensure_future(db.put(b"a", b"1"))
+            await asyncio.sleep(0)
+            db.blocking.close()  # before the loop has had a turn to commit it
+        await waiting
+
+    asyncio.run(write())
+    with marram.open(tmp_path / "restored", restore_from=bucket) as db:
+        assert dict(db) == {b"a": b"1"}
+
+
+def test_no_write_is_acknowledged_after_the_last_upload(
+    tmp_path: Path, bucket: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    close = ContinuousBackup.close
+
+    def close_and_write(backup: ContinuousBackup) -> str:
+        lack = close(backup)
+        with ThreadPoolExecutor() as threads:
+            assert isinstance(threads.submit(db.put, b"a", b"1").exception(), marram.Closed)
+        return lack
+
+    with marram.open(tmp_path / "data", backup_to=bucket) as db:
+        monkeypatch.setattr(ContinuousBackup, "close", close_and_write)

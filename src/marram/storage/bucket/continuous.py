@@ -19,16 +19,18 @@ import atexit
 import logging
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from enum import Enum
 from typing import Any, Final
 
-from marram.errors import Interrupted, InvalidArgument, UnsupportedFormat
+from marram.errors import Interrupted, InvalidArgument, StoreFailed, UnsupportedFormat
 from marram.foundation.env.api import Task
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.segment import End
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.bucket.uploader import NewCopy, OtherStore, Replaced, Uploader
 from marram.storage.store.store import Store
+from marram.storage.store.writer import CLOSING
 
 _logger = logging.getLogger("marram.backup")
 
@@ -127,6 +129,16 @@ class ContinuousBackup:
         text = f"{self._url} may lack the newest writes ({why}): keep the directory"
         _logger.error("%s", text)
         return text
+
+    def close_with_store(self) -> str:
+        """Like close(), but first end the store's writes, so that none is acknowledged later."""
+        store = self._store
+        if store.closed is None:
+            with store.lock:
+                store.writer.refuse(CLOSING)
+            with suppress(StoreFailed):  # the writers that wait are told
+                store.wait(store.last)
+        return self.close()
 
     def figures(self) -> dict[str, Any]:
         """Return the statistics; see server/node/backups.py."""

@@ -576,7 +576,7 @@ class Store:
 
         Raises BackupFailed after all that, if the bucket may lack writes.
         """
-        lack = "" if self.backup is None else self.backup.close()
+        lack = "" if self.backup is None else self.backup.close_with_store()
         self._close()
         if lack:
             raise BackupFailed(lack)

@@ -37,10 +37,10 @@ Threading: any thread. The methods take the store's lock themselves, unless they
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from marram.compiled import state
-from marram.errors import ReadOnly, Reentered, StoreFull
+from marram.errors import Closed, ReadOnly, Reentered, StoreFull
 from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.coding.batch import (
     Batch,
@@ -80,6 +80,9 @@ _IS_COMPILED = state() == "compiled"
 _DELETIONS = Batch(None, [])  # stands for any batch that adds no data
 
 _REENTERED = "the store cannot be changed in the middle of another change"
+
+CLOSING: Final = "the store is being closed"
+"""The reason for refuse() with which writes raise Closed."""
 
 
 class Checkpoints(Protocol):
@@ -398,7 +401,7 @@ class Writer:
         """Raise Closed, Forked, StoreFailed, ReadOnly; StoreFull if the batch exceeds a limit."""
         self.group_commit.check_open()
         if self.read_only:
-            raise ReadOnly(self.read_only)
+            raise Closed(CLOSING) if self.read_only == CLOSING else ReadOnly(self.read_only)
         if batch is not None:
             if self._is_behind and self._unit is None:  # a unit was judged when it began
                 self._check_flushes(batch)
