@@ -105,3 +105,23 @@ def test_several_processes_refuse_systemds_sockets(
     monkeypatch.setenv("LISTEN_PID", str(os.getpid()))
     assert serve(["--processes", "2", "--dir", str(tmp_path)]) == 2
     assert "disable the .socket units" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_mounted", [True, False])
+def test_several_processes_succeed_only_if_their_bucket_has_all_writes(
+    tmp_path: Path, is_mounted: bool
+) -> None:
+    bucket, port = tmp_path / "bucket", free_ports(2, apart=10)[0]
+    if is_mounted:
+        bucket.mkdir()
+    command = [sys.executable, "-m", "marram", "serve", "--processes", "2", "--dir", "data"]
+    command += ["--resp-port", str(port), "--http-port", "off", "--grpc-port", "off"]
+    command += ["--backup-to", bucket.as_uri()]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE) as main:
+        try:
+            assert main.stdout is not None and main.stdout.readline().startswith(b"marram ready")
+        finally:
+            main.terminate()
+    assert (main.returncode, bucket.exists()) == (0 if is_mounted else 1, is_mounted)
+    assert len(list(bucket.glob("node*/copies"))) == 2 * is_mounted

@@ -139,7 +139,7 @@ def _serve_local_cluster(
                     systemd.notify(os.environ, "READY=1")
                     why_not = cluster.wait_for_one()
                     systemd.notify(os.environ, "STOPPING=1")
-    if why_not:
+    if why_not := why_not or cluster.failed_stop():
         print(f"Error: {why_not}", file=sys.stderr)
     return 1 if why_not else 0
 

@@ -131,6 +131,13 @@ class LocalCluster:
                 return f"server {number} ended: see {self._directory}/node{number}.log"
         return ""
 
+    def failed_stop(self) -> str:
+        """After run(): a message that names a server whose stop has failed; "" if there is none."""
+        for number, process in enumerate(self._processes, 1):
+            if process.returncode not in (0, -signal.SIGTERM):  # the latter if it was starting
+                return f"server {number} failed to stop: see {self._directory}/node{number}.log"
+        return ""
+
     def why_not(self) -> str:
         """Why this cluster can't use the directory; "" if it can."""
         if (self._directory / VERSION).exists():
@@ -183,6 +190,9 @@ class LocalCluster:
             command += ["--group", "new"]
         for flag, place in self._backups.items():
             command += [flag, f"{place}/node{number + 1}"] if place else []
+            if place.startswith("/"):  # a server never creates the directory of a bucket
+                with suppress(OSError):  # it exists, or the server reports what is wrong
+                    Path(place, f"node{number + 1}").mkdir()
         for offset, name in enumerate(_LISTENERS):
             is_there = name not in self._closed and (
                 name not in _NEEDS or find_spec(_NEEDS[name]) is not None
