@@ -100,6 +100,26 @@ def test_a_merge_that_has_no_room_to_be_installed_leaves_no_file() -> None:
     assert set(env.list_dir(f"{DIRECTORY}/tables")) == before
 
 
+def test_a_manifest_that_cannot_be_opened_for_now_does_not_stop_the_store() -> None:
+    env = FaultyEnv(MemoryEnv())
+    db = open_lsm(env)
+    for value in (b"1", b"2"):
+        db.put_many([(b"a", value), (b"z", value)])
+        db.checkpoint()
+
+    def progress(done: int, total: int) -> None:
+        env.add(Fault("open", "*/checkpoint.*", error=errno.EMFILE))
+
+    with pytest.raises(StoreFull, match="Too many open files"):
+        db.compact(progress=progress)
+    env.clear()
+
+    assert db.store.failure is None
+    db.compact()
+    assert db.stats()["lsm"]["level0_depth"] == 0
+    assert db.get(b"a") == b"2"
+
+
 def test_a_table_that_cannot_be_read_for_the_count_does_not_latch_the_store() -> None:
     # Once: any OSError of installing was taken for the manifest's, one of a look-up (EMFILE) too.
     memory = MemoryEnv()

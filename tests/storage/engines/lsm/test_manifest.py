@@ -447,10 +447,13 @@ def faults() -> list[tuple[str, int, int | None]]:
     return found + [("write", nth, short) for nth in (1, 2) for short in (None, 1, 56, 90)]
 
 
-def test_an_append_without_room_changes_nothing_and_can_be_tried_again() -> None:
+@pytest.mark.parametrize(("call", "error"), [("allocate", errno.ENOSPC), ("open", errno.EMFILE)])
+def test_an_append_without_room_changes_nothing_and_can_be_tried_again(
+    call: str, error: int
+) -> None:
     env = FaultyEnv(make([]))
     manifest = Manifest.resume(env, "/db", NUMBER, load_it(env))
-    env.add(Fault("allocate", "*/checkpoint.*", error=errno.ENOSPC))
+    env.add(Fault(call, "*/checkpoint.*", error=error))
 
     with pytest.raises(StoreFull):
         manifest.append(EDITS[0])
@@ -476,10 +479,12 @@ def test_a_failed_append_leaves_a_file_that_loads(
         acknowledged = True
     except OSError as caught:
         assert caught.errno == error
+    except StoreFull:
+        assert (fault[0], error) == ("open", errno.ENOSPC)
     env.clear()
 
     assert acknowledged == (rule.fired == 0)
-    if not acknowledged:
+    if not acknowledged and fault[0] != "open":  # that one comes before anything is written
         with pytest.raises(StoreFailed):
             manifest.append(EDITS[1])
     assert isinstance(env.inner, MemoryEnv)

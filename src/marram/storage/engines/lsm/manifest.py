@@ -254,9 +254,9 @@ class Manifest:
     def append(self, record: Record) -> None:
         """Append a record and a mark that vouches for it. Both are durable on return: two syncs.
 
-        Raises InvalidArgument if the record doesn't apply, and StoreFull if there is no room for
-        it; in both cases nothing was written. After an OSError, load() may or may not find the
-        record, and every later append raises StoreFailed.
+        Raises InvalidArgument if the record doesn't apply, and StoreFull if there is no room or no
+        file descriptor for it; in both cases nothing was written. After an OSError, load() may or
+        may not find the record. If writing had begun, every later append raises StoreFailed.
         """
         if self._failed:
             raise StoreFailed(f"{self._frames.file.path}: an earlier append failed")
@@ -264,12 +264,15 @@ class Manifest:
             raise OSError(errno.EBADF, "the manifest is closed", self._frames.file.path)
         version = _applied(self._version, self._next_table, record)
         payload = _encode(record, None)
-        self._failed = True
-        self._frames.file = self._env.open(self._frames.file.path, write=True)
-        try:
-            self._append(payload)
-        finally:
-            self._frames.close()
+        self._open_with_room(2 * FRAME_HEADER_SIZE + len(payload))
+        with contextlib.closing(self._frames):
+            self._failed = True  # until the record and its mark are durable
+            self._write(KIND_EDIT, payload)
+            self._frames.sync()
+            self._records += 1
+            # The mark comes after the sync, because it promises that the record is durable. It is
+            # synced too, because the caller removes the edit's inputs as soon as this returns.
+            self._mark()
         self._failed = False
         self._version = version
         self._next_table = record.next_table
@@ -278,17 +281,6 @@ class Manifest:
         """Refuse further appends."""
         self._is_closed = True
 
-    def _append(self, payload: bytes) -> None:
-        self._failed = False  # a refusal changes nothing
-        self._reserve(2 * FRAME_HEADER_SIZE + len(payload))
-        self._failed = True
-        self._write(KIND_EDIT, payload)
-        self._frames.sync()
-        self._records += 1
-        # The mark comes after the sync, because it promises that the record is durable. It is
-        # synced too, because the caller removes the edit's inputs as soon as this returns.
-        self._mark()
-
     def _write(self, kind: int, payload: bytes) -> None:
         count = 0 if kind == KIND_MARK else 1
         origin = self._origin
@@ -296,10 +288,16 @@ class Manifest:
             payload, kind, count, self._records + 1, origin.epoch, origin.time_ms
         )
 
-    def _reserve(self, size_bytes: int) -> None:
-        """Allocate space for an append, so that a full disk refuses it and never tears it."""
+    def _open_with_room(self, size_bytes: int) -> None:
+        """Open the file and allocate space, so that a full disk refuses an append, not tears it."""
+        frames = self._frames
         try:
-            self._frames.file.allocate(self._frames.end, size_bytes)
+            frames.file = self._env.open(frames.file.path, write=True)
+            try:
+                frames.file.allocate(frames.end, size_bytes)
+            except BaseException:
+                frames.close()
+                raise
         except OSError as error:
             if error.errno not in SPACE_ERRORS:
                 raise
