@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import marram
+from marram.api.recipes import lock
 from tests.api.client.faces import documented_rules, url_of_user
 from tests.server.serving import serving
 
@@ -87,3 +88,20 @@ def test_a_write_behind_a_refused_command_is_not_reported_as_refused(
             with pytest.raises(marram.OutcomeUnknown, match=f"NOPERM.*'{lacking}'"):
                 write(db)
             assert b"k" in db
+
+
+def test_a_user_needs_only_the_keys_of_its_own_locks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lock, "is_sweep_due", lambda: True)
+    rules = [*next(iter(documented_rules().values())), "resetkeys", "~marram-locks/{mine}*"]
+    with (
+        serving(tmp_path, durability="none") as running,
+        marram.connect(url_of_user(running, rules)) as db,
+    ):
+        with db.lock("mine") as held:
+            first = held.token
+        with db.lock("mine") as held:
+            assert held.token > first
+        with pytest.raises(marram.ServerError, match="NOPERM"):
+            db.lock("theirs").acquire()

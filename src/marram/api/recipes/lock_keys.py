@@ -8,8 +8,9 @@ Rule tokens-never-repeat: the floor is raised before a counter is deleted, or in
 and a name without a counter starts above the floor. So no clock has to be right for it. A TTL on
 the counter would not do: after its expiry, only the clock could keep the tokens growing.
 
-Releases up to 0.3 don't read the floor, and start at the time in milliseconds. For their sake a
-counter stays until the clock has passed it, and for a minute more unless there are many.
+Releases up to 0.3 don't read the floor, and neither can a user whose ACL names single locks. They
+start at the time in milliseconds. For their sake a counter stays until the clock has passed it, and
+for a minute more unless there are many.
 
 Clients sweep now and then as they use new names, so the counters that earlier releases have left
 are deleted, too.
@@ -25,6 +26,7 @@ from urllib.parse import quote
 
 from marram.api.recipes.running import run
 from marram.api.recipes.steps import done, rows
+from marram.errors import ServerError
 from marram.foundation.env import posix_env
 
 LOCKS: Final = "marram-locks/"
@@ -54,7 +56,12 @@ async def read_floor(db: Any, transaction: Any) -> int:
     if _shard_of(db, FLOOR) is None:
         return await read(transaction)
     # It may be on another shard. Unlike get(), a transaction reads from no replica and no cache.
-    return int(await run(db, read, 1, (FLOOR,)))
+    try:
+        return int(await run(db, read, 1, (FLOOR,)))
+    except ServerError as error:
+        if error.code != "NOPERM":
+            raise
+        return 0
 
 
 def is_sweep_due() -> bool:
