@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -140,6 +141,43 @@ def test_a_store_without_room_for_its_reserve_opens_and_can_be_cleared(
         db.clear()
         db.compact()
         db.put(b"again", bytes(100_000))
+
+
+@on_both_engines
+def test_a_store_that_never_had_room_for_its_reserve_takes_new_data(
+    disk: Path, tmp_path: Path, engine: str
+) -> None:
+    random, count = Random(1), DISK_BYTES * 55 // 100 // 2000
+    with marram.open(tmp_path / "roomy", engine=engine, durability="none") as db:
+        db.put_many({key(number): random.randbytes(2000) for number in range(count)})
+        db.compact()
+    shutil.copytree(tmp_path / "roomy", disk / "data", ignore=shutil.ignore_patterns("reserve"))
+    for _ in range(2):
+        with marram.open(disk / "data", durability="none") as db:
+            for number in range(count, count := count + 100):
+                db.put(key(number), random.randbytes(2000))
+            assert len(db) == count
+    with marram.open(disk / "data", durability="none") as db:
+        with suppress(marram.StoreFull):
+            fill(db, 2000)
+        db.clear()
+        db.compact()
+        assert fill(db, 2000) * 2000 > DISK_BYTES / 4
+
+
+@on_both_engines
+def test_a_store_that_has_filled_a_disk_keeps_its_reserve_when_it_is_reopened(
+    disk: Path, engine: str
+) -> None:
+    with marram.open(disk / "data", engine=engine, durability="none") as db:
+        count = fill(db, 400)
+        for number in range(100):
+            db.delete(key(number))
+    with marram.open(disk / "data", durability="none") as db:
+        added = until_full(
+            db, lambda number: db.put(key(count + number), Random(number).randbytes(400))
+        )
+        assert added < count / 5
 
 
 @on_both_engines

@@ -11,6 +11,9 @@ file `reserve`, which contains nothing, and only those steps shorten it (rule fr
 On a disk with plenty of room the file has only a sixteenth of that size, and a small store has
 none. That is for the case that another program fills the disk at once.
 
+A store that has not had room for the full size, such as one that an earlier release has filled, is
+not refused for its sake. It keeps only the room for a flush, until the full size fits.
+
 The file's size is all its state, and nothing depends on it after a crash. It is not synced, and a
 store opens without it.
 
@@ -57,6 +60,7 @@ class DiskReserve:
         self.is_short: bool = False
         self.is_last_resort: bool = False
         self._watched_bytes = 0  # spare_bytes() at the last watch()
+        self._has_fitted = False  # the disk has had room for the reserve's full size
         self._lock = threading.RLock()  # reentrant: a signal handler may write, and so get here
         # Guarded by the lock:
         self._is_open = False
@@ -71,6 +75,8 @@ class DiskReserve:
         with contextlib.suppress(OSError):
             if self._env.exists(self._path):
                 self._size_bytes = self._largest_bytes = layout.size_of(self._env, self._path)
+        # Deletions may have taken some of it. On a roomy disk it was much smaller.
+        self._has_fitted = 4 * self._size_bytes >= 3 * _full_size(self.engine.reserve_bytes())
         self._is_open = True
 
     def close(self) -> None:
@@ -93,14 +99,18 @@ class DiskReserve:
 
         They are worth it at half of what deletions may take of the reserve.
         """
-        if not self.is_short and log_bytes <= self._watched_bytes:
+        if not self._has_fitted or (not self.is_short and log_bytes <= self._watched_bytes):
             return False
         return 2 * log_bytes >= _PIECE_BYTES + self.engine.reserve_bytes() // 8
 
     def _full_bytes(self, added_bytes: int = 0) -> int:
         """Return the reserve's full size, once that much more has been written to the log."""
-        needed_bytes = self.engine.reserve_bytes() + added_bytes
-        return needed_bytes + needed_bytes // 8 + _BASE_BYTES
+        engine = self.engine
+        if self._has_fitted:
+            return _full_size(engine.reserve_bytes() + added_bytes)
+        # An engine without compactions rewrites all data in a checkpoint, and that does not fit.
+        flush_bytes = 0 if engine.compactor is None else engine.generation_bytes() + added_bytes
+        return _full_size(flush_bytes)
 
     # -- for writes that add data ----------------------------------------------------------------
 
@@ -110,6 +120,9 @@ class DiskReserve:
         Not always: the log grows in the middle of a write, and a signal handler that runs during
         the question finds the store busy.
         """
+        if not self._has_fitted:
+            room_bytes = self._env.free_bytes(self._directory) + self._size_bytes - _LEFT_FREE_BYTES
+            self._has_fitted = room_bytes >= _full_size(self.engine.reserve_bytes())
         full_bytes, spare_bytes = self._full_bytes(), self.spare_bytes()
         self._watched_bytes = spare_bytes
         is_near = spare_bytes < full_bytes + 2 * _LOW_BYTES
@@ -230,3 +243,8 @@ class DiskReserve:
             self._largest_bytes = max(self._largest_bytes, size_bytes)
         finally:
             file.close()
+
+
+def _full_size(needed_bytes: int) -> int:
+    """Return the size of a reserve for an engine that needs this much, and for deletions."""
+    return needed_bytes + needed_bytes // 8 + _BASE_BYTES
