@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -66,6 +67,31 @@ def test_however_it_ends_the_writers_of_its_own_process_go_on(data, end):
             del transaction
             assert waiting.result(DEADLINE_S)
             assert (list(db), list(other)) == ([b"waited"], [b"k"] * (end == "commit"))
+
+
+def test_its_rollback_ends_the_lock_although_a_child_has_a_copy_of_the_socket(data):
+    with shared(data) as db:
+        transaction = db.transaction(exclusive=True)
+        with visit(data):
+            copy = os.dup(transaction.lock.successor._own_end.fd)  # as after a fork in C
+            try:
+                transaction.rollback()
+                assert db.commit_if({}, {b"k": b"v"}, timeout=DEADLINE_S)
+            finally:
+                os.close(copy)
+
+
+def test_closing_its_store_ends_it(data):
+    db = shared(data)
+    transaction = db.transaction(exclusive=True)
+    transaction.put(b"k", b"v")
+    with visit(data):
+        db.close()
+        with shared(data) as again:
+            assert again.commit_if({}, {b"after": b""}, timeout=DEADLINE_S)
+            with pytest.raises(marram.Conflict):
+                transaction.commit()
+            assert list(again) == [b"after"]
 
 
 def test_it_writes_nothing_if_the_owner_that_took_its_lock_is_killed(data):

@@ -151,6 +151,7 @@ class LocalOwner:
         self._forks = fork_count()
         self._lock = threading.RLock()
         self._has_successor = False  # a background owner has inherited the socket
+        self._moved_lock: MovedLock | None = None
         self._moving, self._syncing = _Job("marram-move"), _Job("marram-sync")
         # Twice an interval: a writer that finds the last sync a whole interval old syncs by itself.
         self._sync_every_ns, self._sync_at_ns = store.options.sync_within_ns // 2, 0
@@ -161,12 +162,14 @@ class LocalOwner:
             self._watcher = watch(self, f"{self._real_path}/{OWNER_LOCK}")
 
     def close(self) -> None:
-        """Close the store, unless it was handed over. Raises what Store.close() raises."""
+        """Close the store; after a hand-over, end the lock that moved. Raises as Store.close()."""
         try:
             self._end(Store.close)
         finally:
             self._moving.join()
             self._syncing.join()
+            if self._moved_lock is not None:
+                self._moved_lock.release()
 
     def check(self) -> None:
         """Give the store up if it has failed, is unused, or new processes might not find it.
@@ -360,7 +363,8 @@ class LocalOwner:
         store = self.store
         if store is None:
             return False
-        write_lock_of(store.env, store.writer).successor = MovedLock(self._directory, own_end)
+        self._moved_lock = MovedLock(self._directory, own_end)
+        write_lock_of(store.env, store.writer).successor = self._moved_lock
         self.give_up()
         return store.has_moved and store.writer.is_locked
 

@@ -8,7 +8,7 @@
 
 So the visitors can read, and their writes wait as they do for any client's transaction. The
 transaction goes on reading its snapshot, and commits through the other end. The lock ends when that
-is closed.
+is shut down or closed.
 
 Not here: when the store moves (local_owner.py), and the transaction (embedded/transaction.py).
 Threading: commit() by the transaction's thread; release() from any thread.
@@ -19,14 +19,15 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 
 from marram.api.client.connection import Connection, Unsent, in_doubt
 from marram.api.client.refusals import refusal
 from marram.api.client.url import Target
 from marram.errors import Conflict, ConnectionLost
-from marram.foundation.env.processes import Descriptor
+from marram.foundation.env import forks
+from marram.foundation.env.processes import Descriptor, shut_down
 from marram.foundation.protocol.replies import ErrorReply
 from marram.foundation.protocol.resp_client import encode_command
 
@@ -72,7 +73,9 @@ class MovedLock:
 
     def release(self) -> None:
         """See Successor."""
-        self._own_end.close()
+        # Closing is not enough: a child that was forked in C has a copy until it calls marram.
+        with forks.postponed(), self._own_end as own, suppress(OSError):
+            shut_down(own.fd)
 
     def connect(self) -> socket.socket:
         """Return the connection, once the owner has given it the lock. Raises ConnectionLost."""

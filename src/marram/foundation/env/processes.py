@@ -203,6 +203,12 @@ def socket_pair() -> tuple[Descriptor, Descriptor]:
     return first, second
 
 
+def shut_down(fd: int) -> None:
+    """End a socket's connection for all threads and processes that have it. Raises OSError."""
+    with socket.socket(fileno=os.dup(fd)) as sock:
+        sock.shutdown(socket.SHUT_RDWR)
+
+
 def peer_of(sock: socket.socket) -> tuple[int, int]:
     """(pid, uid) of the process at the other end of a Unix socket; pid is 0 if unknown."""
     return system.peer_of(sock)
