@@ -21,16 +21,18 @@ import threading
 from _thread import RLock
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import Final
-from weakref import WeakSet
+from typing import Any, Final, TypeVar
+from weakref import WeakKeyDictionary
 
 from marram.foundation.native.fork_mark import mark
+
+T = TypeVar("T")
 
 notice_fork: Final[Callable[[], None]] = mark.notice
 """Run the functions of in_child() if this process is a child in which they have not run yet."""
 
 _resets: Final[list[Callable[[], None]]] = []
-_freed_locks: Final[WeakSet[threading.Lock]] = WeakSet()
+_object_resets: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
 _count = 0
 _is_resetting_in = 0  # the pid of the process in which _reset() is running; guarded by postponed()
 # By pid, so that a child never meets a lock that was held at the fork. These locks are CPython's
@@ -48,6 +50,12 @@ def in_child(reset: Callable[[], None]) -> None:
     _resets.append(reset)
 
 
+def reset_in_child(owner: T, reset: Callable[[T], None]) -> None:
+    """Like in_child(), for reset(owner) while `owner` lives. These calls come before the others."""
+    notice_fork()
+    _object_resets[owner] = reset
+
+
 def fork_count() -> int:
     """Return a number that changes with every fork. An object that keeps it knows its process."""
     notice_fork()
@@ -60,7 +68,7 @@ def freed_lock() -> threading.Lock:
     It is for what a child goes on using, which may be left in the middle of a change.
     """
     lock = threading.Lock()
-    _freed_locks.add(lock)
+    reset_in_child(lock, type(lock)._at_fork_reinit)  # type: ignore[attr-defined]
     return lock
 
 
@@ -86,8 +94,8 @@ def _reset() -> None:
             _count += 1
             for ancestor in _locks.keys() - {pid}:
                 del _locks[ancestor]
-            for lock in _freed_locks:
-                lock._at_fork_reinit()  # type: ignore[attr-defined]
+            for owner, reset_owner in list(_object_resets.items()):
+                reset_owner(owner)
             for reset in _resets:
                 reset()
             mark.clear()

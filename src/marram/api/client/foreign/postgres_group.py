@@ -35,6 +35,7 @@ from marram.api.client.foreign.postgres_sql import Statement, putting
 from marram.api.client.waiting import block_on, until
 from marram.errors import Error, OutcomeUnknown
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import notice_fork, reset_in_child
 
 _GROUP_COMMITS: Final = 64
 _SMALL_BYTES: Final = 64 << 10  # a larger commit is sent alone, which bounds the size of a group
@@ -58,8 +59,8 @@ class GroupCommit:
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
-        self._current_pid = posix_env().pid
         self._start_empty()
+        reset_in_child(self, GroupCommit._start_empty)
 
     def _start_empty(self) -> None:
         self._lock = Lock()
@@ -68,7 +69,6 @@ class GroupCommit:
         self._expected = 0  # the thread waits until the queue is this long; guarded by _lock
         self._gathered = Condition(self._lock)
         self._is_caller_sending = False  # a hint: a wrong value only costs time
-        self._pid = self._current_pid()
 
     async def run(
         self, checks: Sequence[Statement], statement: Statement, puts: Sequence[Put]
@@ -77,10 +77,9 @@ class GroupCommit:
 
         puts: if the statement is putting(puts); then it may be merged with others.
         """
+        notice_fork()
         is_busy = self._is_caller_sending or self._has_thread
-        if is_busy and self._pid != self._current_pid():
-            self._start_empty()
-        elif is_busy and sum(map(len, statement[1])) <= _SMALL_BYTES:
+        if is_busy and sum(map(len, statement[1])) <= _SMALL_BYTES:
             result = await self._in_group(_Queued(checks, statement, puts, Future()))
             if result is not None:
                 return result
