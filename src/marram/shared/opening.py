@@ -116,10 +116,12 @@ def open_async(
         return open_embedded_async(directory, durability=durability or "sync", **options)
     import asyncio
 
+    from marram.api.embedded.preloading import load_for_stores
     from marram.api.handles.opening import Opening
     from marram.shared.aio import AsyncSharedDB
 
     async def opened() -> AsyncRemoteDB:
+        load_for_stores()
         # If this is cancelled, the thread's result is dropped, which closes it.
         sharing = await asyncio.to_thread(_open_shared, directory, durability=durability, **options)
         return cast("AsyncRemoteDB", AsyncSharedDB(sharing))

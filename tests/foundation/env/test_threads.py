@@ -5,12 +5,14 @@ Each program runs in a new process, where nothing is loaded yet. tests/conftest.
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.api.client.postgres_server import postgres
 from tests.e2e.process import ServerProcess
 
 PRELUDE = """
@@ -124,6 +126,35 @@ check_no_thread()
 """
     with ServerProcess(tmp_path) as server:
         check_runs(program, f"marram://127.0.0.1:{server.ports['resp']}")
+
+
+@pytest.mark.slow
+def test_an_asynchronous_open_imports_nothing_on_the_loops_executor(tmp_path: Path):
+    program = """
+import asyncio
+importers = set()
+sys.addaudithook(lambda event, _: event == "import" and importers.add(_thread.get_ident()))
+async def main():
+    async with marram.open_async(place, shared=True) as db:
+        await db.put(b"k", b"v")
+asyncio.run(main())
+assert importers == {_thread.get_ident()}
+"""
+    check_runs(program, tmp_path / "db")
+
+
+@pytest.mark.slow
+def test_no_thread_is_left_after_the_close_of_a_handle_on_postgresql():
+    program = """
+with marram.connect(place) as db:
+    assert not list(db.watch(timeout=0.3))  # which starts the listener
+    job = db.queue("jobs").put(1) and db.queue("jobs").take()
+check_no_thread()
+"""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    with postgres("fsync=off", port=port):
+        check_runs(program, f"postgresql://marram@localhost:{port}/postgres")  # a name to resolve
 
 
 @pytest.mark.parametrize("work", ["__import__", "importlib.import_module"])

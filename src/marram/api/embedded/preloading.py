@@ -29,6 +29,8 @@ def load_for_stores() -> None:
     """Import what opening a store may need: only its files say whether it uses zstd."""
     with suppress(UnsupportedFormat):
         load_zstd()
+    with suppress(ImportError):
+        import_module("ctypes")  # for env/kernel.py and env/macos.py
 
 
 def load_for_buckets() -> None:

@@ -205,6 +205,7 @@ class PostgresEngine(Engine):
 
     def close(self) -> None:
         self._pool.close()
+        self._listener.stop()
 
     async def _scan(
         self, within: Range, limit: int, reverse: bool, at: At, *, is_bare: bool

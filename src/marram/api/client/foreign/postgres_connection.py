@@ -16,6 +16,7 @@ Threading: a connection is used by one thread or task at a time.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from math import ceil
 from threading import local
@@ -43,6 +44,7 @@ from marram.errors import (
     UnsupportedFormat,
 )
 from marram.foundation.env import posix_env
+from marram.foundation.env.processes import shut_down
 
 Make = Callable[[Any], Any]
 """Makes a row from the tuple of its columns."""
@@ -235,6 +237,11 @@ class Connection:
     def is_stale(self) -> bool:
         """Return whether the server has sent something unasked, as it does when it hangs up."""
         return self._socket.is_readable()
+
+    def hang_up(self) -> None:
+        """From any thread, before close(): make its user's wait end with ConnectionLost."""
+        with suppress(psycopg.OperationalError, OSError):  # it is broken already
+            shut_down(self._libpq.socket)
 
     def close(self) -> None:
         """Close the connection; idempotent."""

@@ -14,21 +14,23 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import closing, contextmanager, suppress
-from threading import Lock
+from threading import RLock
 from typing import Final
 
 from marram.api.client.foreign import postgres_sql as sql
 from marram.api.client.foreign.engine import Change, Feed
-from marram.api.client.foreign.postgres_connection import Refused, rows_of
+from marram.api.client.foreign.postgres_connection import Connection, Refused, rows_of
 from marram.api.client.foreign.postgres_pool import Pool
 from marram.api.client.waiting import Timeouts, block_on, until
 from marram.errors import ConnectionLost, Error, LogGone
 from marram.foundation.coding.position import Position
-from marram.foundation.env import posix_env
+from marram.foundation.env import Task, posix_env
+from marram.foundation.env.forks import notice_fork, reset_in_child
 
 _POLL_S: Final = 0.05
 _LISTENING_POLL_S: Final = 0.25  # an expiry sends no notification until a poll has removed the key
 _LINGER_NS: Final = 5 * 10**9  # how long the listener stays after the last wait
+_END_S: Final = 1.0  # close() waits no longer for a listener that is still connecting
 _RETRY_NS: Final = 30 * 10**9  # after LISTEN has failed, as it does on a standby
 
 
@@ -47,13 +49,14 @@ class Listener:
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._start_empty()
+        reset_in_child(self, Listener._start_empty)
 
     def _start_empty(self) -> None:
-        self._lock = Lock()
+        self._lock = RLock()  # a finalizer may call stop() under it
         self._alarms: set[Future[None]] = set()  # guarded by _lock
-        self._is_running = False  # guarded by _lock
+        self._thread: Task | None = None  # while it listens; guarded by _lock
+        self._connection: Connection | None = None  # that thread's; cleared under _lock
         self._used_ns = self._retry_at_ns = 0
-        self._pid = posix_env().pid()
 
     @property
     def is_possible(self) -> bool:
@@ -66,8 +69,7 @@ class Listener:
     @contextmanager
     def alarm(self) -> Iterator[Future[None]]:
         """Yield a future that completes at the next notification."""
-        if self._pid != posix_env().pid():
-            self._start_empty()
+        notice_fork()
         alarm: Future[None] = Future()
         with self._lock:
             self._alarms.add(alarm)
@@ -81,15 +83,35 @@ class Listener:
     def start(self) -> None:
         """Start listening, unless that has been done or the server has no LISTEN."""
         with self._lock:
-            if self.is_possible and not self._is_running:
-                posix_env().start("marram-listen", self._listen)
-                self._is_running = True
+            if self.is_possible and self._thread is None:
+                self._thread = posix_env().start("marram-listen", self._listen)
+
+    def stop(self) -> None:
+        """After the pool's close(): end the thread, and wait for that."""
+        notice_fork()
+        with self._lock:
+            thread = self._thread
+            if self._connection is not None:
+                self._connection.hang_up()
+        if thread is not None:
+            with suppress(RuntimeError):  # a finalizer has called this on that very thread
+                thread.join(_END_S)
+
+    @contextmanager
+    def _connected(self) -> Iterator[Connection]:
+        with closing(self._pool.connect()) as connection:
+            try:
+                self._connection = connection
+                yield connection
+            finally:
+                with self._lock:  # so that stop() never meets a closed one
+                    self._connection = None
 
     def _listen(self) -> None:
         pool, now_ns = self._pool, posix_env().monotonic_ns
         listen = f'LISTEN "{pool.target.schema}"'
         try:
-            with closing(pool.connect()) as connection:
+            with self._connected() as connection:
                 if not connection.has_session:  # the URL's host leads to a pooler now
                     return
                 block_on(connection.run([(sql.LISTENING, ()), (listen, ())]))
@@ -103,7 +125,7 @@ class Listener:
             self._retry_at_ns = now_ns() + _RETRY_NS
         finally:
             with self._lock:
-                self._is_running = False
+                self._thread = None
 
     def _wake(self) -> None:
         with self._lock:

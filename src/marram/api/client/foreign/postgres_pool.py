@@ -11,6 +11,7 @@ Threading: any thread, any event loop. After fork() the child opens its own conn
 
 from __future__ import annotations
 
+import encodings.idna  # noqa: F401 - the thread that connects resolves names with it
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
@@ -32,6 +33,7 @@ from marram.api.client.waiting import Timeouts, pause, until
 from marram.api.recipes.steps import backoff
 from marram.errors import Closed, ConnectionLost, OutcomeUnknown
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import notice_fork, reset_in_child
 
 _Work = Callable[[Connection], Awaitable[list[Any]]]
 
@@ -49,16 +51,16 @@ class Pool:
         self.has_sessions: bool = False
         """These two are as Connection has them, once a connection has been opened."""
         self._timeout_s = timeout_s
-        self._current_pid = posix_env().pid
         self._start_empty()
+        reset_in_child(self, Pool._start_empty)
 
     def _start_empty(self) -> None:
+        """Forget all connections. psycopg does not close those of another process."""
         self._lock = Lock()
         self._idle: list[Connection] = []  # guarded by _lock
         self._calls = 0  # that have a place; guarded by _lock
         self._places = self.target.max_connections  # guarded by _lock
         self._waiting: deque[Future[None]] = deque()  # guarded by _lock
-        self._pid = self._current_pid()
 
     async def run(self, *statements: Statement, make: Make | None = None) -> list[Any]:
         """Connection.run(), for statements that do no harm if they run twice."""
@@ -81,8 +83,7 @@ class Pool:
         """Raise Closed."""
         if self.is_closed:
             raise Closed("the handle was closed")
-        if self._pid != self._current_pid():
-            self._start_empty()  # psycopg does not close a connection of another process
+        notice_fork()
 
     def close(self) -> None:
         """Close the idle connections now, and the others when their calls end; idempotent."""
