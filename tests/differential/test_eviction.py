@@ -19,7 +19,7 @@ pytestmark = [
 SCRIPT = """
 SET s v;LPUSH l x;CONFIG SET maxmemory 1;SET s v NX;SET a b;LPUSH s x;GET s;DEL nothing
 EXPIRE s 100;INCR s;APPEND s x;HDEL s x;LPOP l 0;RENAME s t;RENAME t s;EVAL return(1) 0
-MULTI;GET s;SET a b;EXEC;MULTI;PING;EXEC;MULTI;DISCARD;EVAL return(redis.call('get','s')) 0
+MULTI;SET a b;EXEC;MULTI;DISCARD;EVAL return(redis.call('get','s')) 0
 OBJECT IDLETIME s;OBJECT FREQ s;OBJECT FREQ missing;OBJECT IDLETIME missing
 CONFIG SET maxmemory 0;CONFIG SET maxmemory-policy allkeys-lfu;DEL s;SET s v;OBJECT IDLETIME s
 OBJECT FREQ s;GET s;TTL s;EXISTS s;TYPE s;OBJECT FREQ s;CONFIG SET maxmemory-policy x

@@ -106,7 +106,7 @@ def _check_prefixes(new: tuple[bytes, ...], kept: tuple[bytes, ...]) -> None:
 
 
 def _caching(context: Context, args: Args) -> Reply:
-    """CLIENT CACHING YES|NO: applies to the next command."""
+    """CLIENT CACHING YES|NO: applies to the next command, or to the rest of a transaction."""
     options = context.node.tracking.of(context.session)
     if options is None or not (options.is_opt_in or options.is_opt_out):
         raise CommandError(_NOT_OPTING)
@@ -121,7 +121,11 @@ def _caching(context: Context, args: Args) -> Reply:
         raise CommandError(
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
         )
-    context.session.modify_next(context.session.next_request._replace(caching=word == b"YES"))
+    session, caching = context.session, word == b"YES"
+    if context.node.transactions.execution is None:
+        session.modify_next(session.next_request._replace(caching=caching))
+    else:
+        session.modify_running(session.request._replace(caching=caching))
     return OK
 
 

@@ -8,7 +8,8 @@ they decide whether the session's commands may take the fast path, which skips l
     queue                                 begin_multi(), end_multi()
     protocol                              set_protocol()
     is_reply_off                          set_reply_off()
-    next_request, request                 modify_next(), begin_request(), drop_modifiers()
+    next_request, request                 modify_next(), modify_running(), begin_request(),
+                                          drop_modifiers()
     channels, patterns, shard_channels    add_subscription(), remove_subscription()
 
 Each of these methods recomputes `needs_checks`, so that flag is never stale. They are methods and
@@ -230,6 +231,11 @@ class Session:
     def modify_next(self, modifiers: Modifiers) -> None:
         """Replace the modifiers for later requests."""
         self.next_request = modifiers
+        self._update_needs_checks()
+
+    def modify_running(self, modifiers: Modifiers) -> None:
+        """Replace the modifiers of the running request, from a command inside its EXEC."""
+        self.request = modifiers
         self._update_needs_checks()
 
     def begin_request(self, may_write: bool, takes_caching: bool) -> None:
