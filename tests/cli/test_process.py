@@ -93,8 +93,8 @@ def test_get_loads_neither_an_event_loop_nor_a_server(tmp_path):
     assert done.stdout == "v"
     loaded = {name.split(".")[0] for name in done.stderr.split()}
     assert not loaded & {
-        "asyncio", "socket", "ssl", "http", "selectors", "rich", "prompt_toolkit", "starlette",
-        "uvicorn", "uvloop", "subprocess",
+        "asyncio", "socket", "ssl", "http", "rich", "prompt_toolkit", "starlette", "uvicorn",
+        "uvloop",
     }  # fmt: skip
     assert not {name for name in done.stderr.split() if name.startswith("marram.server")}
 

@@ -32,7 +32,7 @@ from tests.api.client.faces import (
     visit,
     wait_ended,
 )
-from tests.server.serving import DEADLINE_S, Running, config_for
+from tests.server.serving import DEADLINE_S, Running, config_for, serving
 
 HOUR = timedelta(hours=1)
 OWN = [*FACES, "SharedDB", "AsyncVisitedSharedDB", APART]
@@ -274,7 +274,7 @@ def test_a_view_neither_lists_nor_clears_collections(store, db, monkeypatch):
 
 def test_a_view_counts_and_clears_for_a_user_who_may_only_scan(tmp_path):
     rules = b"ACL SETUSER default -snapshot|count -snapshot|keys"
-    with opened("RemoteDB", tmp_path) as db:
+    with serving(tmp_path) as running, marram.connect(url_of(running)) as db:
         db.call(Call([rules.split()], calls.read_ok))
         with pytest.raises(marram.ServerError, match="NOPERM"):
             db.keys_of("set")

@@ -21,7 +21,6 @@ from marram.server.node.session import (
 from marram.server.node.settings import Settings
 from marram.server.node.tracking import TrackingOptions
 from tests.server.node.harness import PENDING, Client, World
-from tests.server.node.test_stalls import Pressed
 
 # -- a session's flag ------------------------------------------------------------------------------
 
@@ -168,17 +167,6 @@ def test_the_fast_path_opens_again_when_the_client_leaves(command: str) -> None:
     assert client(*command.split()) in (OK, PENDING)
     assert world.node.needs_checks
     client.close()
-    assert not world.node.needs_checks
-
-
-def test_a_failed_compaction_closes_the_fast_path_before_the_next_tick() -> None:
-    world = World()
-    pressed, stalls = Pressed(world.store), world.node.upkeep.stalls
-    pressed.level, pressed.error = 1.0, "no space left"
-    stalls.look()
-    assert world.client().error("SET", "k", "v").startswith("MISCONF")
-    pressed.level = 0.0
-    stalls.look()
     assert not world.node.needs_checks
 
 

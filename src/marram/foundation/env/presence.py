@@ -7,6 +7,9 @@ Threading: any thread. A forked child shares its parent's lock until the parent 
 
 from __future__ import annotations
 
+import marram.foundation.env.posix  # noqa: F401 - first: on Windows it says what marram needs
+
+# isort: split
 import fcntl
 import os
 from contextlib import suppress

@@ -23,13 +23,14 @@ from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.engines.lsm.stores import DIRECTORY, TABLES, engine_of, flush, listed, open_lsm
 
 
-def layers() -> tuple[Tables, Version]:
+def layers(*, deletes_ranges: bool = True) -> tuple[Tables, Version]:
     """Tables 1, 2, 3 on level 0, each newer than the one before."""
     db = open_lsm()
     db.put(b"timed", b"1", ttl=1000)
     flush(db, a=b"oldest", covered=b"oldest", deleted=b"oldest", rewritten=b"oldest")
     flush(db, a=b"old", z=b"old")
-    db.commit([delete_range(0, b"covered", b"cz"), delete_range(0, b"r", b"s")])
+    if deletes_ranges:
+        db.commit([delete_range(0, b"covered", b"cz"), delete_range(0, b"r", b"s")])
     db.delete(b"deleted")
     db.put(b"rewritten", b"new")
     db.checkpoint()
@@ -58,7 +59,7 @@ def test_the_newest_table_that_says_anything_is_believed() -> None:
 def test_a_short_scan_asks_the_disk_for_the_blocks_of_all_tables_before_it_waits_for_one(
     reverse: bool, in_memory: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tables, version = layers()
+    tables, version = layers(deletes_ranges=False)  # between those, a scan reads gap by gap
     for meta in version.levels[0].tables:
         tables.get(meta)
     calls = []
