@@ -29,6 +29,8 @@ loaded on first use, and what a store or a node imports asks nothing of the syst
 
 The tests have two more implementations: tests/simulated/disk.py, a disk that can lose power, and
 tests/simulated/faulty.py, which injects errors.
+
+Threading: posix_env() from any thread; each file says what holds for it.
 """
 
 from __future__ import annotations

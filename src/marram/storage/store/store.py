@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from weakref import WeakSet
 
 from marram.errors import BackupFailed, Closed, Forked, Moved, OutOfMemory, StoreFailed, StoreFull
-from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, expire_delete
+from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, expire_delete
 from marram.foundation.coding.entry import NEVER_MS, entry_of, is_expired
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
@@ -56,6 +56,7 @@ from marram.storage.store.log_files import LogFiles
 from marram.storage.store.positions import LogPositions
 from marram.storage.store.random_numbers import Random
 from marram.storage.store.retention import Retention
+from marram.storage.store.stats import stats_of
 from marram.storage.store.upgrade import readable, upgrade
 from marram.storage.store.view import View
 from marram.storage.store.writer import Writer
@@ -738,56 +739,7 @@ class Store:
 
     def stats(self) -> dict[str, Any]:
         """Return figures about the store, as nested plain values with units in their names."""
-        engine = self.engine  # once: a hand-over may replace it meanwhile
-        positions, spaces = self.positions, engine.spaces
-        with self.lock:
-            eviction = self.eviction.stats(engine)
-        figures = self.group_commit.figures
-        return {
-            "engine": engine.name,
-            "durability": self.options.durability,
-            "directory": self.directory,
-            "num_keys": sum(space.estimate_count() for space in spaces[:DATABASES]),
-            "data_bytes": engine.data_bytes(),
-            "position": self.position._asdict(),
-            "unsettled_batches": positions.last - positions.committed,
-            "durable_sequence": positions.durable,
-            "read_only": self.read_only,
-            "keyspaces": {
-                str(number): {
-                    "keys": space.estimate_count(),
-                    "volatile_keys": space.volatile,
-                    "data_bytes": space.data_bytes,
-                }
-                for number, space in enumerate(spaces)
-                if space.estimate_count()
-            },
-            "expired_keys": self.expiry.count,
-            "eviction": eviction,
-            "generation": self.generations.number,
-            "log": {
-                "number": self.group_commit.log.number,
-                "bytes": self.logs.live_bytes(),
-                "groups": self.positions.group_count,
-                "batches": positions.committed - self.recovered.last_sequence,
-            },
-            "history": self.history.stats(),
-            "stalls": {"count": figures.stalls, "ms": figures.stall_ns // 1_000_000},
-            "sync": {
-                "count": figures.syncs,
-                "mean_us": figures.sync_sum_ns // max(1, figures.syncs) // 1000,
-                "max_us": figures.sync_max_ns // 1000,
-            },
-            "checkpoint": self.checkpointer.stats(),
-            "recovery": {
-                "replayed_batches": self.recovered.replayed_batches,
-                "cut_bytes": self.recovered.cut_bytes,
-            },
-            "failure": None if self.failure is None else str(self.failure),
-            "failed_threads": dict(self.env.failed_threads),
-            **({} if self.backup is None else {"backup": self.backup.figures()}),
-            **engine.stats(),
-        }
+        return stats_of(self)
 
 
 _open_stores: WeakSet[Store] = WeakSet()
