@@ -317,10 +317,6 @@ class RemoteMethods(ABC):
         """Return statistics of the server's store, as nested dicts; the names include units."""
         return block_on(self._db.stats())
 
-    def close(self) -> None:
-        """Close the connections; idempotent."""
-        block_on(self._db.close())
-
     def compare_and_set(
         self,
         key: bytes,

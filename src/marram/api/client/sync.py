@@ -128,7 +128,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
     def close(self) -> None:
         """Close the connections; idempotent."""
         leases.forget(self)
-        super().close()
+        block_on(self._db.close())
 
     def cached(self, key: bytes) -> bytes | None:
         """Return the current value of `key` if that needs no message, or else None.
