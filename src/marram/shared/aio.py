@@ -233,7 +233,7 @@ class AsyncSharedDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
 
     async def close(self) -> None:
         """Close this handle, and the store if this process has it for no other one; idempotent."""
-        leases.forget(self)
+        leases.forget(self, lambda db: db._sharing)
         sides = self._sides
         try:
             await asyncio.to_thread(sides.blocking.close)

@@ -300,7 +300,7 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
 
     def close(self) -> None:
         """Close this handle, and the store if this process has it for no other one; idempotent."""
-        leases.forget(self)
+        leases.forget(self, lambda db: db._sharing)
         try:
             self._sharing.close()
         finally:

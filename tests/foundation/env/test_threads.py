@@ -30,7 +30,9 @@ def use(db):
         db.put(b"k", b"w")
         next(watch)
     db.checkpoint(), db.compact(), db.verify()
-    return db.queue("jobs").take()  # whose lease is still held at the close
+    other = db.keyspace(1).lock(os.urandom(8).hex(), ttl=1000)
+    other.acquire()
+    return db.queue("jobs").take(), other  # whose leases are still held at the close
 
 def check_no_thread():
     assert threading.enumerate() == [threading.main_thread()], threading.enumerate()

@@ -459,7 +459,7 @@ class AsyncRemoteDB(
 
     async def close(self) -> None:
         """Close the connections; idempotent."""
-        leases.forget(self)
+        leases.forget(self, lambda db: db._router)
         await self._router.close()
 
     @classmethod

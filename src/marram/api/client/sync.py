@@ -127,7 +127,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
 
     def close(self) -> None:
         """Close the connections; idempotent."""
-        leases.forget(self)
+        leases.forget(self, lambda db: db._db._router if isinstance(db._db, AsyncRemoteDB) else db)
         block_on(self._db.close())
 
     def cached(self, key: bytes) -> bytes | None:

@@ -469,7 +469,7 @@ class AsyncDB(
 
         With `backup_to`, it then raises BackupFailed if the bucket may lack writes.
         """
-        leases.forget(self)
+        leases.forget(self, lambda db: db._store)
         if self._store.closed is None:
             try:
                 await self._worker.run(self._blocking.close)

@@ -655,7 +655,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
 
         With `backup_to`, it then raises BackupFailed if the bucket may lack writes.
         """
-        leases.forget(self)
+        leases.forget(self, lambda db: db._store)
         self._store.close()
 
     def __enter__(self) -> Self:

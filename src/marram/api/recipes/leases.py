@@ -19,9 +19,10 @@ from __future__ import annotations
 
 import queue
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram.api.recipes.steps import done, finished, is_async
 from marram.errors import Closed, Error, InvalidArgument
@@ -31,6 +32,8 @@ from marram.foundation.env.forks import in_child, notice_fork
 
 if TYPE_CHECKING:
     import asyncio
+
+H = TypeVar("H")
 
 _RENEWALS_PER_TTL: Final = 3
 _TICKS_PER_TTL: Final = 6
@@ -82,9 +85,12 @@ class Lease:
             self.end()
 
 
-def forget(db: object) -> None:
-    """A handle is being closed: stop renewing its leases, and leave no thread that has none."""
-    _renewer.forget(db)
+def forget(db: H, closes: Callable[[H], object]) -> None:
+    """A handle is being closed: stop renewing its leases, and leave no thread that has none.
+
+    closes: returns what a handle's close() closes, which is the same for all of its keyspaces.
+    """
+    _renewer.forget(lambda other: isinstance(other, type(db)) and closes(other) is closes(db))
 
 
 def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
@@ -130,11 +136,11 @@ class _Renewer:
         elif kept.ttl / _TICKS_PER_TTL < self._tick_s:
             self._wakeups.put(False)
 
-    def forget(self, db: object) -> None:
-        """Stop renewing a handle's leases. If no others are left, end the thread, and wait."""
+    def forget(self, is_closing: Callable[[object], bool]) -> None:
+        """Stop renewing some handles' leases. If no others are left, end the thread, and wait."""
         notice_fork()
         for kept in self.leases.copy():
-            if kept.db is db:
+            if is_closing(kept.db):
                 self.leases.pop(kept, None)
         if not self.leases and self._has_thread.locked() and self._thread is not None:
             self._wakeups.put(True)

@@ -497,7 +497,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
 
     async def close(self) -> None:
         """Close the connections; idempotent."""
-        leases.forget(self)
+        leases.forget(self, lambda db: db)
         self._keys.engine.close()
 
     async def __aenter__(self) -> Self:
