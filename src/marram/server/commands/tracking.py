@@ -135,7 +135,8 @@ def _tracking_info(context: Context, args: Args) -> Reply:
     if options is None:
         return {b"flags": SetReply([b"off"]), b"redirect": -1, b"prefixes": []}
     is_broken = options.redirect and context.node.clients.get(options.redirect) is None
-    caching = context.session.next_request.caching
+    session, is_in_exec = context.session, context.node.transactions.execution is not None
+    caching = (session.request if is_in_exec else session.next_request).caching
     flags = [
         (b"on", True), (b"bcast", options.is_broadcast), (b"optin", options.is_opt_in),
         (b"caching-yes", caching is True), (b"optout", options.is_opt_out),
