@@ -18,6 +18,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from marram.api.embedded.aio import AsyncDB, on_loop
+from marram.api.embedded.worker import Worker
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.element_methods import AsyncRun
@@ -61,13 +62,23 @@ class _Sides:
     def __init__(self, sharing: Sharing) -> None:
         self.sharing = sharing
         self.local: AsyncDB | None = None
+        self._worker: Worker | None = None  # syncs the log for `local`
         self.remote: AsyncRemoteDB | None = None
         self.blocking = SharedDB(sharing)
 
     def embedded(self, store: Store) -> AsyncDB:
         if self.local is None or self.local.blocking.store is not store:
-            self.local = on_loop(store)
+            self._worker = Worker(store.env, "marram-commit")
+            self.local = on_loop(store, self._worker)
         return self.local
+
+    def drop_embedded(self) -> None:
+        """Forget `local`. Its thread ends now if the store is closed, else with its last user."""
+        local, worker = self.local, self._worker
+        self.local = self._worker = None
+        if local is not None and worker is not None and local.blocking.store.closed is not None:
+            worker.stop()
+            worker.join()
 
     def client(self) -> AsyncRemoteDB:
         if self.remote is None:
@@ -238,7 +249,8 @@ class AsyncSharedDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
         try:
             await asyncio.to_thread(sides.blocking.close)
         finally:
-            sides.local = self._db = self._db_store = None
+            self._db = self._db_store = None
+            sides.drop_embedded()
             if sides.remote is not None:
                 await sides.remote.close()
 

@@ -100,8 +100,10 @@ async def main():
     async with marram.open_async(place + "-new", backup_to=f"file://{place}-other") as db:
         await db.put(b"k", b"v")
     async with marram.open_async(place, shared=True) as db, db.lock("lock"):
-        await db.put(b"k", b"v")
-asyncio.run(main())
+        other = db.keyspace(1)
+        await other.put(b"k", b"v")
+    return other  # which refers to the thread that syncs
+other = asyncio.run(main())
 check_no_thread()
 """,
 }

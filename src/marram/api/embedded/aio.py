@@ -118,9 +118,8 @@ def open_async(
     return Opening(opened)
 
 
-def on_loop(store: Store, worker: Worker | None = None) -> AsyncDB:
+def on_loop(store: Store, worker: Worker) -> AsyncDB:
     """Return a handle on an open store for the running loop. worker: syncs the log for it."""
-    worker = worker or Worker(store.env, "marram-commit")
     store.writer.may_block = False  # _AsyncWrapper._wait_for_engine() stalls writers instead
     return AsyncDB(DB(store), worker, store, LoopCommitter(store, worker))
 

@@ -25,24 +25,28 @@ from marram.storage.store.store import Store
 
 T = TypeVar("T")
 
-_END_S = 0.1
+_END_S = 1.0
 
 
 class Worker:
     """A thread that runs jobs in order. It ends after stop(), or when this object is dropped."""
 
-    __slots__ = ("_jobs", "_loop", "_thread")
+    __slots__ = ("_is_stopped", "_jobs", "_loop", "_thread")
 
     def __init__(self, env: Env, name: str) -> None:
         """Start the thread. Results are delivered to the running loop."""
         self._loop = asyncio.get_running_loop()
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._is_stopped = False
         # No reference to self, or __del__ would never run.
         self._thread = env.start(name, partial(_work, self._jobs))
 
     def submit(self, job: Callable[[], None]) -> None:
-        """Queue a job, which must not raise."""
-        self._jobs.put(job)
+        """Queue a job, which must not raise. After stop() it runs here, so that no task is left."""
+        if self._is_stopped:
+            job()
+        else:
+            self._jobs.put(job)
 
     def call_on_loop(self, callback: Callable[[], None]) -> None:
         """From a job: schedule `callback` on the loop."""
@@ -62,11 +66,12 @@ class Worker:
             else:
                 self.call_on_loop(lambda: None if future.done() else future.set_result(result))
 
-        self._jobs.put(job)
+        self.submit(job)
         return await future
 
     def stop(self) -> None:
         """End the thread after the jobs that are queued."""
+        self._is_stopped = True
         self._jobs.put(None)
 
     def join(self) -> None:
