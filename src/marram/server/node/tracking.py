@@ -72,9 +72,9 @@ class Tracking:
 
     def set(self, session: Session, options: TrackingOptions | None) -> None:
         """Turn tracking on for a session, or off with None. The keys that it has read are kept."""
-        session.modify_next(session.next_request._replace(caching=None))
-        session.modify_running(session.request._replace(caching=None))
         if options is None:
+            session.modify_next(session.next_request._replace(caching=None))
+            session.modify_running(session.request._replace(caching=None))
             self._by_session.pop(session, None)
             if not self._by_session:
                 self._changed, self._changed_by = {}, None
