@@ -62,23 +62,17 @@ class _Sides:
     def __init__(self, sharing: Sharing) -> None:
         self.sharing = sharing
         self.local: AsyncDB | None = None
-        self._worker: Worker | None = None  # syncs the log for `local`
+        self.worker: Worker | None = None  # syncs the log for `local`
         self.remote: AsyncRemoteDB | None = None
         self.blocking = SharedDB(sharing)
 
     def embedded(self, store: Store) -> AsyncDB:
         if self.local is None or self.local.blocking.store is not store:
-            self._worker = Worker(store.env, "marram-commit")
-            self.local = on_loop(store, self._worker)
+            if self.worker is not None:
+                self.worker.stop()
+            self.worker = Worker(store.env, "marram-commit")
+            self.local = on_loop(store, self.worker)
         return self.local
-
-    def drop_embedded(self) -> None:
-        """Forget `local`. Its thread ends now if the store is closed, else with its last user."""
-        local, worker = self.local, self._worker
-        self.local = self._worker = None
-        if local is not None and worker is not None and local.blocking.store.closed is not None:
-            worker.stop()
-            worker.join()
 
     def client(self) -> AsyncRemoteDB:
         if self.remote is None:
@@ -248,9 +242,11 @@ class AsyncSharedDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
         sides = self._sides
         try:
             await asyncio.to_thread(sides.blocking.close)
+            if sides.worker is not None:
+                sides.worker.stop()
+                sides.worker.join()
         finally:
-            self._db = self._db_store = None
-            sides.drop_embedded()
+            sides.local = sides.worker = self._db = self._db_store = None
             if sides.remote is not None:
                 await sides.remote.close()
 
