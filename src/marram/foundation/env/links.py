@@ -36,7 +36,9 @@ def plain_path(directory: str, name: str) -> str:
         why = "a link to the socket needs this to be a private directory of this user; remove it"
         raise PermissionError(errno.EACCES, why, folder)
     link = f"{folder}/{hashlib.sha256(os.fsencode(directory)).hexdigest()[:24]}"
-    with suppress(FileExistsError):
-        os.symlink(directory, link)
-    os.utime(link, follow_symlinks=False)  # cleaners of /tmp go by age
+    try:
+        os.utime(link, follow_symlinks=False)  # cleaners of /tmp go by age
+    except FileNotFoundError:
+        with suppress(FileExistsError):
+            os.symlink(directory, link)
     return f"{link}/{name}"
