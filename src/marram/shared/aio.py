@@ -242,13 +242,15 @@ class AsyncSharedDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
         sides = self._sides
         try:
             await asyncio.to_thread(sides.blocking.close)
-            if sides.worker is not None:
-                sides.worker.stop()
-                sides.worker.join()
         finally:
+            worker = sides.worker
             sides.local = sides.worker = self._db = self._db_store = None
+            if worker is not None:
+                worker.stop()
             if sides.remote is not None:
                 await sides.remote.close()
+        if worker is not None:
+            await asyncio.to_thread(worker.join)  # it may still sync for another task
 
     async def __aenter__(self) -> Self:
         self._sharing.store()
