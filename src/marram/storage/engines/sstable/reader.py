@@ -272,7 +272,10 @@ class Table(CacheEntry):
         blocks = Blocks(self, start, stop, reverse, 0)
         while blocks.load():
             offset = self._index.offset(blocks.number)
-            rows = self._source.checked(offset, blocks.block.versions, blocks.first, blocks.end)
+            # Not the bound method: Cython would wrap it in C that GCC 14 refuses.
+            rows = self._source.checked(
+                offset, lambda: blocks.block.versions(blocks.first, blocks.end)
+            )
             yield rows[::-1] if reverse else rows
 
     def stretches(
