@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 import click
 
-from marram.cli.bench.command import bench
 from marram.errors import Error
+from marram.lab.bench.command import bench
 
 
 def main(words: Sequence[str] | None = None) -> int:

@@ -28,11 +28,11 @@ from statistics import median
 
 import marram
 from benchmarks.seaweed import HOST, seaweed
-from marram.cli.bench.machine import hardware, marram_version
-from marram.cli.bench.programs import Marram, Running
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
+from marram.lab.bench.machine import hardware, marram_version
+from marram.lab.bench.programs import Marram, Running
 from marram.storage.bucket.archive import BLOCK, Archive, Copy, block_name, segment_name
 from marram.storage.bucket.copies import Contents, write_contents
 from marram.storage.bucket.segment import End, Segment, pack

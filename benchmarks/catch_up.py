@@ -30,11 +30,11 @@ from typing import Any, NamedTuple
 
 import marram
 from marram.api.client.url import Target
-from marram.cli.bench.comparisons.resources import cpu_seconds
-from marram.cli.bench.generator import Load, run_fill, run_load
-from marram.cli.bench.machine import hardware
-from marram.cli.bench.target import Endpoint
-from marram.cli.bench.workload import Workload
+from marram.lab.bench.comparisons.resources import cpu_seconds
+from marram.lab.bench.generator import Load, run_fill, run_load
+from marram.lab.bench.machine import hardware
+from marram.lab.bench.target import Endpoint
+from marram.lab.bench.workload import Workload
 
 HOST = "127.0.0.1"
 KEY_BYTES = 16  # of the load generator's keys

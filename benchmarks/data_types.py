@@ -28,9 +28,9 @@ from typing import Final, NamedTuple
 import click
 
 from benchmarks.instructions import Counter, Measure
-from marram.cli.bench.comparisons.peers import FSYNC, peers
-from marram.cli.bench.comparisons.resources import cpu_seconds, resident_bytes
-from marram.cli.bench.programs import HOST, Marram, Program, Running
+from marram.lab.bench.comparisons.peers import FSYNC, peers
+from marram.lab.bench.comparisons.resources import cpu_seconds, resident_bytes
+from marram.lab.bench.programs import HOST, Marram, Program, Running
 
 Words = tuple[str, ...]
 

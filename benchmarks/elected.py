@@ -26,7 +26,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from marram.cli.bench.comparisons.resources import cpu_seconds
+from marram.lab.bench.comparisons.resources import cpu_seconds
 
 HOST = "127.0.0.1"
 VALUE = b"v" * 100

@@ -24,15 +24,15 @@ from typing import Final, NamedTuple
 import click
 
 from marram.api.client.url import Target
-from marram.cli.bench.comparisons.peers import (
+from marram.lab.bench.comparisons.peers import (
     free_port,
     peers,
     redis_benchmark,
     wait_until_listening,
 )
-from marram.cli.bench.comparisons.resources import cpu_seconds
-from marram.cli.bench.programs import HOST, Marram, Program, Running, started
-from marram.cli.bench.target import Endpoint
+from marram.lab.bench.comparisons.resources import cpu_seconds
+from marram.lab.bench.programs import HOST, Marram, Program, Running, started
+from marram.lab.bench.target import Endpoint
 
 _RECORDS: Final = 100_000
 _SIZE: Final = 100

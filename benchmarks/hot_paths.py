@@ -22,7 +22,7 @@ import click
 
 import marram
 from benchmarks.instructions import Counter
-from marram.cli.bench.programs import HOST, Marram
+from marram.lab.bench.programs import HOST, Marram
 
 _KEYS: Final = 10_000
 _CALLS: Final = 200_000

@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 
 import click
 
-from marram.cli.bench.programs import Running
+from marram.lab.bench.programs import Running
 
 Measure: TypeAlias = Callable[[Running, Sequence[str], int], float]
 """Takes a server, a command that sends it requests, and their number; returns the cost of one."""

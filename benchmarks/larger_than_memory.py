@@ -32,8 +32,8 @@ from typing import Any, NamedTuple
 
 import marram
 from benchmarks.rows import KEY_BYTES, ROW_BYTES, VALUE_BYTES, key_of, number_of, value_of
-from marram.cli.bench.comparisons.resources import Watch, disk_bytes, wait_until_settled
-from marram.cli.bench.machine import hardware
+from marram.lab.bench.comparisons.resources import Watch, disk_bytes, wait_until_settled
+from marram.lab.bench.machine import hardware
 
 PEAK_MAX = 1.5
 SPACE_MAX = 1.4

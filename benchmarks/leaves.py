@@ -20,12 +20,12 @@ from fnmatch import fnmatch
 from random import Random
 from typing import NamedTuple
 
-from marram.cli.bench.machine import hardware
-from marram.cli.bench.wire_resp import RespReplies
 from marram.foundation.coding import batch
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
 from marram.foundation.protocol.resp import RequestParser, encode
+from marram.lab.bench.machine import hardware
+from marram.lab.bench.wire_resp import RespReplies
 from marram.storage.engines.lsm.chain import Chain, Part
 from marram.storage.engines.lsm.emptied import TombstoneRuns
 from marram.storage.engines.lsm.merge import Retention, compact

@@ -12,10 +12,10 @@ from __future__ import annotations
 import sys
 import tempfile
 
-from marram.cli.bench.comparisons.resources import resident_bytes, wait_until_settled
-from marram.cli.bench.generator import run_fill
-from marram.cli.bench.programs import Marram
-from marram.cli.bench.workload import Workload
+from marram.lab.bench.comparisons.resources import resident_bytes, wait_until_settled
+from marram.lab.bench.generator import run_fill
+from marram.lab.bench.programs import Marram
+from marram.lab.bench.workload import Workload
 
 
 def measure(keys: int) -> tuple[int, int]:

@@ -28,8 +28,8 @@ from typing import NamedTuple
 
 import marram
 from benchmarks.rows import ROW_BYTES, key_of, value_of
-from marram.cli.bench.comparisons.resources import wait_until_settled
-from marram.cli.bench.machine import hardware
+from marram.lab.bench.comparisons.resources import wait_until_settled
+from marram.lab.bench.machine import hardware
 
 MIB = 1024 * 1024
 HOT_SHARE = 100

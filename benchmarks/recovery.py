@@ -28,7 +28,7 @@ from random import Random
 from typing import Any
 
 import marram
-from marram.cli.bench.machine import hardware
+from marram.lab.bench.machine import hardware
 
 KEY_BYTES = 16
 VALUE_BYTES = 100

@@ -23,7 +23,7 @@ from contextlib import ExitStack
 from itertools import islice
 from statistics import median
 
-from marram.cli.bench.comparisons.compare_embedded import (
+from marram.lab.bench.comparisons.compare_embedded import (
     SCAN_ROWS,
     SEEK_ROWS,
     Plan,
@@ -31,7 +31,7 @@ from marram.cli.bench.comparisons.compare_embedded import (
     frozen,
     seek_and_write,
 )
-from marram.cli.bench.comparisons.stores import Lmdb, Marram, Rocks, Store
+from marram.lab.bench.comparisons.stores import Lmdb, Marram, Rocks, Store
 
 PAIRS = (("marram-memory", "lmdb"), ("marram-lsm", "rocksdict"))
 

@@ -29,12 +29,12 @@ from typing import Any
 
 from marram.api.client.connection import Connection
 from marram.api.client.url import parse_address
-from marram.cli.bench.comparisons.resources import cpu_seconds
 from marram.cli.cluster.local_cluster import LocalCluster
 from marram.cli.cluster.rebalance import moves_of, spread
 from marram.cli.cluster.status import ask_status, leaders
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.resp_client import encode_command
+from marram.lab.bench.comparisons.resources import cpu_seconds
 
 PORT = 17379
 _PIPE = 1000

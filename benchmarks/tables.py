@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from marram.cli.bench.comparisons.compare_servers import FASTER
-from marram.cli.bench.comparisons.report import medians
-from marram.cli.bench.report import spread_text
+from marram.lab.bench.comparisons.compare_servers import FASTER
+from marram.lab.bench.comparisons.report import medians
+from marram.lab.bench.report import spread_text
 
 WORDS = {  # for the phases of compare_embedded.py
     "fillrandom": "write, random",

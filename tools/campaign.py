@@ -20,8 +20,8 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-from marram.cli.prove.report import describe_coverage
-from marram.cli.prove.run import plan_of
+from marram.lab.prove.report import describe_coverage
+from marram.lab.prove.run import plan_of
 
 ROTATION = [
     "embedded", "shared --engine lsm", "server", "cluster --engine lsm", "shards", "etcd",

@@ -19,6 +19,7 @@ The parts of the package, from top to bottom. A part imports only parts below it
     adapters/     marram behind the interfaces of other libraries; uses only the public API
     testing/      Redis inside the process of a test, for redis-py and pytest
     __main__.py   `python -m marram`
+    lab/          `marram bench` and `marram prove`, which try marram from outside
     cli/          the `marram` command
     diskcache/    the classes of the package diskcache, on a shared directory
     shared/       open(), and the background process that owns a shared store

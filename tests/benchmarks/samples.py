@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from marram.cli.bench.comparisons.compare_servers import WORK, Figure, _as_row
-from marram.cli.bench.comparisons.failover import Failover
-from marram.cli.bench.comparisons.measure_replication import Plan, SetUp, _failover_row, _row
-from marram.cli.bench.comparisons.replica_set import LOCAL, Level
-from marram.cli.bench.histogram import Histogram
-from marram.cli.bench.results import envelope, latency_ms
-from tests.cli.bench.samples import about
+from marram.lab.bench.comparisons.compare_servers import WORK, Figure, _as_row
+from marram.lab.bench.comparisons.failover import Failover
+from marram.lab.bench.comparisons.measure_replication import Plan, SetUp, _failover_row, _row
+from marram.lab.bench.comparisons.replica_set import LOCAL, Level
+from marram.lab.bench.histogram import Histogram
+from marram.lab.bench.results import envelope, latency_ms
+from tests.lab.bench.samples import about
 
 
 def server_sample(peers: tuple[str, ...] = ("redis-server", "valkey-server")) -> dict[str, Any]:

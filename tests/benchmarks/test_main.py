@@ -16,11 +16,11 @@ import pytest
 
 import benchmarks
 from benchmarks.__main__ import main
-from marram.cli.bench.comparisons.peers import peers
-from marram.cli.bench.comparisons.results import check, read_result, write_result
+from marram.lab.bench.comparisons.peers import peers
+from marram.lab.bench.comparisons.results import check, read_result, write_result
 from tests.benchmarks.samples import server_sample
-from tests.cli.bench.samples import load_sample
 from tests.cli.running import DEADLINE_S, Cli
+from tests.lab.bench.samples import load_sample
 
 
 @pytest.fixture
@@ -31,8 +31,8 @@ def cli(monkeypatch: Any, capfdbinary: Any) -> Cli:
 @pytest.fixture
 def hasty(monkeypatch):
     """Background work is short after so little, few requests are sent, pytest's garbage stays."""
-    monkeypatch.setattr("marram.cli.bench.comparisons.resources.SETTLED_S", 0.05)
-    monkeypatch.setattr("marram.cli.bench.workload.POOL_REQUESTS_UNKNOWN", 1000)
+    monkeypatch.setattr("marram.lab.bench.comparisons.resources.SETTLED_S", 0.05)
+    monkeypatch.setattr("marram.lab.bench.workload.POOL_REQUESTS_UNKNOWN", 1000)
     monkeypatch.setattr("gc.collect", lambda: 0)
 
 
@@ -83,9 +83,9 @@ def test_stores_are_compared_and_the_result_kept_and_drawn(cli, tmp_path, hasty)
 def test_servers_are_compared_in_alternating_pairs(cli, tmp_path, hasty, monkeypatch, tool):
     if tool and not shutil.which("redis-benchmark"):
         pytest.skip("needs redis-benchmark")
-    monkeypatch.setattr("marram.cli.bench.comparisons.peers.has_redis_benchmark", lambda: tool)
-    monkeypatch.setattr("marram.cli.bench.comparisons.compare_servers.QUICK", 1000)
-    monkeypatch.setattr("marram.cli.bench.comparisons.compare_servers._LATENCY_S", 300.0)
+    monkeypatch.setattr("marram.lab.bench.comparisons.peers.has_redis_benchmark", lambda: tool)
+    monkeypatch.setattr("marram.lab.bench.comparisons.compare_servers.QUICK", 1000)
+    monkeypatch.setattr("marram.lab.bench.comparisons.compare_servers._LATENCY_S", 300.0)
     peer = peers()[0][0].name
     done = cli(
         "server", "--quick", "--pairs", "2", "--against", peer, "--only", "set-50",
@@ -150,7 +150,7 @@ def test_parts_of_replication_can_be_left_out_and_lost_writes_fail(
     cli, tmp_path, hasty, monkeypatch
 ):
     monkeypatch.setattr(
-        "marram.cli.bench.comparisons.measure_replication.lost_writes", lambda result: ["2 lost"]
+        "marram.lab.bench.comparisons.measure_replication.lost_writes", lambda result: ["2 lost"]
     )
     done = cli(
         "replication", "--quick", "--replicas", "1", "--clients", "2", "--only",
@@ -169,7 +169,7 @@ def test_rows_can_be_listed(cli):
 
 
 def test_without_a_peer_there_is_nothing_to_compare_with(cli, monkeypatch):
-    monkeypatch.setattr("marram.cli.bench.comparisons.peers.peers", lambda: ([], []))
+    monkeypatch.setattr("marram.lab.bench.comparisons.peers.peers", lambda: ([], []))
     done = cli("server", "--quick")
     assert done.code == 1
     assert "there is no server to compare with" in done.error

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from marram.cli.bench.comparisons.compare_servers import WORK, chosen_work, peers_or_raise
-from marram.cli.bench.comparisons.peers import Redis, peers, redis_benchmark
-from marram.cli.bench.comparisons.resources import on_disk
 from marram.errors import Error, InvalidArgument
-from tests.cli.bench.test_programs import alive
+from marram.lab.bench.comparisons.compare_servers import WORK, chosen_work, peers_or_raise
+from marram.lab.bench.comparisons.peers import Redis, peers, redis_benchmark
+from marram.lab.bench.comparisons.resources import on_disk
+from tests.lab.bench.test_programs import alive
 
 FAKE_SERVER = """#!{python}
 import socket, sys, pathlib

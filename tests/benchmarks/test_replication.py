@@ -6,19 +6,19 @@ import os
 
 import pytest
 
-from marram.cli.bench.comparisons import failover, lag, replica_set
-from marram.cli.bench.comparisons.failover import fail_over, key_of
-from marram.cli.bench.comparisons.lag import LagWatch
-from marram.cli.bench.comparisons.measure_replication import (
+from marram.errors import Error, InvalidArgument
+from marram.lab.bench.comparisons import failover, lag, replica_set
+from marram.lab.bench.comparisons.failover import fail_over, key_of
+from marram.lab.bench.comparisons.lag import LagWatch
+from marram.lab.bench.comparisons.measure_replication import (
     Plan,
     SetUp,
     _row,
     lost_writes,
     shared_cores,
 )
-from marram.cli.bench.comparisons.report import cost_of_one
-from marram.cli.bench.comparisons.resources import cpu_seconds
-from marram.errors import Error, InvalidArgument
+from marram.lab.bench.comparisons.report import cost_of_one
+from marram.lab.bench.comparisons.resources import cpu_seconds
 from tests.benchmarks.samples import replication_sample
 
 

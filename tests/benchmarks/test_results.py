@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-from marram.cli.bench.comparisons.compare_embedded import all_ratios
-from marram.cli.bench.comparisons.compare_servers import met
-from marram.cli.bench.comparisons.plot import footer, save_plot
-from marram.cli.bench.comparisons.report import print_result
-from marram.cli.bench.comparisons.results import check, read_result, write_result
-from marram.cli.bench.results import envelope
 from marram.errors import InvalidArgument
+from marram.lab.bench.comparisons.compare_embedded import all_ratios
+from marram.lab.bench.comparisons.compare_servers import met
+from marram.lab.bench.comparisons.plot import footer, save_plot
+from marram.lab.bench.comparisons.report import print_result
+from marram.lab.bench.comparisons.results import check, read_result, write_result
+from marram.lab.bench.results import envelope
 from tests.benchmarks.samples import replication_sample, server_sample
-from tests.cli.bench.samples import about, load_sample
+from tests.lab.bench.samples import about, load_sample
 
 
 def embedded_sample() -> dict[str, Any]:

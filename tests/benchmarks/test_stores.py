@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from marram.cli.bench.comparisons import stores
-from marram.cli.bench.comparisons.compare_embedded import (
+from marram.errors import InvalidArgument
+from marram.lab.bench.comparisons import stores
+from marram.lab.bench.comparisons.compare_embedded import (
     PHASES,
     Plan,
     Work,
@@ -15,8 +16,7 @@ from marram.cli.bench.comparisons.compare_embedded import (
     compare,
     run,
 )
-from marram.cli.bench.comparisons.stores import MIB, OTHERS, Dict, make_stores
-from marram.errors import InvalidArgument
+from marram.lab.bench.comparisons.stores import MIB, OTHERS, Dict, make_stores
 
 TINY = Plan(keys=200, rounds=2, reads=150, cold_reads=20, seeks=5, sync_puts=16)
 NAMES = ["marram-memory", "marram-lsm", *(kind.name for kind in OTHERS)]
@@ -25,7 +25,7 @@ NAMES = ["marram-memory", "marram-lsm", *(kind.name for kind in OTHERS)]
 @pytest.fixture(autouse=True)
 def hasty(monkeypatch):
     """Background work is short after so few rows, and the garbage is pytest's."""
-    monkeypatch.setattr("marram.cli.bench.comparisons.resources.SETTLED_S", 0.05)
+    monkeypatch.setattr("marram.lab.bench.comparisons.resources.SETTLED_S", 0.05)
     monkeypatch.setattr("gc.collect", lambda: 0)
 
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from marram.cli.bench.comparisons.peers import peers
 from marram.foundation.protocol.replies import ErrorReply
+from marram.lab.bench.comparisons.peers import peers
 from tests.depth import SEED, deep
 from tests.differential.inprocess import InProcess, InProcessOnLsm
 from tests.differential.redis_oracle import redis_server

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from marram.cli.prove.relay import Relay
+from marram.lab.prove.relay import Relay
 from tests.e2e.process import Replies, ServerProcess, command
 
 DEADLINE_S = 60.0

@@ -15,8 +15,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
-from marram.cli.prove.registers import Op
-from marram.cli.prove.relay import HOST, RELAY_HOST, Network
+from marram.lab.prove.registers import Op
+from marram.lab.prove.relay import HOST, RELAY_HOST, Network
 from tests.e2e.cluster import until
 from tests.e2e.process import Replies, ServerProcess, command
 from tests.ports import free_port

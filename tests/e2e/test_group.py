@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from marram.cli.prove.registers import why_not
+from marram.lab.prove.registers import why_not
 from tests.depth import SEED, deep
 from tests.e2e.cluster import until
 from tests.e2e.group import NAMES, Group, load

@@ -27,7 +27,7 @@ import marram
 from marram.api.client.url import Target, parse_address
 from marram.cli.cluster.rebalance import spread
 from marram.cli.cluster.status import ask, ask_status, leaders
-from marram.cli.prove.registers import Op, why_not
+from marram.lab.prove.registers import Op, why_not
 from tests.depth import DEPTH, SEED, deep
 from tests.e2e.cluster import DEADLINE_S, until
 from tests.e2e.group import Client, load

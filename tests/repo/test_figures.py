@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks import tables
-from marram.cli.bench.comparisons.results import read_result
+from marram.lab.bench.comparisons.results import read_result
 from tests.repo.test_documents import ROOT, check, check_page
 
 

@@ -1,7 +1,8 @@
 """The command line: `marram COMMAND`.
 
 Owns arguments, terminal output, exit codes and messages for users. The work itself is done by the
-library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted.
+library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted. The commands `bench` and
+`prove` are in `marram.lab`.
 
     main.py       the entry point; names the extra to install if one is missing
     quick.py      `marram get` in its shortest form, without click
@@ -24,8 +25,6 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted.
     shell/        the interactive shell
     imports/      import from Redis; migrate from other Python stores
     cluster/      cluster, promote, follow, diverged
-    bench/        the load generator, and comparisons with other stores
-    prove/        fault injection into real processes, and the checkers of what clients saw
 
 Threading: the main thread.
 """

@@ -26,33 +26,33 @@ from marram.errors import Error, Locked
 from marram.version import __version__
 
 _COMMANDS = {
-    "serve": "app",
-    "run": "app",
-    "shell": "shell.command",
-    "get": "oneshot",
-    "put": "oneshot",
-    "delete": "oneshot",
-    "scan": "oneshot",
-    "stats": "upkeep",
-    "checkpoint": "upkeep",
-    "compact": "tables",
-    "backup": "backups",
-    "restore": "backups",
-    "verify": "upkeep",
-    "doctor": "doctor",
-    "convert": "tables",
-    "cluster": "cluster.command",
-    "diverged": "cluster.diverged",
-    "promote": "cluster.promote",
-    "follow": "cluster.promote",
-    "dump": "transfer",
-    "load": "transfer",
-    "import": "imports.redis",
-    "migrate": "imports.migrate",
-    "bench": "bench.command",
-    "prove": "prove.command",
+    "serve": "cli.app",
+    "run": "cli.app",
+    "shell": "cli.shell.command",
+    "get": "cli.oneshot",
+    "put": "cli.oneshot",
+    "delete": "cli.oneshot",
+    "scan": "cli.oneshot",
+    "stats": "cli.upkeep",
+    "checkpoint": "cli.upkeep",
+    "compact": "cli.tables",
+    "backup": "cli.backups",
+    "restore": "cli.backups",
+    "verify": "cli.upkeep",
+    "doctor": "cli.doctor",
+    "convert": "cli.tables",
+    "cluster": "cli.cluster.command",
+    "diverged": "cli.cluster.diverged",
+    "promote": "cli.cluster.promote",
+    "follow": "cli.cluster.promote",
+    "dump": "cli.transfer",
+    "load": "cli.transfer",
+    "import": "cli.imports.redis",
+    "migrate": "cli.imports.migrate",
+    "bench": "lab.bench.command",
+    "prove": "lab.prove.command",
 }
-"""Commands by name, in the order help lists them, and the module of this package that has each."""
+"""Commands by name, in the order help lists them, and the module of marram that has each."""
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -69,7 +69,7 @@ class _Commands(click.Group):
         module = _COMMANDS.get(cmd_name)
         if module is None:
             return super().get_command(ctx, cmd_name)
-        names = vars(import_module(f"marram.cli.{module}"))
+        names = vars(import_module(f"marram.{module}"))
         found = names.get(f"{cmd_name}_") or names[cmd_name]  # with "_" if the name is taken
         assert isinstance(found, click.Command)
         return found

@@ -15,8 +15,8 @@ from typing import Any
 import grpc
 import pytest
 
-from marram.cli.prove.others import etcd_command
 from marram.grpc import etcd_pb2 as messages
+from marram.lab.prove.others import etcd_command
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
 

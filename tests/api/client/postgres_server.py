@@ -19,8 +19,8 @@ from typing import Any
 
 import psycopg
 
-from marram.cli.prove.others import create_postgres, postgres_programs
 from marram.errors import Unsupported
+from marram.lab.prove.others import create_postgres, postgres_programs
 from tests.ports import free_port
 
 _DEADLINE_S = 60

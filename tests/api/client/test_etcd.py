@@ -27,8 +27,8 @@ from marram.api.client.foreign.etcd_channels import refusal
 from marram.api.client.foreign.keys import Changes
 from marram.api.client.foreign.url import parse_foreign_url
 from marram.api.client.sync import RemoteDB
-from marram.cli.prove.relay import Relay
 from marram.grpc import etcd_pb2 as messages
+from marram.lab.prove.relay import Relay
 from tests.api.client.dict_engine import DictEngine
 from tests.api.client.etcd_server import Etcd, Members, etcd, shared, shared_url
 from tests.depth import DEPTH

@@ -24,8 +24,8 @@ from marram.api.client.foreign import postgres_connection, postgres_group, postg
 from marram.api.client.foreign.postgres_connection import Connection
 from marram.api.client.foreign.postgres_url import parse_postgres_url
 from marram.cli import app
-from marram.cli.prove.relay import Relay
 from marram.foundation.coding.event import read_feed_position
+from marram.lab.prove.relay import Relay
 from tests.api.client.postgres_server import new_schema, postgres, shared
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 
-from marram.cli.prove.model import (
+from marram.lab.prove.model import (
     FINAL,
     LEADER,
     PLAIN,

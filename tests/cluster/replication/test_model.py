@@ -11,8 +11,8 @@ from functools import cache
 
 import pytest
 
-from marram.cli.prove import model
-from marram.cli.prove.model import Case, Model, Ways, World, explore
+from marram.lab.prove import model
+from marram.lab.prove.model import Case, Model, Ways, World, explore
 from tests.cluster.replication.cases import MISTAKES, RIGHT
 from tests.cluster.replication.network import MS, Weather
 from tests.cluster.replication.steered import ShortWorld, Standing, State, SteeredWorld
