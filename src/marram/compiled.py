@@ -161,8 +161,8 @@ MODULES: Final = (
 SHARED: Final = "marram._cython"
 """Cython's runtime support, compiled once for all modules. It has no source file here."""
 
-VARIABLES: Final = ("MARRAM_PURE", "MARRAM_REQUIRE_COMPILED")
-"""The environment variables that this module reads."""
+VARIABLES: Final = ("MARRAM_PURE", "MARRAM_REQUIRE_COMPILED", "MARRAM_KNOBS")
+"""The MARRAM_ variables that are not options: this module's, and that of foundation/knobs.py."""
 
 _COMPILED: Final = frozenset((SHARED, *MODULES))
 _PACKAGE: Final = os.path.dirname(__file__)

@@ -22,6 +22,7 @@ from marram.api.recipes.columns import column_of
 from marram.foundation.coding.batch import PUT, Batch, Change, puts_of
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb import payload_of
 from marram.storage.store.clock import store_time
@@ -34,8 +35,9 @@ if TYPE_CHECKING:
     from marram.foundation.protocol.replies import Reply
 
 
-BATCH_ROWS = 1000
-_BATCH_BYTES = 16 << 20  # keys and values; a batch ends early when it has this many
+BATCH_ROWS = knob("cli.sink.batch_rows", 1000)
+# A batch ends early when its keys and values have this size.
+_BATCH_BYTES = knob("cli.sink.batch_bytes", 16 << 20)
 
 
 class Sink(Protocol):

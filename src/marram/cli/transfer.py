@@ -39,6 +39,7 @@ from marram.errors import ConnectionLost, InvalidArgument
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.live import TYPE_NUMBERS
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row, dump_lines, read_rows
 from marram.storage.store.clock import wall_time
 
@@ -50,7 +51,8 @@ Rows = Generator[list[Row], None, None]
 
 _PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
 _GC_THRESHOLD = 50_000
-_JOINED_BYTES = 4 << 20  # rows that are larger in all are converted to lines one by one
+# Rows that are larger in all are converted to lines one by one.
+_JOINED_BYTES = knob("cli.transfer.joined_bytes", 4 << 20)
 
 
 @click.command()

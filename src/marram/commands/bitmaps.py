@@ -27,12 +27,13 @@ from marram.commands.spec import (
 )
 from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, put
+from marram.foundation.knobs import knob
 from marram.storage.store.view import View
 
 BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"
 
-_SLICE_BYTES: Final = 64 << 10
+_SLICE_BYTES: Final = knob("commands.bitmaps.slice_bytes", 64 << 10)
 _FLIPPED: Final = bytes(255 - byte for byte in range(256))
 
 

@@ -31,11 +31,13 @@ from marram.commands.sorted_sets import items_of, zadd
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Reply, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, SORTED_SET, SortedSet
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText
 from marram.storage.store.view import View
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
-_SLICE: Final = 1000  # members fetched at a time, so that a search with ANY can stop early
+# Members fetched at a time, so that a search with ANY can stop early.
+_SLICE: Final = knob("commands.geo.slice", 1000)
 
 
 def geoadd(view: View, args: Args) -> Reply:

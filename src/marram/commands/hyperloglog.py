@@ -27,12 +27,14 @@ from marram.commands.spec import Args, Command, CommandError, Events, Reply
 from marram.commands.values import string_entry, write
 from marram.foundation.coding.batch import Batch, Change, patch
 from marram.foundation.coding.entry import Entry
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK
 from marram.storage.store.view import View
 
 _NO_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 _DAMAGED: Final = "INVALIDOBJ Corrupted HLL object detected"
-_PATCHES_MAX: Final = 16  # with this many changed places, the whole string is logged instead
+# With this many changed places, the whole string is logged instead.
+_PATCHES_MAX: Final = knob("commands.hyperloglog.patches_max", 16)
 
 
 def pfadd(view: View, args: Args) -> Reply:

@@ -45,6 +45,7 @@ from marram.foundation.coding.collections import (
     List,
     number,
 )
+from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import NULL_ARRAY, OK
 from marram.storage.store.view import View
@@ -55,7 +56,7 @@ _NO_RANK: Final = (
     "negative to start from the end of the list"
 )
 _FAR: Final = 2**62
-_SLICE: Final = 128  # elements fetched at a time while searching
+_SLICE: Final = knob("commands.lists.slice", 128)  # elements fetched at a time while searching
 _FIRST, _LAST = (step(kind, []) for kind in (POP_HEAD, POP_TAIL))  # the steps that pop one element
 
 

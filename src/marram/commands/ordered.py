@@ -38,13 +38,14 @@ from marram.commands.spec import (
 from marram.commands.values import string_entry, write
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.entry import is_string, string_of
+from marram.foundation.knobs import knob
 from marram.storage.store.view import View
 
 DEFAULT_LIMIT: Final = 1000
 _MAX_LIMIT: Final = 100_000
-MAX_ANSWER_BYTES: Final = 16 << 20
+MAX_ANSWER_BYTES: Final = knob("commands.ordered.max_answer_bytes", 16 << 20)
 """A reply ends early once its keys and values reach this size."""
-SLICE: Final = 256
+SLICE: Final = knob("commands.ordered.slice", 256)
 """How many keys are fetched from the view at a time."""
 
 

@@ -53,6 +53,7 @@ from typing import Final, Protocol
 
 from marram.errors import OutcomeUnknown, StoreFailed
 from marram.foundation.env.api import Env, Task
+from marram.foundation.knobs import knob
 from marram.foundation.native.sockets import SocketBatch
 from marram.server.logs import event
 from marram.storage.store.group_commit import GroupCommit
@@ -68,9 +69,9 @@ STILL_REPLICATING: Final = (
 
 _STREAK_GROUPS: Final = 8
 """After so many groups in a row, one client counts as alone, or all clients as only writing."""
-_LARGE_GROUP_BYTES: Final = 4 << 20
+_LARGE_GROUP_BYTES: Final = knob("server.commit.large_group_bytes", 4 << 20)
 """Writing a larger group would block the loop for milliseconds, even without a sync."""
-_STREAM_BYTES: Final = 64 << 10
+_STREAM_BYTES: Final = knob("server.commit.stream_bytes", 64 << 10)
 """A replica with a larger group is catching up, or its primary is very busy."""
 SHORT_NS: Final = 2_000_000
 """The longest sync for which the loop may block if several clients are active."""

@@ -61,6 +61,7 @@ from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT, Change
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 from marram.shared.key_methods import SharedKeyMethods
 from marram.shared.opening import SERVE_IT
 from marram.shared.parts import After, Changes, FollowingSource
@@ -76,7 +77,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_CONNECTIONS: Final = 64
-_ROWS: Final = 1024  # that scan() fetches at once; from an owner, each fetch is a round trip
+# How many rows scan() fetches at once; from an owner, each fetch is a round trip.
+_ROWS: Final = knob("shared.handle.rows", 1024)
 
 
 class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):

@@ -43,6 +43,7 @@ from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import Descriptor, LockFile, pipe, socket_pair
+from marram.foundation.knobs import knob
 from marram.shared.moved_lock import LOCKED, MovedLock
 from marram.shared.place import (
     ALONE,
@@ -65,9 +66,11 @@ _LOOK_S: Final = 0.05  # how often a job that waits checks whether the store was
 _TRANSACTION_S: Final = 0.1  # how long an exclusive transaction gets to end before a move
 _JOIN_S: Final = 5.0
 _STARTING: Final = "it is starting a background owner"
-_SHORT_LOG_BYTES: Final = 256 << 10  # replayed in about 3 ms
+# Such a log is replayed in about 3 ms.
+_SHORT_LOG_BYTES: Final = knob("shared.local_owner.short_log_bytes", 256 << 10)
 _DATA_PER_LOG: Final = 32  # a log this much smaller than the data adds a tenth to the opening
-_CHECKPOINT_MAX_BYTES: Final = 1 << 30  # a larger one would keep the visitor waiting for too long
+# A larger checkpoint would keep the visitor waiting for too long.
+_CHECKPOINT_MAX_BYTES: Final = knob("shared.local_owner.checkpoint_max_bytes", 1 << 30)
 
 
 def needs_checkpoint(store: Store) -> bool:

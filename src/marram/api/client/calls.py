@@ -39,6 +39,7 @@ from marram.foundation.arguments import (
 from marram.foundation.coding.event import Event, from_fields
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply, Verbatim
 from marram.storage.tools.verify import Report
 
@@ -51,7 +52,7 @@ MAX_VALUE_BYTES = 2**32 - (32 << 20)
 MAX_ARGUMENTS = 1 << 20
 """A server's limit on the arguments of one command, its name included."""
 
-_MGET_KEYS = 10_000
+_MGET_KEYS = knob("client.calls.mget_keys", 10_000)
 _MAX_SLICE = 100_000  # the most rows that a server sends in one reply
 
 

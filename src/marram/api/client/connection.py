@@ -33,6 +33,7 @@ from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError, Unsuppo
 from marram.foundation.env import posix_env
 from marram.foundation.env.green import is_patched
 from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
+from marram.foundation.knobs import knob
 from marram.foundation.native.sockets import receive
 from marram.foundation.native.sockets import send as send_pieces
 from marram.foundation.protocol.replies import CLOSING_PUSH, ErrorReply, Push, Reply
@@ -41,8 +42,9 @@ from marram.version import __version__
 
 T = TypeVar("T")
 
-_SMALL_BYTES = 32 << 10  # a request this small fits the socket's buffer: plain sendall()
-_RECEIVE_BYTES = 64 << 10
+# A request this small fits the socket's buffer: plain sendall().
+_SMALL_BYTES = knob("client.connection.small_bytes", 32 << 10)
+_RECEIVE_BYTES = knob("client.connection.receive_bytes", 64 << 10)
 _NO_CERTIFICATE = "it may need a certificate: put cert= and key= in the URL"
 _WRONG_PORT = f"this may be another port than the server's RESP port, by default {DEFAULT_PORT}"
 

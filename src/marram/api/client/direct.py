@@ -37,6 +37,7 @@ from marram.foundation.arguments import (
     ended,
 )
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 from marram.foundation.native.digits import decimal
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp_client import encode_command
@@ -48,7 +49,8 @@ Rows = dict[bytes, bytes | None]
 
 _USUAL_WAIT: Final = calls.lock_wait(LOCK_WAIT_S, None)
 _STOPPING_S: Final = 0.005  # between two requests to an owner that is stopping
-_PAGE_ROWS: Final = 128  # for more, a snapshot's scan is faster in spite of its three messages
+# For more, a snapshot's scan is faster in spite of its three messages.
+_PAGE_ROWS: Final = knob("client.direct.page_rows", 128)
 
 
 class DirectCalls:

@@ -30,13 +30,14 @@ from marram.api.client.calls import Call, optional_bytes
 from marram.foundation.env import posix_env
 from marram.foundation.env.key_versions import ALL, KeyVersions, index_of
 from marram.foundation.env.shared_values import SharedValues
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")
 
 AGAIN_S: Final = 10.0
 """The longest time for which an entry is used, if the owner tracks the use of keys."""
-BATCH_KEYS: Final = 256
+BATCH_KEYS: Final = knob("client.near_cache.batch_keys", 256)
 """A larger batch is a bulk load, which would only flush the cache, and is not cached."""
 
 _OVERHEAD_BYTES: Final = 250  # of each entry, roughly

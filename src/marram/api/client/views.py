@@ -43,10 +43,12 @@ from marram.errors import Conflict, ConnectionLost
 from marram.foundation.arguments import ended, to_bytes
 from marram.foundation.coding.position import PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, slot_of
+from marram.foundation.knobs import knob
 
 T = TypeVar("T")
 
-_STORED_ROWS_MIN: Final = 32  # of a transaction's scan with a limit: its deletions hide some rows
+# The smallest chunk of a transaction's scan with a limit: its deletions hide some rows.
+_STORED_ROWS_MIN: Final = knob("client.views.stored_rows_min", 32)
 
 _TRIES: Final = 5
 """How often a scan may start, each time at the current leaders."""

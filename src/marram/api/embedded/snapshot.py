@@ -24,12 +24,13 @@ from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, Absent, Pin, Rows
 from marram.storage.store.store import Store
 
 T = TypeVar("T")
 
-CHUNK_ROWS = SLICE_KEYS
+CHUNK_ROWS = knob("embedded.snapshot.chunk_rows", SLICE_KEYS)
 """The number of rows that a scan yields at a time, by default."""
 
 _EXAMINED_MIN = 4

@@ -21,13 +21,15 @@ from typing import Final, Generic, TypeVar
 from marram.errors import Error, LogGone, Moved, StoreFull
 from marram.foundation.coding.event import Event, FeedPosition, Scope
 from marram.foundation.env.forks import notice_fork
+from marram.foundation.knobs import knob
 from marram.storage.store.feed import Feed
 from marram.storage.store.store import Store
 from marram.storage.store.wait_queue import CommitListener, ThreadListener
 
-AT_ONCE: Final = 1000
+AT_ONCE: Final = knob("embedded.watch.at_once", 1000)
 """The most events that are read from the feed at once."""
-_DUE_KEYS: Final = 1000  # the most expired keys that are deleted in one batch
+# The most expired keys that are deleted in one batch.
+_DUE_KEYS: Final = knob("embedded.watch.due_keys", 1000)
 _NEVER_NS: Final = -(10**18)
 _EXPIRY_CHECK_S: Final = 0.1  # between two checks for expired keys
 

@@ -38,8 +38,9 @@ from marram.api.handles.element_methods import (
     SortedSetMethods,
 )
 from marram.errors import NotFound
+from marram.foundation.knobs import knob
 
-PIECE: Final = 1000
+PIECE: Final = knob("handles.elements.piece", 1000)
 """How many elements are fetched at once when iterating over a list."""
 
 

@@ -16,11 +16,13 @@ from collections.abc import Awaitable, Callable, Generator
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar
 
+from marram.foundation.knobs import knob
+
 T = TypeVar("T", bound=AbstractAsyncContextManager[Any])
 
 Pair = tuple[bytes, bytes]
 
-CHUNK_ROWS = 1000
+CHUNK_ROWS = knob("handles.opening.chunk_rows", 1000)
 """The number of rows that a scan over a connection fetches at once, by default."""
 
 

@@ -27,6 +27,7 @@ from marram.foundation.arguments import items_of, not_a_pair
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.knobs import knob
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -35,7 +36,7 @@ Pair = tuple[bytes, bytes]
 Bound: TypeAlias = K | tuple[Any, ...] | None
 """The start or stop of a range: a key, the first items of a tuple key, or None for no bound."""
 
-GAPS_MAX: Final = 100
+GAPS_MAX: Final = knob("recipes.coded.gaps_max", 100)
 """clear() deletes the ranges between at most this many collections; if there are more, each key."""
 
 

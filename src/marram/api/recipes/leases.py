@@ -29,6 +29,7 @@ from marram.errors import Closed, Error, InvalidArgument
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.env import Task, posix_env
 from marram.foundation.env.forks import in_child, notice_fork
+from marram.foundation.knobs import knob
 
 if TYPE_CHECKING:
     import asyncio
@@ -39,7 +40,7 @@ _RENEWALS_PER_TTL: Final = 3
 _TICKS_PER_TTL: Final = 6
 _TICK_MAX_S: Final = 1.0
 _END_S: Final = 0.1  # close() waits no longer for the thread, which a new lease may keep running
-_KEYS_AT_ONCE: Final = 10_000
+_KEYS_AT_ONCE: Final = knob("recipes.leases.keys_at_once", 10_000)
 
 
 class Lease:

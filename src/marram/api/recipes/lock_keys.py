@@ -28,17 +28,18 @@ from marram.api.recipes.running import run
 from marram.api.recipes.steps import done, rows
 from marram.errors import ServerError
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 
 LOCKS: Final = "marram-locks/"
 """The prefix of the keys of all locks."""
 
 FLOOR: Final = f"{LOCKS}floor".encode()
-KEPT_NAMES: Final = 256
+KEPT_NAMES: Final = knob("recipes.lock_keys.kept_names", 256)
 """So many counters may stay for _KEPT_MS."""
 
 _KEPT_MS: Final = 60_000
 _NAMES_PER_SWEEP: Final = 32
-_SCANNED_KEYS: Final = 1024
+_SCANNED_KEYS: Final = knob("recipes.lock_keys.scanned_keys", 1024)
 _DELETED_MAX: Final = 100  # by one sweep; etcd allows 128 changes in a commit
 
 

@@ -67,6 +67,7 @@ from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, rena
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 
 _logger = logging.getLogger("marram.queue")
 
@@ -77,7 +78,8 @@ _ATTEMPTS: Final = 5  # if neither the producer nor the worker gives a number
 _NEVER_S: Final = 3600.0  # a wait that only a change ends
 _REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
 _CANDIDATES: Final = 8  # competing workers spread over this many of the oldest jobs
-_REQUEUE_MAX: Final = 30  # abandoned jobs, and due ones, per transaction: etcd allows 128 changes
+# Abandoned jobs, and due ones, per transaction: etcd allows 128 changes.
+_REQUEUE_MAX: Final = knob("recipes.queue.requeue_max", 30)
 _PAUSE_S: Final = 0.05  # the first pause between polls where there is no change feed
 _PAUSE_MAX_S: Final = 0.5
 _OUTAGE_PAUSE_MAX_S: Final = 2.0

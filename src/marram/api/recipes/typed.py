@@ -33,10 +33,12 @@ from marram.api.recipes.typed_watch import TypedWatch
 from marram.errors import InvalidType, NotFound
 from marram.foundation.arguments import MISSING, Duration, checked_count
 from marram.foundation.coding.position import Position
+from marram.foundation.knobs import knob
 
 D = TypeVar("D")
 
-_TRANSACTION_ROWS: Final = 100  # that the scan of a transaction decodes at once
+# How many rows the scan of a transaction decodes at once.
+_TRANSACTION_ROWS: Final = knob("recipes.typed.transaction_rows", 100)
 
 
 class TypedPart(Coded[K, V]):

@@ -18,10 +18,11 @@ from marram.cli.options import KEYSPACES
 from marram.cli.progress import Callback
 from marram.cli.sink import BATCH_ROWS, longest
 from marram.commands.glob import Glob
+from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb_file import Library, OtherKey, read_file
 
-_BATCH_BYTES: Final = 16 << 20
+_BATCH_BYTES: Final = knob("imports.rdb.batch_bytes", 16 << 20)
 
 
 class Selection(NamedTuple):

@@ -45,11 +45,13 @@ from marram.cli.progress import Callback
 from marram.cli.sink import Sink, sink_for
 from marram.errors import Error, InvalidArgument
 from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row
 
-_PIECE_BYTES = 16 << 20
-_SMALL_BYTES = 1 << 10  # a value this small is always read in the first pass, even in a large batch
-_COLLECTIONS = 50  # collections that are read in one round trip
+_PIECE_BYTES = knob("imports.redis.piece_bytes", 16 << 20)
+# A value this small is always read in the first pass, even in a large batch.
+_SMALL_BYTES = knob("imports.redis.small_bytes", 1 << 10)
+_COLLECTIONS = knob("imports.redis.collections", 50)  # collections that are read in one round trip
 _ALL = "all"
 
 

@@ -28,6 +28,7 @@ from marram.api.client.tls import Tls, connected, reason
 from marram.cli.imports.redis_values import OLD_READS, READS, command_of, value_of
 from marram.cli.render import line_text
 from marram.errors import ConnectionLost, InvalidArgument, ProtocolError, ServerError
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply, Simple
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 
@@ -37,7 +38,7 @@ MAX_VALUE_BYTES = 512 << 20
 
 _CONNECT_TIMEOUT_S = 10.0
 _SILENCE_S = 60.0  # a Redis that runs a slow script or loads its data may not reply for long
-_PIECE_BYTES = 256 << 10
+_PIECE_BYTES = knob("imports.redis_source.piece_bytes", 256 << 10)
 _PLAIN, _TLS, _UNIX = ("redis", "valkey"), ("rediss", "valkeys"), ("unix",)
 _NUMBER = re.compile("[0-9]{1,9}")
 _FORMS = "redis://, rediss:// or unix://, as in redis://[[user]:password@]host[:port][/database]"

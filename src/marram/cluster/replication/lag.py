@@ -16,7 +16,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final, NamedTuple
 
-POINTS_MAX: Final = 1024
+from marram.foundation.knobs import knob
+
+POINTS_MAX: Final = knob("replication.lag.points_max", 1024)
 
 
 class Lag(NamedTuple):

@@ -23,7 +23,7 @@ cdef unsigned int _KEYSPACES
 cdef unsigned int _BUT_KEYSPACE
 cdef unsigned int _BUT_NUMBER
 cdef unsigned long long _HAS_DEADLINE, _NUMBER_LIMIT
-cdef long long _LONGEST
+cdef long long _LONGEST, _LONG_BYTES, _CHANGE_BYTES
 cdef unsigned char _HEAD[28]
 
 

@@ -48,6 +48,7 @@ from typing import Any
 from marram.errors import LaterFormat
 from marram.foundation.coding.entry import TYPE_STRING, Stored, entry_of, stored
 from marram.foundation.coding.live import check_steps
+from marram.foundation.knobs import knob
 
 if False:  # seen by the compiler only
     import cython
@@ -119,7 +120,9 @@ _HAS_DEADLINE = 2**63  # in FramedPuts.places
 _TYPES = 16  # every engine can store a type below this
 _NUMBER_LIMIT = 2**63
 _LONGEST = 2**31  # longer batches are encoded with struct, which checks that the sizes fit
-_LONG_BYTES = 2**20  # a Put does not copy such a value
+_LONG_BYTES = knob("coding.batch.long_bytes", 2**20)  # a Put does not copy such a value
+# A long batch whose changes have this size on average is joined, which releases the GIL.
+_CHANGE_BYTES = knob("coding.batch.change_bytes", 4096)
 
 # Scratch space in which compiled code builds headers, where a call of struct would take longer than
 # all the rest. Interpreted, struct is faster, so code that reads or writes a header has both forms.
@@ -453,7 +456,7 @@ def encode(changes: Sequence[Change]) -> bytes:
     if _COMPILED:
         size = _encoded_size(changes)
         # join() releases the GIL while it copies long values.
-        if size < _LONGEST and (size < 2**20 or size < 4096 * len(changes)):
+        if size < _LONGEST and (size < _LONG_BYTES or size < _CHANGE_BYTES * len(changes)):
             return _written(changes, size)
     parts = [b""]
     total = 4
@@ -545,7 +548,7 @@ def _encode_one(
         flags, head_size = _FLAG_NUMBER, _SINGLE_SIZE + _NUMBER_SIZE
     key_size, value_size = len(key), len(value)
     size = head_size - 4 + key_size + value_size
-    if _COMPILED and keyspace >> 8 == 0 and size < 2**20:  # _LONG_BYTES, without a look-up
+    if _COMPILED and keyspace >> 8 == 0 and size < _LONG_BYTES:
         put_u32(_HEAD, 0, size)
         put_u32(_HEAD, 4, 1)
         put_u32(_HEAD, _BATCH_SIZE, kind | keyspace << 8 | type_ << 16 | flags << 24)

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from marram import compiled
+from marram.foundation.knobs import knob
 
 if False:  # seen by the compiler only
     import cython
@@ -79,7 +80,7 @@ if not cython.compiled:  # else they are C arrays
     _TABLES, _TABLE_64 = [0] * 2048, [0] * 256
 _fill_tables()
 
-_LONG = 1024 * 1024  # from this many bytes on, the GIL is released
+_LONG = knob("coding.checksum.long", 1024 * 1024)  # from this many bytes on, the GIL is released
 
 
 def _crc32_here(data: bytes | bytearray | memoryview, seed: int = 0) -> int:

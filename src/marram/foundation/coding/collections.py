@@ -34,6 +34,7 @@ from typing import Any, Final, Self
 from marram.errors import LaterFormat
 from marram.foundation.coding.entry import by_other_clock
 from marram.foundation.coding.fields import u64
+from marram.foundation.knobs import knob
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.native.elements import (
     NAMES,
@@ -73,9 +74,9 @@ The numbers 10 to 17 are the steps of streams.
 FEW: Final = 128
 """A sorted set of up to this many members may be stored in score order, not in insertion order."""
 
-SLICE_ELEMENTS: Final = 1024
+SLICE_ELEMENTS: Final = knob("coding.collections.slice_elements", 1024)
 """So many elements of a collection are encoded or decoded at a time, or fewer if they are long."""
-_SLICE_BYTES: Final = 256 * 1024
+_SLICE_BYTES: Final = knob("coding.collections.slice_bytes", 256 * 1024)
 
 # Copies that compiled code reads without a lookup by name.
 _ADD, _PUSH_HEAD, _PUSH_TAIL, _POP_HEAD, _POP_TAIL = ADD, PUSH_HEAD, PUSH_TAIL, POP_HEAD, POP_TAIL

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 from marram.errors import Error
+from marram.foundation.knobs import knob
 
 if False:  # seen by the compiler only
     import cython
@@ -32,7 +33,7 @@ NEVER_MS: Final = 2**64
 TYPE_STRING = 0
 """The type of byte strings. collections.py and streams.py have the others. No number is reused."""
 
-LARGE_COLLECTION_BYTES: Final = 128 * 1024
+LARGE_COLLECTION_BYTES: Final = knob("coding.entry.large_collection_bytes", 128 * 1024)
 """A collection whose bytes are this long is large. Decoding it takes some milliseconds."""
 
 _ZEROS = bytes(64 * 1024)

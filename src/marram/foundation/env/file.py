@@ -21,14 +21,16 @@ from typing import Any, Final
 
 from marram.foundation.env.api import MappedRange
 from marram.foundation.env.uninterrupted import own_threads
+from marram.foundation.knobs import knob
 from marram.foundation.native.pages import cached, expect, write_back
 
 NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file fails with EBADF
 _ZEROS = bytes(1 << 20)  # takes no physical memory, because it is never written to
-_QUICK_BYTES = 1 << 16  # the most that a read copies while holding the GIL: some microseconds
+# The most that a read copies while holding the GIL: some microseconds.
+_QUICK_BYTES = knob("env.file.quick_bytes", 1 << 16)
 # Without this argument, mmap keeps a copy of the descriptor.
 _NO_COPY: dict[str, Any] = {"trackfd": False} if sys.version_info >= (3, 13) else {}
-_PIECES = 1024  # the most that one pwritev() takes: IOV_MAX
+_PIECES = knob("env.file.pieces", 1024)  # the most that one pwritev() takes: IOV_MAX
 
 # A thread that wakes up waits for a free core, or for the end of a time slice: some milliseconds.
 # So a background thread writes a piece above _LONG_BYTES in steps, and sleeps between them.
@@ -36,7 +38,7 @@ _LONG_BYTES, _STEP_BYTES = 4 << 20, 1 << 20
 
 # Many disks serve no reads while they flush their cache, which takes 1 ms per megabyte. So
 # write_back() syncs often, in small steps, but spends at most a quarter of the time on it.
-_SYNC_BYTES = 1 << 20
+_SYNC_BYTES = knob("env.file.sync_bytes", 1 << 20)
 _SYNC_PAUSE = 3  # the pause after a sync, as a multiple of that sync's duration
 
 # File systems that overwrite allocated blocks in place, so a write through mmap needs no new block.

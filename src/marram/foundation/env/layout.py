@@ -32,6 +32,7 @@ from collections.abc import Callable
 
 from marram.errors import Corruption
 from marram.foundation.env.api import Env, File
+from marram.foundation.knobs import knob
 
 LOCK = "LOCK"
 VERSION = "version"
@@ -63,7 +64,7 @@ _NAMES = frozenset(
      NEW_CLOCK, COMPRESSION, NEW_COMPRESSION, COPYING, UPGRADE, RESERVE}
 )  # fmt: skip
 _MAGICS = (b"marramLG", b"marramMF", b"marramST", b"marramBL")  # of logs, manifests, tables, blobs
-_COPY_SIZE = 1024 * 1024
+_COPY_SIZE = knob("env.layout.copy_size", 1024 * 1024)
 
 
 def _decimal(text: str, digits: int = 18) -> int | None:

@@ -13,8 +13,11 @@ from __future__ import annotations
 
 from io import BytesIO
 
-_LONG_BYTES = 2 << 20
-_RESERVED_BYTES = 64 << 20  # malloc maps a buffer this large, and later grows it without a copy
+from marram.foundation.knobs import knob
+
+_LONG_BYTES = knob("protocol.partial.long_bytes", 2 << 20)
+# malloc() maps a buffer this large, and later grows it without a copy.
+_RESERVED_BYTES = knob("protocol.partial.reserved_bytes", 64 << 20)
 
 
 class PartialBytes:

@@ -26,6 +26,7 @@ from typing import Any, Final
 
 from marram import compiled
 from marram.errors import InvalidArgument, InvalidType
+from marram.foundation.knobs import knob
 from marram.foundation.native.bulks import ARRAY, SET, Bulks, read_bulks, write_bulks
 from marram.foundation.native.digits import decimal, integer_line
 from marram.foundation.native.requests import MOST, take_requests
@@ -66,7 +67,7 @@ _NULL_2: Final = b"$-1\r\n"
 _NULL_3: Final = b"_\r\n"
 
 # A longer read skips the fast path: bulk strings that large are better sliced out.
-_FAST_BYTES: Final = 1 << 20
+_FAST_BYTES: Final = knob("protocol.resp.fast_bytes", 1 << 20)
 
 # A request that lacks more arguments than these is read by read_bulks().
 _MANY_ARGS: Final = 16

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.errors import Corruption, Error, LogGone
+from marram.foundation.knobs import knob
 from marram.server.node.work import Work
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.follower import Follower
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
-_STEP_BYTES: Final = 256 << 10  # applied at a time; clients are served in between
+# How much is applied at a time; clients are served in between.
+_STEP_BYTES: Final = knob("cluster.bucket_link.step_bytes", 256 << 10)
 _POLL_S: Final = 1  # without --backup-every
 _STALL_S: Final = 0.01
 _RETRY_S: Final = 5

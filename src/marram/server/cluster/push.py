@@ -27,6 +27,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from marram.foundation.knobs import knob
+
 if TYPE_CHECKING:
     from marram.server.cluster.replica_connection import ReplicaConnection
     from marram.server.cluster.role import Replication
@@ -42,7 +44,8 @@ _PAUSE_COMMITS: Final = 8
 """Otherwise it is at least as long as so many commits, so that a round joins several groups."""
 _DELAY_SYNCS: Final = 4  # the commit delay is at most about as long as so many syncs
 _OUTLIER: Final = 4  # a wait counts as at most so many commits: one stall is not a slow network
-_AHEAD_BYTES: Final = 256 << 10  # a larger group is read from the log, in chunks
+# A larger group is read from the log, in chunks.
+_AHEAD_BYTES: Final = knob("cluster.push.ahead_bytes", 256 << 10)
 
 
 class Pusher:

@@ -22,6 +22,7 @@ from marram.cluster.replication.lag import Lag
 from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Mark, Refusal
 from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
 from marram.errors import Error, LogGone
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.frames import encode_error, encode_ok
 from marram.server.cluster.address import read_addresses
 from marram.server.cluster.hooks import LinkTransport
@@ -34,7 +35,7 @@ from marram.storage.store.history import LogTail
 if TYPE_CHECKING:
     from marram.server.cluster.role import Replication
 
-LIVE_BYTES: Final = 1 << 20
+LIVE_BYTES: Final = knob("cluster.replica_connection.live_bytes", 1 << 20)
 """How far behind its end the log is still read on the node's thread."""
 
 _STATES: Final = {

@@ -47,6 +47,7 @@ from marram.errors import Error
 from marram.foundation.coding.batch import delete
 from marram.foundation.coding.event import Event, change_of, from_fields, read_feed_position
 from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply
 from marram.storage.store.clock import APART_MS
 
@@ -55,10 +56,10 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
-_COUNT: Final = 1000  # changes in one reply
+_COUNT: Final = knob("cluster.slot_migration.count", 1000)  # changes in one reply
 _WAIT_MS: Final = 50  # how long the source waits for a change, if it has sent all
 _RETRY_S: Final = 0.2
-_SLICE_KEYS: Final = 500
+_SLICE_KEYS: Final = knob("cluster.slot_migration.slice_keys", 500)
 _PAUSE_S: Final = 0.002
 
 

@@ -39,6 +39,7 @@ from marram.cluster.replication.messages import (
 )
 from marram.cluster.replication.replica import Follower, FollowerOptions, State, StoreState
 from marram.errors import Error, ProtocolError, StoreFailed, StoreFull
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
 from marram.server.cluster.hooks import LinkTransport
 from marram.server.node.work import Work
@@ -53,11 +54,12 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
-UNWRITTEN_BYTES: Final = 32 << 20
+UNWRITTEN_BYTES: Final = knob("cluster.upstream_connection.unwritten_bytes", 32 << 20)
 """How much may be applied and still wait to be written. Applied batches are acknowledged, so the
 window does not limit this: the upstream may send faster than a slow disk here writes.
 """
-_FAR_BYTES: Final = 8 << 20  # with a larger lag, the checkpointer is set to `is_far_behind`
+# With a larger lag, the checkpointer is set to `is_far_behind`.
+_FAR_BYTES: Final = knob("cluster.upstream_connection.far_bytes", 8 << 20)
 _STALL_POLL_S: Final = 0.01
 _SHOWN: Final = 60  # so many bytes of an unexpected reply are quoted in the error
 

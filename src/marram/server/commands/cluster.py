@@ -27,6 +27,7 @@ from marram.commands.spec import (
     integer,
 )
 from marram.foundation.coding.slots import SLOTS, Slots, slot_of
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, wire_to_text
 from marram.server.cluster.descriptions import GroupMember, ShardMembers
 from marram.server.node.context import Context
@@ -34,7 +35,7 @@ from marram.server.node.context import Context
 if TYPE_CHECKING:
     from marram.server.cluster.membership import Membership
 
-_SLICE: Final = 1000
+_SLICE: Final = knob("commands.cluster.slice", 1000)
 MASTER_NAME: Final = b"mymaster"
 """The name that Sentinel clients ask for by default. Any other name works too."""
 

@@ -19,12 +19,14 @@ from typing import Any, Final
 from marram.commands.grammar import KEY
 from marram.commands.spec import Args, Command, Reply, Support, flags
 from marram.foundation.env.shared_values import RING_BYTES
+from marram.foundation.knobs import knob
 from marram.server.node.context import Context
 from marram.storage.store.store import Store
 
-_AHEAD_KEYS: Final = 128  # on each side
-_STEP_KEYS: Final = 32  # most runs of keys without a copy are short
-_AHEAD_BYTES: Final = 128 << 10
+_AHEAD_KEYS: Final = knob("commands.read_ahead.ahead_keys", 128)  # on each side
+# Most runs of keys without a copy are short.
+_STEP_KEYS: Final = knob("commands.read_ahead.step_keys", 32)
+_AHEAD_BYTES: Final = knob("commands.read_ahead.ahead_bytes", 128 << 10)
 
 
 def getahead(context: Context, args: Args) -> Reply:

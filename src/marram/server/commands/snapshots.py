@@ -52,6 +52,7 @@ from marram.foundation.coding.entry import (
     lasts_until,
 )
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.knobs import knob
 from marram.foundation.native.bulks import add_pairs
 from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
@@ -62,7 +63,8 @@ from marram.storage.store.counting import Counted, keys_among, type_number
 NO_SNAPSHOT: Final = "ERR no such snapshot"
 CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"
 
-_COUNTED_KEYS: Final = 8192  # that one SNAPSHOT COUNT or KEYS examines, in 1 to 2 ms
+# How many keys one SNAPSHOT COUNT or KEYS examines, in 1 to 2 ms.
+_COUNTED_KEYS: Final = knob("commands.snapshots.counted_keys", 8192)
 
 Range = tuple[bytes, bytes | None]
 

@@ -66,6 +66,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
+from marram.foundation.knobs import knob
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
 from marram.server.listeners.presence import address_of, cork, is_connected, keep_alive
@@ -87,11 +88,16 @@ CLOSING: Final = 16  # it will close once its replies are out
 LAST: Final = 32  # it will close after the reply to the next request, if one comes soon
 DRAINING: Final = 64  # it discards the rest of a refused request before it closes
 
-WRITE_HIGH_BYTES: Final = 256 << 10  # of replies in the transport's buffer
-HELD_HIGH_BYTES: Final = 1 << 20  # of replies that wait for commits
-OUT_HIGH_BYTES: Final = 256 << 10  # of replies in _out, before they are flushed early
-TURN_REQUESTS: Final = 1024  # requests that run in one go
-READ_AHEAD_BYTES: Final = 64 << 10  # of requests, read while stalled
+# The limit of replies in the transport's buffer.
+WRITE_HIGH_BYTES: Final = knob("listeners.connection.write_high_bytes", 256 << 10)
+# The limit of replies that wait for commits.
+HELD_HIGH_BYTES: Final = knob("listeners.connection.held_high_bytes", 1 << 20)
+# The limit of replies in _out, beyond which they are flushed early.
+OUT_HIGH_BYTES: Final = knob("listeners.connection.out_high_bytes", 256 << 10)
+# Requests that run in one go.
+TURN_REQUESTS: Final = knob("listeners.connection.turn_requests", 1024)
+# How much of the requests is read while stalled.
+READ_AHEAD_BYTES: Final = knob("listeners.connection.read_ahead_bytes", 64 << 10)
 LOG_FAILED: Final = (
     "the log failed before this was known to be durable: it may or may not have happened"
 )
@@ -101,12 +107,14 @@ DRAIN_IDLE_S: Final = 2  # a client that is silent for this long has sent all of
 LAST_REQUEST_S: Final = 0.02  # for a request that was in flight when the server began to stop
 DEADLOCK_CHECK_S: Final = 0.05  # a client that reads no byte for this long counts as not reading
 SURE_WAIT_S: Final = 0.002  # the longest that sure replies wait to share a send with later ones
-_READ_BYTES: Final = 256 << 10  # of _unread, parsed and run in one go
+# How much of _unread is parsed and run in one go.
+_READ_BYTES: Final = knob("listeners.connection.read_bytes", 256 << 10)
 _RESUMED: Final = -1  # in _unsent_before: requests have run since it was measured
 _NOT_KNOWN: Final = 1 << 62  # later than every batch
 _TICKS_A_SECOND: Final = 10
 _ABSTRACT: Final = "every protocol has its own"
-GATHER_BYTES: Final = 64 << 10  # a piece of output this long is not copied to join it with others
+# A piece of output this long is not copied to join it with others.
+GATHER_BYTES: Final = knob("listeners.connection.gather_bytes", 64 << 10)
 
 
 class ConnectionRegistry:

@@ -14,10 +14,11 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from marram.foundation.coding.event import Event, from_fields
+from marram.foundation.knobs import knob
 from marram.server.listeners.calls import Call, Calls
 
 _BLOCK_MS: Final = 10_000  # an idle feed yields this often, as a keep-alive
-_COUNT: Final = 500
+_COUNT: Final = knob("listeners.feed.count", 500)
 
 
 class Changes(NamedTuple):

@@ -36,6 +36,7 @@ from grpc_reflection.v1alpha import reflection
 from marram.foundation.arguments import check_key, check_value
 from marram.foundation.coding.event import Event, read_feed_position
 from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply
 from marram.grpc import marram_pb2 as messages
 from marram.grpc.marram_pb2_grpc import KVServicer, add_KVServicer_to_server
@@ -50,7 +51,7 @@ from marram.server.tls import Tls
 from marram.storage.store.store import Store
 
 SERVICE: Final = messages.DESCRIPTOR.services_by_name["KV"].full_name
-_CHUNK: Final = 1000  # entries of a scan that are read at once
+_CHUNK: Final = knob("listeners.grpc.chunk", 1000)  # entries of a scan that are read at once
 
 _STATUS: Final = {
     "bad_request": StatusCode.INVALID_ARGUMENT,

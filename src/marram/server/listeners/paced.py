@@ -21,12 +21,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
+from marram.foundation.knobs import knob
 from marram.server.listeners.transport import Receiver
 
-LONG_WRITE_BYTES: Final = 4 << 20
+LONG_WRITE_BYTES: Final = knob("listeners.paced.long_write_bytes", 4 << 20)
 """Above this, a write is sent in pieces."""
 
-_PIECE_BYTES: Final = 512 << 10  # in one turn of the loop
+_PIECE_BYTES: Final = knob("listeners.paced.piece_bytes", 512 << 10)  # in one turn of the loop
 
 
 def paced(factory: Callable[[], Receiver]) -> Callable[[], Paced]:

@@ -42,6 +42,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, Final, cast
 
+from marram.foundation.knobs import knob
 from marram.foundation.native.sockets import (
     SEND_BYTES,
     SLOT_BYTES,
@@ -93,9 +94,9 @@ _SHARERS_MAX: Final = 256  # a commit delay expects no more clients: the loop ha
 _BACKOFF_MAX: Final = 255  # so many commit delays are skipped after many that were in vain
 _OWN_READS: Final = 8  # after a read that fills a batch's slot, so many bypass the batch
 # Limits of one send. Otherwise a send to a fast reader on loopback can block the loop for 10 ms.
-_PIECES: Final = 64
-_LONG_SEND_BYTES: Final = 1280 << 10
-_HIGH_BYTES: Final = 64 << 10
+_PIECES: Final = knob("listeners.resp.pieces", 64)
+_LONG_SEND_BYTES: Final = knob("listeners.resp.long_send_bytes", 1280 << 10)
+_HIGH_BYTES: Final = knob("listeners.resp.high_bytes", 64 << 10)
 _RETRY_S: Final = 1.0  # before accepting again, after running out of descriptors or memory
 _NO_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 

@@ -21,6 +21,7 @@ from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import NO_REPLY, Reply, Unframed
 from marram.server.node.deferred import Deferred
 from marram.server.node.migration import MigrateRequest, Migration
@@ -41,10 +42,10 @@ EOF_MARK: Final = b"eof"  # end the file with a mark, instead of sending its len
 FUNCTIONS: Final = b"functions"  # send the functions, and no keys
 NO_KEYS: Final = b"nothing"  # send neither
 
-UNSENT_BYTES: Final = 256 << 10
+UNSENT_BYTES: Final = knob("node.copies.unsent_bytes", 256 << 10)
 """No further piece is encoded while more than this waits to be sent to the client."""
 _POLL_S: Final = 0.002  # how often to check whether a slow client has caught up
-_KEYS: Final = 32  # read from the snapshot at a time
+_KEYS: Final = knob("node.copies.keys", 32)  # read from the snapshot at a time
 
 
 class Target(Protocol):

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event, FeedPosition, Scope, read_feed_position, to_fields
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.live import ByPrefix, RecentChanges
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from marram.server.node.node import Node
     from marram.server.node.session import Session
 
-_INLINE_BYTES: Final = 1 << 20
+_INLINE_BYTES: Final = knob("node.feeds.inline_bytes", 1 << 20)
 """A feed at most this far behind the end of the log is read on the node's thread."""
 
 _HOLDER: Final = "following feeds"

@@ -18,11 +18,12 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
 from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, is_move
+from marram.foundation.knobs import knob
 from marram.storage.store.history import LogTail
 from marram.storage.store.store import Store
 
-RECENT_BYTES: Final = 4 << 20
-_PIECE_BYTES: Final = 256 * 1024
+RECENT_BYTES: Final = knob("node.live.recent_bytes", 4 << 20)
+_PIECE_BYTES: Final = knob("node.live.piece_bytes", 256 * 1024)
 _OVERHEAD: Final = 200  # bytes of memory that a batch needs in addition to its contents
 
 T = TypeVar("T")

@@ -20,6 +20,7 @@ from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, ErrorReply, Reply
 from marram.server.node.deferred import Deferred
 from marram.server.node.work import Work
@@ -31,7 +32,8 @@ if TYPE_CHECKING:
     from marram.server.node.node import Node
     from marram.server.node.session import Session
 
-_PIECE_BYTES: Final = 1 << 20  # of values to send before reading the replies
+# The size of the values that are sent before the replies are read.
+_PIECE_BYTES: Final = knob("node.migration.piece_bytes", 1 << 20)
 _NO_ANSWER: Final = "IOERR error or timeout {} target instance"
 
 

@@ -23,6 +23,7 @@ from typing import Any, Final, Protocol
 from marram.commands.spec import CommandError
 from marram.errors import Corruption, Error, StoreFull
 from marram.foundation.env.api import Env
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.backups import Backups
 from marram.server.node.compaction import Compaction
@@ -38,7 +39,7 @@ from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")
 
-EXPIRY_KEYS: Final = 200  # deleted in one batch
+EXPIRY_KEYS: Final = knob("node.upkeep.expiry_keys", 200)  # deleted in one batch
 EXPIRY_SLICE_MS: Final = 2
 LOGS_EVERY_NS: Final = 60 * 10**9
 # A wait polls its condition. The interval doubles each time, from the first value to the second.

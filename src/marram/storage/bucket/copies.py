@@ -22,6 +22,7 @@ from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
+from marram.foundation.knobs import knob
 from marram.foundation.options import COMPRESSIONS, ENGINES
 from marram.storage.bucket.archive import FILES, Archive, Copy, numbered
 from marram.storage.bucket.bucket import Bucket
@@ -30,7 +31,7 @@ from marram.storage.engines.choice import LSM
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import make_folder, table_files
 
-PART_BYTES: Final = 4 << 20
+PART_BYTES: Final = knob("bucket.copies.part_bytes", 4 << 20)
 
 
 class Stored(NamedTuple):

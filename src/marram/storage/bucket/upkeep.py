@@ -18,6 +18,7 @@ from collections.abc import Callable
 from itertools import takewhile
 from typing import Final
 
+from marram.foundation.knobs import knob
 from marram.storage.bucket.archive import (
     BLOCK,
     FILES,
@@ -31,7 +32,7 @@ from marram.storage.bucket.archive import (
 from marram.storage.bucket.copies import read_contents
 from marram.storage.bucket.segment import End, pack
 
-JOINED_BYTES: Final = 8 << 20
+JOINED_BYTES: Final = knob("bucket.upkeep.joined_bytes", 8 << 20)
 """Segments that have more together are not joined: compressing them would slow the server down."""
 SINGLES_STAY_MS: Final = 3600_000
 _PRUNE_EVERY_MS: Final = 6 * 3600_000

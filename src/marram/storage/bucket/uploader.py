@@ -34,6 +34,7 @@ from typing import Final, NamedTuple
 from marram.errors import Corruption, InvalidArgument, LogGone, ReadOnly
 from marram.foundation.coding.position import Position
 from marram.foundation.env.layout import VERSION
+from marram.foundation.knobs import knob
 from marram.storage.bucket.archive import STALE_NS, Archive, Copy
 from marram.storage.bucket.copies import (
     Contents,
@@ -54,9 +55,9 @@ from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS, is_series
 
 _logger = logging.getLogger("marram.backup")
 
-SEGMENT_BYTES: Final = 8 << 20
+SEGMENT_BYTES: Final = knob("bucket.uploader.segment_bytes", 8 << 20)
 """A segment ends once it has so many bytes."""
-_READ_BYTES: Final = 256 << 10
+_READ_BYTES: Final = knob("bucket.uploader.read_bytes", 256 << 10)
 HEARTBEAT_MS: Final = 300_000
 """An idle store uploads an empty segment this often. That extends the times that can be restored,
 and lets it notice that it was replaced."""

@@ -45,6 +45,7 @@ from marram.foundation.coding.collections import HASH, Hash, remaining
 from marram.foundation.coding.entry import Pause, Stored, flat_values
 from marram.foundation.coding.live import decoded, live_in
 from marram.foundation.env.api import Env
+from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.engines.sstable.block import Row
 
@@ -61,10 +62,10 @@ Range = tuple[int, bytes, bytes | None]
 ANY, VOLATILE = range(2)
 """Which keys Space.sample() samples: all keys, or only those with a deadline."""
 
-SLICE_KEYS = 256
+SLICE_KEYS = knob("engines.contract.slice_keys", 256)
 """How many keys a long scan reads at a time, so that it holds the lock for well under 1 ms."""
 
-COUNTED_KEYS = 2048
+COUNTED_KEYS = knob("engines.contract.counted_keys", 2048)
 """How many keys a count reads between two pauses."""
 
 SMALLEST_LIMIT_BYTES = 16 * 1024 * 1024

@@ -36,6 +36,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import TYPE_NAMES, TYPE_NUMBERS, made_by
+from marram.foundation.knobs import knob
 from marram.foundation.native.json_text import dumped_lines, dumped_strings
 
 Row = tuple[int, bytes, bytes, int, int]
@@ -49,7 +50,7 @@ _FIELDS = frozenset(
 )
 # json escapes only the controls below 0x20; 0x7f to 0x9f would reach a terminal unescaped.
 _CONTROLS = re.compile("[\x7f-\x9f]")
-_PIECE_BYTES = 1 << 16
+_PIECE_BYTES = knob("interchange.dump.piece_bytes", 1 << 16)
 _NO_OBJECT = "a record is a JSON object"
 
 

@@ -36,6 +36,7 @@ from marram.foundation.coding.collections import (
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, TYPE_STRING, Pause
 from marram.foundation.coding.live import read_slices
 from marram.foundation.coding.streams import CONSUMER, GROUP, NO_ID, PENDING, SET_LAST, STREAM
+from marram.foundation.knobs import knob
 from marram.foundation.native.elements import Table
 from marram.foundation.native.rdb_items import length_of, skip_items, string_of, strings_of
 
@@ -48,7 +49,7 @@ _SMALL_NUMBERS: Final = [bytes((each, 1)) for each in range(128)]  # as listpack
 _WIDE_NUMBER: Final = struct.Struct("<BqB")
 _ID: Final = struct.Struct(">QQ")
 _NODE_ENTRIES: Final = 100
-_PIECE_BYTES: Final = 64 << 10
+_PIECE_BYTES: Final = knob("interchange.rdb.piece_bytes", 64 << 10)
 _COUNTED_SLICES: Final = 8  # counting so many takes about as long as writing one
 _STEP: Final = struct.Struct("<BI")  # kind, count
 DOUBLE: Final = struct.Struct("<d")

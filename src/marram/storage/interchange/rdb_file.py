@@ -21,6 +21,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.checksum import crc64
+from marram.foundation.knobs import knob
 from marram.foundation.native.rdb_items import length_of, string_of
 from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb import VERSION, form_of, pieces_of
@@ -36,12 +37,12 @@ from marram.storage.interchange.rdb_reading import (
     skip_module,
 )
 
-PIECE_BYTES: Final = 64 << 10
+PIECE_BYTES: Final = knob("interchange.rdb_file.piece_bytes", 64 << 10)
 """The minimum size of each piece that is written, except the last."""
 
 _HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)([0-9]{3,4})")
 _HEAD_BYTES: Final = 9
-_READ_BYTES: Final = 1 << 20
+_READ_BYTES: Final = knob("interchange.rdb_file.read_bytes", 1 << 20)
 _LIBRARY, _AUX, _COUNTS, _UNTIL_MS, _UNTIL_S, _DATABASE, _END = (
     0xF5, 0xFA, 0xFB, 0xFC, 0xFD, 0xFE, 0xFF,
 )  # fmt: skip

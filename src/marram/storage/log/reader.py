@@ -35,6 +35,7 @@ from marram.foundation.coding.checksum import (
     place_seed,
     place_start,
 )
+from marram.foundation.knobs import knob
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_CHECKED,
@@ -59,7 +60,7 @@ if not cython.compiled:  # else they are inlined
     from marram.foundation.coding.checksum import crc32_run
     from marram.foundation.coding.raw import first_of, u32s, u64s
 
-_READ_SIZE = 1024 * 1024
+_READ_SIZE = knob("log.reader.read_size", 1024 * 1024)
 
 # Constants of the format again, under names that have C types (reader.pxd).
 _HEADER_SIZE = FRAME_HEADER_SIZE

@@ -16,10 +16,11 @@ from typing import NamedTuple
 
 from marram.errors import Corruption
 from marram.foundation.coding.checksum import crc32
+from marram.foundation.knobs import knob
 from marram.storage.log.format import FRAME_HEADER_SIZE, LOG, LogHeader
 from marram.storage.log.reader import FrameReader, FrameSource, end_of
 
-_READ_MAX = 1024 * 1024
+_READ_MAX = knob("log.tail.read_max", 1024 * 1024)
 _NO_END = 2**62
 _FRAME_SIZE = FRAME_HEADER_SIZE  # again, under a name that has a C type (tail.pxd)
 _DAMAGED = "a frame is damaged, in a part of the log that was synced"

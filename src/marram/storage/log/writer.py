@@ -39,6 +39,7 @@ from marram.foundation.coding.checksum import (
 )
 from marram.foundation.env.api import Env, File, MappedRange
 from marram.foundation.env.layout import log_path
+from marram.foundation.knobs import knob
 from marram.foundation.native.gate import Mutex
 from marram.storage.log.figures import Figures
 from marram.storage.log.format import (
@@ -67,8 +68,8 @@ if not cython.compiled:  # else they are C's
 
 LOOK_MS = 1000  # how often a writer checks that its file is still at its path
 
-GROW_MIN = 64 * 1024
-GROW_MAX = 16 * 1024 * 1024
+GROW_MIN = knob("log.writer.grow_min", 64 * 1024)
+GROW_MAX = knob("log.writer.grow_max", 16 * 1024 * 1024)
 RESERVE = 64 * 1024
 LAST_RESERVE = 24 * 1024  # enough for the checkpoint that follows, too
 
@@ -85,13 +86,14 @@ _RESERVE, _GROW_MAX = RESERVE, GROW_MAX
 
 # Hot: storing a record of 192 bytes through a window takes 0.1 us. pwrite() takes 1.5 us, and it
 # releases the GIL: beside a busy thread, the writer gets that back only a time slice later.
-_WINDOW = 1024 * 1024
+_WINDOW = knob("log.writer.window", 1024 * 1024)
 _WINDOW_MIN = 8 * 1024
-_STORED_MAX = 64 * 1024  # larger frames are written by a call: storing one holds the GIL
+# Larger frames are written by a call: storing one holds the GIL.
+_STORED_MAX = knob("log.writer.stored_max", 64 * 1024)
 # The first write to reserved space changes the file's metadata, which makes its sync on ext4 take
 # half as long again. So small frames that are synced one by one go to prewritten space.
-_PREWRITTEN_BYTES = 128 * 1024
-_PREWRITTEN_FRAME_MAX = 16 * 1024
+_PREWRITTEN_BYTES = knob("log.writer.prewritten_bytes", 128 * 1024)
+_PREWRITTEN_FRAME_MAX = knob("log.writer.prewritten_frame_max", 16 * 1024)
 _LAST_BUCKET = len(Figures.BOUNDS_US)
 
 

@@ -48,6 +48,7 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.engines.contract import ANY, VOLATILE, Engine
 from marram.storage.engines.memory.engine import MemoryEngine
@@ -59,9 +60,9 @@ if TYPE_CHECKING:
     from marram.storage.store.writer import Writer
 
 KEYS_MAX: Final = 1000
-FEW: Final = 1000
+FEW: Final = knob("store.eviction.few", 1000)
 
-_AT_ONCE: Final = 100  # keys that shrink() deletes in one batch
+_AT_ONCE: Final = knob("store.eviction.at_once", 100)  # keys that shrink() deletes in one batch
 _DUE: Final = 200  # expired keys that are deleted in one batch
 _POOL: Final = 16  # candidates
 _NEXT: Final = 4  # the policy "ttl" examines so many keys for each victim, before it samples

@@ -21,13 +21,14 @@ from typing import TYPE_CHECKING, Final
 from marram.foundation.coding.batch import Batch, Change, edit, expire_delete
 from marram.foundation.coding.collections import HASH, REMOVE
 from marram.foundation.coding.entry import NEVER_MS, Entry, is_expired
+from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
 from marram.storage.engines.contract import DueFields, Space
 
 if TYPE_CHECKING:
     from marram.storage.store.writer import Writer
 
-PAID_KEYS: Final = 64
+PAID_KEYS: Final = knob("store.expiry.paid_keys", 64)
 """How many deletions writers pay for before a batch makes them: one by one they cost far more."""
 
 

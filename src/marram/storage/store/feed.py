@@ -28,13 +28,14 @@ from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of
 from marram.foundation.coding.live import TYPE_NAMES
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, Pin
 from marram.storage.log.tail import Frame
 from marram.storage.store.clock import wall_time
 from marram.storage.store.store import Store
 
-_PIECE_BYTES: Final = 256 * 1024
-_ANSWER_BYTES: Final = 16 << 20
+_PIECE_BYTES: Final = knob("store.feed.piece_bytes", 256 * 1024)
+_ANSWER_BYTES: Final = knob("store.feed.answer_bytes", 16 << 20)
 """read() returns early once its values have this size in all."""
 
 

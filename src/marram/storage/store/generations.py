@@ -29,6 +29,7 @@ from marram.errors import Closed
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.forks import freed_lock
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.group_commit import GroupCommit
@@ -40,7 +41,7 @@ from marram.storage.store.retention import Retention
 _logger = logging.getLogger("marram.store")
 
 # A log up to this size may begin with batches that its checkpoint has too; recovery skips them.
-_SHORT_LOG_BYTES = 1024 * 1024
+_SHORT_LOG_BYTES = knob("store.generations.short_log_bytes", 1024 * 1024)
 
 
 class Generations:

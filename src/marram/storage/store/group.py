@@ -13,6 +13,7 @@ from typing import Final
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Batch, FramedPuts, Puts
+from marram.foundation.knobs import knob
 from marram.foundation.native.marks import Marks
 from marram.storage.log.format import FRAME_HEADER_SIZE
 
@@ -30,7 +31,7 @@ Point = tuple[int, int, int, int, int]
 OWN_TIME: Final = -1
 """As a frame's time: the time at which it is written."""
 
-SHARED_BYTES: Final = 16 * 1024 * 1024
+SHARED_BYTES: Final = knob("store.group.shared_bytes", 16 * 1024 * 1024)
 """A replica joins its primary's frames into one until that has this size."""
 
 _SHARED_BYTES = SHARED_BYTES  # a C constant when compiled: no look-up by name
@@ -38,7 +39,8 @@ _SHARED_BYTES = SHARED_BYTES  # a C constant when compiled: no look-up by name
 BATCH_BYTES_MAX: Final = 2**32 - 1 - SHARED_BYTES
 """The largest batch: its frame, with the batches before it, must stay below 4 GiB."""
 
-_MANY_KEYS = 16 * 1024  # beyond this many, a group of a primary's frames marks all keys at once
+# Beyond this many, a group of a primary's frames marks all keys at once.
+_MANY_KEYS = knob("store.group.many_keys", 16 * 1024)
 
 _WIDE = frozenset((DELETE_RANGE, SWAP))  # changes of more than one key
 

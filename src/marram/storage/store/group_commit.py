@@ -26,6 +26,7 @@ from threading import get_ident
 
 from marram.errors import Closed, OutcomeUnknown, Reentered, StoreFailed
 from marram.foundation.env.api import Env
+from marram.foundation.knobs import knob
 from marram.foundation.native.guard import Guard
 from marram.storage.log.figures import Figures
 from marram.storage.log.writer import LogWriter
@@ -34,7 +35,8 @@ from marram.storage.store.group import Group
 from marram.storage.store.positions import LogPositions
 from marram.storage.store.wait_queue import Waiter, WaitQueue, describe
 
-_PIECE_BYTES = 4096  # batches that are longer on average are written without joining them
+# Batches that are longer on average are written without joining them.
+_PIECE_BYTES = knob("store.group_commit.piece_bytes", 4096)
 
 
 class GroupCommit:

@@ -35,6 +35,7 @@ from marram.foundation.coding.checksum import crc32
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.forks import freed_lock
+from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.log.format import LogHeader
 from marram.storage.log.reader import FrameSource
@@ -46,8 +47,9 @@ from marram.storage.store.positions import LogPositions
 _logger = logging.getLogger("marram.store")
 
 _NO_END = 2**62
-_NOTED_EVERY = 64 * 1024  # bytes of log between two offsets that are remembered for seeking
-_COPIED_BYTES = 1024 * 1024  # at a time
+# Bytes of log between two offsets that are remembered for seeking.
+_NOTED_EVERY = knob("store.history.noted_every", 64 * 1024)
+_COPIED_BYTES = knob("store.history.copied_bytes", 1024 * 1024)  # at a time
 
 
 class Mark(NamedTuple):

@@ -21,9 +21,10 @@ from marram.foundation.coding.batch import DELETE_RANGE, EXPIRE, PUT, SWAP, Batc
 from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.env.layout import OWNER_TOUCHES
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Engine
 
-_MANY_KEYS = 4096
+_MANY_KEYS = knob("store.invalidation.many_keys", 4096)
 """A batch of this many puts invalidates all keys: a few such batches reach most counters anyway."""
 
 

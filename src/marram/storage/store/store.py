@@ -35,6 +35,7 @@ from marram.foundation.env.forks import fork_count, in_child, notice_fork
 from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.knobs import knob
 from marram.foundation.native.guard import Guard
 from marram.foundation.options import Options
 from marram.storage.engines.closed import ClosedEngine
@@ -69,7 +70,7 @@ ARRIVES_KEY: Final = b"arrives"
 
 # Freeing a larger map keeps all threads waiting for milliseconds. After a hand-over it is put off
 # for a moment, so that it happens while they wait for the next owner anyway.
-_QUICKLY_FREED_BYTES: Final = 4 << 20
+_QUICKLY_FREED_BYTES: Final = knob("store.store.quickly_freed_bytes", 4 << 20)
 _FREE_DELAY_S: Final = 0.02
 
 _logger = logging.getLogger("marram.store")

@@ -32,6 +32,7 @@ from marram.foundation.coding.entry import (
 )
 from marram.foundation.coding.live import decoded
 from marram.foundation.coding.slots import slot_of
+from marram.foundation.knobs import knob
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
 from marram.storage.engines.contract import Engine, Lock
 from marram.storage.engines.memory.engine import MemoryEngine
@@ -42,7 +43,8 @@ from marram.storage.store.random_numbers import Random
 from marram.storage.store.writer import Writer
 
 _HASH = HASH  # a C constant when compiled: no look-up by name
-_LIVE_BYTES: Final = 16 << 20  # limit of the cache of decoded collections, by their encoded size
+# Limit of the cache of decoded collections, by their encoded size.
+_LIVE_BYTES: Final = knob("store.view.live_bytes", 16 << 20)
 
 T = TypeVar("T")
 

@@ -28,6 +28,7 @@ from marram.errors import Corruption, InvalidArgument, Locked, LogGone, NotAStor
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
+from marram.foundation.knobs import knob
 from marram.storage.engines.choice import LSM, state_of
 from marram.storage.engines.contract import Progress
 from marram.storage.store.clock import read_ahead, wall_time
@@ -44,7 +45,8 @@ _logger = logging.getLogger("marram.backup")
 
 RENEW_MS: Final = 24 * 3600 * 1000
 """A new full backup starts after this time, or after LONG_LOG bytes of log."""
-LONG_LOG: Final = 256 * 1024 * 1024  # with either engine, opening reads the log into memory
+# With either engine, opening reads the log into memory.
+LONG_LOG: Final = knob("tools.series.long_log", 256 * 1024 * 1024)
 HOLDER: Final = "backup"
 """The name under which the log that the next run needs is retained (History.hold)."""
 PROBE: Final = "probe"

@@ -42,6 +42,7 @@ from marram.api.handles.loading import Portion
 from marram.errors import Conflict, Error, LogGone, ServerError
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 from marram.grpc import etcd_pb2 as messages
 
 LACKS: Final = {
@@ -58,8 +59,10 @@ LACKS: Final = {
 }
 """What etcd cannot do, or does by itself. docs/etcd.md shows this list."""
 
-_READS_AT_ONCE: Final = 128  # the default of etcd's --max-txn-ops
-_ANSWERS_WAITING: Final = 16  # unread responses of a watch; with so many, reading pauses
+# The default of etcd's --max-txn-ops.
+_READS_AT_ONCE: Final = knob("foreign.etcd.reads_at_once", 128)
+# Unread responses of a watch; with so many, reading pauses.
+_ANSWERS_WAITING: Final = knob("foreign.etcd.answers_waiting", 16)
 
 _EPOCHS: Final = 2**31
 

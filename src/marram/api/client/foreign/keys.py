@@ -33,9 +33,11 @@ from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.arguments import Duration, check_no_ttl, check_seconds, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.knobs import knob
 
 _LONG_SCAN_PAGES: Final = 4
-_PAGE_BYTES: Final = 1 << 20  # a page of several chunks has about this much at most
+# A page of several chunks has about this much at most.
+_PAGE_BYTES: Final = knob("foreign.keys.page_bytes", 1 << 20)
 _SAMPLE_EVERY: Final = 64  # rows
 
 _KEEP: Final = -1  # in place of a ttl

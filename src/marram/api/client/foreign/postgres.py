@@ -53,6 +53,7 @@ from marram.api.handles.loading import PORTION
 from marram.errors import Conflict, LogGone, OutcomeUnknown, ReadOnly, ServerError, StoreFull
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 
 _logger = logging.getLogger("marram.postgres")
 
@@ -74,7 +75,8 @@ _PAST_ALL_KEYS: Final = b"\xff" * (sql.MAX_KEY_BYTES + 1)
 _AWAIT_ALL: Final[Statement] = sql.AWAIT, (b"", _PAST_ALL_KEYS)
 """For an answer with the newest position, which stands for every commit up to it."""
 _NEWEST: Final = 2**63 - 1
-_RECENT_COMMITS: Final = 256  # up to here, reading all their changes beats a range's whole history
+# Up to here, reading all their changes beats a range's whole history.
+_RECENT_COMMITS: Final = knob("foreign.postgres.recent_commits", 256)
 _UPKEEP_NS: Final = 200 * 10**6
 _UPKEEP_RETRY_NS: Final = 60 * 10**9
 _UPKEEP_ROWS: Final = 2 * PORTION.rows

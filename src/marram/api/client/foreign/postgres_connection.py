@@ -45,11 +45,12 @@ from marram.errors import (
 )
 from marram.foundation.env import posix_env
 from marram.foundation.env.processes import shut_down
+from marram.foundation.knobs import knob
 
 Make = Callable[[Any], Any]
 """Makes a row from the tuple of its columns."""
 
-DECODED_ROWS: Final = 256
+DECODED_ROWS: Final = knob("foreign.postgres_connection.decoded_rows", 256)
 """How many rows of a long query are decoded at a time."""
 _HAS_CHUNKS: Final = psycopg.capabilities.has_stream_chunked()  # from libpq 17 on
 _HAS_PRIMARY: Final = pq.version() >= 140000  # as a value of _WANTED

@@ -36,9 +36,11 @@ from marram.api.client.waiting import block_on, until
 from marram.errors import Error, OutcomeUnknown
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import notice_fork, reset_in_child
+from marram.foundation.knobs import knob
 
-_GROUP_COMMITS: Final = 64
-_SMALL_BYTES: Final = 64 << 10  # a larger commit is sent alone, which bounds the size of a group
+_GROUP_COMMITS: Final = knob("foreign.postgres_group.group_commits", 64)
+# A larger commit is sent alone, which bounds the size of a group.
+_SMALL_BYTES: Final = knob("foreign.postgres_group.small_bytes", 64 << 10)
 _DELAY_MAX_NS: Final = 2 * 10**6
 
 

@@ -25,12 +25,14 @@ from typing import Final
 
 from marram.api.client.foreign import postgres_sql as sql
 from marram.api.client.foreign.postgres_sql import Statement
+from marram.foundation.knobs import knob
 
 BEGIN: Final[Statement] = "BEGIN", ()
 BEGIN_READ_COMMITTED: Final[Statement] = "BEGIN ISOLATION LEVEL READ COMMITTED", ()
 COMMIT: Final[Statement] = "COMMIT", ()
 
-_ONE_SEND_BYTES: Final = 5000  # the rest of 8 KiB is for the statements around them
+# The rest of 8 KiB is for the statements around them.
+_ONE_SEND_BYTES: Final = knob("foreign.postgres_pipeline.one_send_bytes", 5000)
 _STATEMENT_BYTES: Final = 64  # of the messages for one statement
 _PARAMETER_BYTES: Final = 6
 

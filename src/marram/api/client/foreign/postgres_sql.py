@@ -29,11 +29,12 @@ from typing import Final
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.position import Position
+from marram.foundation.knobs import knob
 
 Statement = tuple[str, Sequence[bytes]]
 """SQL, and its parameters in binary format."""
 
-PAGE_BYTES: Final = 4 << 20
+PAGE_BYTES: Final = knob("foreign.postgres_sql.page_bytes", 4 << 20)
 """The values of a page of a scan or a feed, and of a step of upkeep, end once they exceed this."""
 
 _CLOCK: Final = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"

@@ -15,9 +15,11 @@ from codecs import getincrementaldecoder
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from marram.foundation.knobs import knob
 from marram.server.listeners.http.json_steps import Steps
 
-_PIECE_BYTES: Final = 3 << 16  # a multiple of 3, so that base64 pads only the last piece
+# A multiple of 3, so that base64 pads only the last piece.
+_PIECE_BYTES: Final = knob("http.json_pieces.piece_bytes", 3 << 16)
 
 
 class LongString:

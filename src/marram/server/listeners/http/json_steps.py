@@ -26,17 +26,19 @@ from json import JSONDecodeError
 from typing import Any, Final, TypeVar
 
 from marram.foundation.env import posix_env
+from marram.foundation.knobs import knob
 
 T = TypeVar("T")
 
 Steps = Generator[None, None, T]
 """Work that yields wherever it may be interrupted, and returns its result."""
 
-PIECE: Final = 16 * 1024
+PIECE: Final = knob("http.json_steps.piece", 16 * 1024)
 """The most characters that one step scans or decodes."""
 
 _TURN_NS: Final = 1_000_000
-_UNCOLLECTED_BYTES: Final = 256 * 1024  # a longer text is read without the garbage collector
+# A longer text is read without the garbage collector.
+_UNCOLLECTED_BYTES: Final = knob("http.json_steps.uncollected_bytes", 256 * 1024)
 _DEPTH_MAX: Final = 32  # of values larger than a window; each level scans that window again
 _ESCAPE_MAX: Final = len(r"\u0000")
 _BLANKS: Final = re.compile(r"[ \t\n\r]*")

@@ -23,6 +23,7 @@ from typing import Any, Final
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from marram.foundation.knobs import knob
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.protocol.replies import (
     ByKey,
@@ -46,7 +47,8 @@ POSITION_HEADER: Final = "X-Marram-Position"
 SAFE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 """Keep a response out of caches, and browsers from guessing its type."""
 
-_SEND_BYTES: Final = 256 << 10  # of a response, in one turn of the loop
+# How much of a response is sent in one turn of the loop.
+_SEND_BYTES: Final = knob("http.replies.send_bytes", 256 << 10)
 _STEP_REPLIES: Final = 8  # elements of an array that are converted in one step
 
 

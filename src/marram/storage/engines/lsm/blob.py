@@ -27,6 +27,7 @@ from marram.foundation.coding.checksum import KIND_CRC32, crc32
 from marram.foundation.coding.entry import Stored
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import blob_path
+from marram.foundation.knobs import knob
 from marram.storage.engines.lsm.version import BLOB_FOOTER_SIZE as FOOTER_SIZE
 from marram.storage.engines.lsm.version import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE
@@ -61,11 +62,11 @@ assert _FOOTER.size == FOOTER_SIZE
 _U32 = struct.Struct("<I")
 _STAMP_BYTES = 8
 
-READ_BYTES = 1024 * 1024
+READ_BYTES = knob("lsm.blob.read_bytes", 1024 * 1024)
 """How many bytes of adjacent records are read at a time; a larger record is read whole."""
 
 
-_COPY_BYTES = 512 * 1024  # copied at a time, with the GIL
+_COPY_BYTES = knob("lsm.blob.copy_bytes", 512 * 1024)  # copied at a time, with the GIL
 
 
 class Pointer(NamedTuple):

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import CountingStep, Lock
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.memtable import Memtable, Tree
@@ -28,10 +29,11 @@ from marram.storage.engines.lsm.pin import LsmPin, count_rows
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.engine import LsmEngine
 
-FEW_UNSURE: Final = 500
+FEW_UNSURE: Final = knob("lsm.census.few_unsure", 500)
 """Up to this many unsure keys are looked up at once. That takes about 2 ms."""
 
-_LOOKUPS: Final = 256  # keys that look_up_unsure() examines between two pauses
+# Keys that look_up_unsure() examines between two pauses.
+_LOOKUPS: Final = knob("lsm.census.lookups", 256)
 
 
 def next_step(engine: LsmEngine, pin: LsmPin, physical: int) -> CountingStep | None:

@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from marram.foundation.coding.entry import Stored
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.emptied import TombstoneRuns
 from marram.storage.engines.lsm.memtable import DELETED, is_visible, stored_of
@@ -38,7 +39,7 @@ if not cython.compiled:  # else they are inlined
     from marram.foundation.coding.raw import order, view
 
 # A window of rows that are not copied ends once their values reach this size.
-_WINDOW_BYTES = 4 * 1024 * 1024
+_WINDOW_BYTES = knob("lsm.chain.window_bytes", 4 * 1024 * 1024)
 
 Column = tuple[list[bytes], list[Stored]]
 Stretch = tuple[DataBlock, int, int]

@@ -36,6 +36,7 @@ from marram.errors import Corruption, InvalidArgument
 from marram.foundation.env.api import Env, File, Task
 from marram.foundation.env.layout import table_path, tables_path
 from marram.foundation.env.wrappers import FileWrapper
+from marram.foundation.knobs import knob
 from marram.storage.engines.lsm.blob import BlobWriter
 from marram.storage.engines.lsm.blobs import BlobCollector, BlobReferences, OpenBlobs
 from marram.storage.engines.lsm.chain import Part
@@ -59,12 +60,12 @@ _RANGE_BYTES = 18
 # After a delay, a rate-limited merge catches up on at most this much time at full speed.
 _BURST_NS = 200_000_000
 # How much of an output may be written but not yet sent to the disk.
-_UNSENT_BYTES = 8 * 1024 * 1024
+_UNSENT_BYTES = knob("lsm.compaction.unsent_bytes", 8 * 1024 * 1024)
 # How often a merge that waits for its rate limit checks whether it was cancelled, in seconds.
 _WAIT_S = 0.1
 _STAMP_BYTES = 8
 # How many blobs a merge keeps open to collect their values.
-_OPEN_BLOBS = 64
+_OPEN_BLOBS = knob("lsm.compaction.open_blobs", 64)
 
 
 class Cancelled(Exception):

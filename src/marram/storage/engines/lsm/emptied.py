@@ -20,15 +20,16 @@ on the one thread that writes.
 
 from __future__ import annotations
 
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS
 from marram.storage.engines.lsm.key_ranges import NO_KEYS, KeyRanges, plain_range, stored_range
 from marram.storage.engines.lsm.memtable import DELETED, Memtable
 from marram.storage.engines.lsm.recent import MemtableSpace
 
-LONG_RUN = 64
+LONG_RUN = knob("lsm.emptied.long_run", 64)
 """A run of this many tombstones is remembered. Passing fewer costs less than jumping over them."""
 
-MAX_RANGES = 512
+MAX_RANGES = knob("lsm.emptied.max_ranges", 512)
 """If there are more emptied ranges, all are forgotten. Each of them costs a scan a seek."""
 
 

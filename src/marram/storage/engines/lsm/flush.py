@@ -30,6 +30,7 @@ from marram.compiled import state
 from marram.foundation.coding.entry import Stored, is_large
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.blob import BlobWriter, is_pointer
@@ -43,7 +44,7 @@ from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 
 # So many consecutive plain rows are worth copying straight into blocks; fewer go through windows.
-_LONG_STRETCH = 4 * SLICE_KEYS
+_LONG_STRETCH = knob("lsm.flush.long_stretch", 4 * SLICE_KEYS)
 
 
 def table_options(options: Options) -> TableOptions:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Stored, entry_of
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.engines.lsm.census import look_up_unsure
 from marram.storage.engines.lsm.flush import (
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.lsm")
 
-_RESOLVE_ALWAYS = 10_000
+_RESOLVE_ALWAYS = knob("lsm.generation.resolve_always", 10_000)
 """Up to this many unsure keys of a keyspace are looked up even if the count was not asked for."""
 
 

@@ -27,6 +27,7 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from marram.errors import InvalidArgument
+from marram.foundation.knobs import knob
 from marram.storage.engines.lsm.version import TableMeta, VersionEdit
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT
 
@@ -41,7 +42,7 @@ MOVE: Kind = "move"
 DROP: Kind = "drop"
 """The inputs are deleted unread: each row is hidden, or is a tombstone with nothing to hide."""
 
-EXPIRED_KEYS_LIMIT = 262_144
+EXPIRED_KEYS_LIMIT = knob("lsm.job.expired_keys_limit", 262_144)
 """The most expired rows that one merge turns into tombstones. It reports their keys, which have to
 fit into memory. Further expired rows are left for another job."""
 

@@ -33,6 +33,7 @@ from marram.foundation.coding.entry import (
     entry_of,
     flat_values,
 )
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.coverage import Coverage
 from marram.storage.engines.lsm.key_ranges import NO_KEYS, KeyRanges
@@ -50,7 +51,7 @@ KEY_OVERHEAD = 200
 """The estimated bytes that a key costs beyond its own. A slot in the dict, a place in the index and
 the objects take 150 to 175. If keys are counted, there is also a slot in the tally's set."""
 
-MAX_RANGES = 1024
+MAX_RANGES = knob("lsm.memtable.max_ranges", 1024)
 """A memtable with more range deletions than this is flushed, because each one slows lookups."""
 
 _BYTES = {bytes}

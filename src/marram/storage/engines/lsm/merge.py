@@ -32,6 +32,7 @@ from itertools import compress
 from operator import itemgetter
 
 from marram.errors import InvalidArgument
+from marram.foundation.knobs import knob
 from marram.storage.engines.lsm.chain import Chain, Part
 from marram.storage.engines.lsm.coverage import Coverage, stored_stop
 from marram.storage.engines.lsm.job import EXPIRED_KEYS_LIMIT
@@ -46,7 +47,7 @@ _TYPE = itemgetter(4)
 _STOP = itemgetter(1)
 
 # How many rows go from the sources to a table before other threads may run.
-_CHAIN_ROWS = 512
+_CHAIN_ROWS = knob("lsm.merge.chain_rows", 512)
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable
 
+from marram.foundation.knobs import knob
 from marram.storage.engines.sstable.sorting import sort_keys
 
 if False:  # seen by the compiler only
@@ -42,7 +43,7 @@ if not cython.compiled:  # else they are inlined
     )
 
 # Swept 128..4096 with 1 M random 16-byte keys: flat from 512 to 1500.
-BLOCK_KEYS = 512
+BLOCK_KEYS = knob("lsm.order.block_keys", 512)
 
 # No more keys than these wait for their places; sorting them in takes about 50 ms. Interpreted none
 # wait, because a signal handler could raise in the middle of a reader's sort_in().

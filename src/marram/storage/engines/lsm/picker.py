@@ -35,6 +35,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from marram.errors import InvalidArgument
+from marram.foundation.knobs import knob
 from marram.storage.engines.lsm.coverage import stored_stop
 from marram.storage.engines.lsm.job import (
     DROP,
@@ -51,7 +52,7 @@ from marram.storage.engines.lsm.version import LAST_LEVEL, BlobRef, TableMeta, V
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
-_BELOW_MAX = 256
+_BELOW_MAX = knob("lsm.picker.below_max", 256)
 """The most key ranges in Job.below. If there are more, adjacent ones are joined."""
 
 IDLE_COST = 8

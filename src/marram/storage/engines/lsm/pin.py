@@ -20,6 +20,7 @@ from functools import partial
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.entry import Entry, Stored
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.blob import POINTER
 from marram.storage.engines.lsm.chain import Chain, Part
@@ -34,7 +35,7 @@ _NO_LOCK = contextlib.nullcontext()
 _RELEASED = Tree(Memtable(0), (), Version())  # what a released pin refers to
 
 # A scan that asks for fewer rows at a time than this is treated as a short scan.
-_SHORT = SLICE_KEYS
+_SHORT = knob("lsm.pin.short", SLICE_KEYS)
 
 # The fewest keys that a short scan reads from a memtable at first.
 _SHARE_MIN = 8

@@ -14,15 +14,16 @@ Threading: changes under the store's lock; get() and get_at() need none (memory/
 from __future__ import annotations
 
 from marram.foundation.coding.entry import Entry, Stored, deadline_of
+from marram.foundation.knobs import knob
 from marram.foundation.native.packed import Packed
 from marram.storage.engines.lsm.order import KeyOrder
 from marram.storage.engines.memory.keyspace import Keyspace
 
 # From this many keys on, put_many() fills the dict first and sorts the new keys in afterwards.
-_MANY = 256
+_MANY = knob("lsm.recent.many", 256)
 
 # A batch of this many keys is taken for a part of a bulk load: its keys are sorted in when needed.
-_BULK = 4096
+_BULK = knob("lsm.recent.bulk", 4096)
 
 
 class MemtableSpace(Keyspace):

@@ -31,6 +31,7 @@ from marram.foundation.coding.entry import Stored, entry_of
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, FileSource
 from marram.foundation.env.forks import freed_lock
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.blob import is_pointed
 from marram.storage.engines.lsm.blobs import OpenBlobs
@@ -57,7 +58,7 @@ from marram.storage.engines.sstable.reader import Blocks, Table
 _ROW_CACHE_SHARE = 4
 # How many blocks warm() loads before it lets other threads run. That takes half of the
 # interpreter's switch interval.
-_KEPT_AT_ONCE = 256
+_KEPT_AT_ONCE = knob("lsm.tables.kept_at_once", 256)
 # The size of a decoded block in memory, relative to its size on disk.
 _KEPT_SIZE = 1.5
 # The fewest rows that a short scan reads at first from each of several sources.

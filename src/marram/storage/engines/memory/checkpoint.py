@@ -24,6 +24,7 @@ from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import flat_values
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import checkpoint_path
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, EngineContext, Lock, Origin, Progress
 from marram.storage.engines.memory.keyspace import Link
 from marram.storage.engines.memory.pins import RowColumns, Snapshot
@@ -37,13 +38,14 @@ Slice = tuple[int, RowColumns | FrozenRows]
 """Consecutive rows of one keyspace: (keyspace, rows)."""
 
 _ENGINE = b"memory"
-_BLOCK_BYTES = 16 * 1024  # a checkpoint is only read whole, and larger blocks load faster
+# A checkpoint is only read whole, and larger blocks load faster.
+_BLOCK_BYTES = knob("memory.checkpoint.block_bytes", 16 * 1024)
 
 # Keys in a slice. Small slices would make a checkpoint slow, because a busy writer keeps the GIL
 # for long between two of them; and until it ends, the writer must save the old value of each key
 # that is still to come. Copying rows takes a tenth of the time of creating objects for them.
-_SLICE = 4 * SLICE_KEYS
-_COPIES = 32 * SLICE_KEYS
+_SLICE = knob("memory.checkpoint.slice", 4 * SLICE_KEYS)
+_COPIES = knob("memory.checkpoint.copies", 32 * SLICE_KEYS)
 
 _END = bytes((KEYSPACES,))  # above the stored keys of all keyspaces
 

@@ -14,6 +14,7 @@ from bisect import insort
 from collections.abc import Collection, Iterator, Sequence
 
 from marram.foundation.coding.entry import Stored, entry_of, is_expired
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Lock, Rows
 from marram.storage.engines.memory.keyspace import Keyspace, Link
 from marram.storage.engines.memory.space import Space
@@ -22,7 +23,8 @@ from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
 RowColumns = tuple[list[bytes], list[bytes], Sequence[int] | None, Sequence[int] | None]
 """Rows of one keyspace: (keys, values, deadlines, types). The last two are None if all are 0."""
 
-_TRIM_MIN = 4096  # older versions that may pile up before a release looks for garbage
+# Older versions that may pile up before a release looks for garbage.
+_TRIM_MIN = knob("memory.pins.trim_min", 4096)
 
 
 class Pins:

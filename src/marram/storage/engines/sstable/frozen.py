@@ -26,6 +26,7 @@ from collections.abc import Callable
 from typing import Any
 
 from marram.foundation.coding.entry import TYPE_STRING, Entry, Stored, entry_of, stored
+from marram.foundation.knobs import knob
 from marram.storage.engines.sstable.block import NUMBERED_SIZE
 from marram.storage.engines.sstable.sorting import STARTS
 
@@ -48,17 +49,17 @@ if not cython.compiled:  # else they are inlined
     )
     from marram.storage.engines.sstable.sorting import sort_words
 
-LARGE_BYTES = 64 * 1024
+LARGE_BYTES = knob("sstable.frozen.large_bytes", 64 * 1024)
 """A value of this size or more is not plain: it is not copied into a buffer of blocks."""
 
 # The capacity of a FrozenRowsBuilder, in bytes and in rows.
-_COPIES_BYTES = 512 * 1024
-_COPIES = 4096
+_COPIES_BYTES = knob("sstable.frozen.copies_bytes", 512 * 1024)
+_COPIES = knob("sstable.frozen.copies", 4096)
 
 # How many rows are visited before other threads may run: half a millisecond's worth.
-_SLICE_ROWS = 16_384
+_SLICE_ROWS = knob("sstable.frozen.slice_rows", 16_384)
 # Up to this many keys are sorted by comparison; more are sorted by radix, on eight of their bytes.
-_FEW = 32
+_FEW = knob("sstable.frozen.few", 32)
 # The radix sort's deepest recursion. Keys that are still tied then are sorted by comparison.
 _DEPTH = 12
 _WORD = 8  # bytes

@@ -21,6 +21,7 @@ from array import array
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.checksum import crc32, number_seed
+from marram.foundation.knobs import knob
 from marram.storage.engines.sstable.block import ENDS_SIZE, MAX_ROW_OVERHEAD, SEQUENCE_LIMIT
 from marram.storage.engines.sstable.format import BLOCK_OVERHEAD, DATA, MAX_PAYLOAD
 from marram.storage.engines.sstable.frozen import FrozenRows
@@ -49,8 +50,8 @@ MAX_ROW_BYTES = MAX_PAYLOAD - MAX_ROW_OVERHEAD
 """The most bytes that one row may add to a block."""
 
 # The buffer's size. With a smaller one, a flush would wait for the GIL more often.
-_ROOM_BYTES = 2 * 1024 * 1024
-_MOST_BLOCKS = 8192
+_ROOM_BYTES = knob("sstable.packing.room_bytes", 2 * 1024 * 1024)
+_MOST_BLOCKS = knob("sstable.packing.most_blocks", 8192)
 
 _KEY_RATIO = KEY_RATIO
 _LONG_BLOCK = MAX_ROW_BYTES // 2  # from this size on, KEY_RATIO no longer applies

@@ -20,6 +20,7 @@ from typing import NamedTuple, ParamSpec, TypeVar
 from marram.errors import Closed, Corruption, UnsupportedFormat
 from marram.foundation.coding.checksum import number_seed, place_start
 from marram.foundation.env.api import File
+from marram.foundation.knobs import knob
 from marram.storage.engines.sstable.block import (
     ENDS_SIZE,
     TOMBSTONE,
@@ -57,13 +58,13 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-READ_BYTES = 1024 * 1024
+READ_BYTES = knob("sstable.reader.read_bytes", 1024 * 1024)
 """How much a long scan reads at a time, bytes."""
 
 # A scan may end early, so its first read is small. Each further read is four times as large.
-_FIRST_READ_BYTES = 64 * 1024
+_FIRST_READ_BYTES = knob("sstable.reader.first_read_bytes", 64 * 1024)
 # What opening reads first, from the end: footer, directory, properties, and a small index.
-_TAIL_BYTES = 64 * 1024
+_TAIL_BYTES = knob("sstable.reader.tail_bytes", 64 * 1024)
 # A short scan caches its first blocks, this many, because it is likely to be repeated.
 _SHORT_BLOCKS = 8
 

@@ -14,11 +14,12 @@ from __future__ import annotations
 from array import array
 
 from marram.compiled import state
+from marram.foundation.knobs import knob
 
 _COMPILED = state() == "compiled"
 
 # Below this many keys list.sort() is as good.
-_FEW = 256
+_FEW = knob("sstable.sorting.few", 256)
 
 # Keys that extend each other would take a pass for each word, and so cubic time.
 _DEPTH = 12

@@ -25,6 +25,7 @@ from marram.errors import InvalidArgument, UnsupportedFormat
 from marram.foundation.coding.checksum import place_start
 from marram.foundation.coding.compression import COMPRESSION_LEVELS, Compressor, compressor
 from marram.foundation.env.api import File
+from marram.foundation.knobs import knob
 from marram.storage.engines.sstable.block import (
     ENDS_SIZE,
     SEQUENCE_LIMIT,
@@ -58,17 +59,18 @@ from marram.storage.engines.sstable.ranges import RangeDeletion, decode_ranges, 
 
 __all__ = ["TOMBSTONE", "Output", "Row", "TableInfo", "TableOptions", "TableWriter"]
 
-WRITE_BYTES = 256 * 1024
+WRITE_BYTES = knob("sstable.writer.write_bytes", 256 * 1024)
 """Blocks are collected up to about this size before they are written, bytes."""
 
-_STEP_BYTES = 1 << 20  # a longer part is written in steps, so that the log's syncs need not wait
+# A longer part is written in steps, so that the log's syncs need not wait.
+_STEP_BYTES = knob("sstable.writer.step_bytes", 1 << 20)
 _PAGE_BYTES = 64 * 1024  # a multiple of the memory page size on any machine
 
 OWN_PREFIX = "table."
 """Names of the properties that the writer fills in itself start like this."""
 
 # Rows that are split into columns in one step. More would be no faster, and hold the GIL longer.
-_SLICE_ROWS = 1024
+_SLICE_ROWS = knob("sstable.writer.slice_rows", 1024)
 
 # The fastest level. Higher ones save few bytes for much time (docs/formats/sstable.md).
 _COMPRESSION_LEVEL = 1
