@@ -17,6 +17,7 @@ from marram.commands.spec import Command, Support
 from marram.grpc import etcd_pb2, marram_pb2
 from marram.server.commands.table import TABLE
 from marram.server.config import OPTIONS
+from tests.contract import backends
 from tools.pages import command_line, configuration, python_api
 
 ROOT = pathlib.Path(__file__).parents[2]
@@ -127,6 +128,10 @@ def test_the_pages_list_every_error_code(page: str, sources: str) -> None:
 def test_the_page_about_etcd_lists_what_it_refuses() -> None:
     rows = ["| | |", "|---|---|", *(f"| `{name}` | {LACKS[name]} |" for name in sorted(LACKS))]
     check(ROOT / "docs" / "etcd.md", "lacks", "\n".join(rows))
+
+
+def test_the_manual_lists_what_each_back_end_lacks() -> None:
+    check(ROOT / "docs" / "handles.md", "lacks", backends.table())
 
 
 def test_the_reference_pages_are_current() -> None:

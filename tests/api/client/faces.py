@@ -34,7 +34,7 @@ from marram.storage.store.directory import prepare_directory
 from tests.api.client import postgres_server
 from tests.api.client.dict_engine import DictEngine
 from tests.api.client.etcd_server import shared_url
-from tests.api.client.spread import two_groups
+from tests.api.client.spread import await_groups, group, two_groups
 from tests.server.serving import DEADLINE_S, Running, config_for
 
 LINGER_S = 0.1
@@ -105,6 +105,12 @@ class Face:
 
     def keyspace(self, number: int) -> Face:
         return Face(self._db.keyspace(number))
+
+    def __enter__(self) -> Any:
+        return self._db.__enter__()
+
+    def __exit__(self, *about: Any) -> None:
+        self._db.__exit__(*about)
 
 
 async def _next(rows: Any, wanted: int) -> list[Any]:
@@ -238,47 +244,47 @@ def wait_ended(directory: Path) -> None:
 def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
     """A store in `directory` behind one of the faces; options: of the store."""
     with contextlib.ExitStack() as stack:
-        if face in SHARED:
-            stack.callback(wait_ended, directory / "data")
-            options = {**options, "shared": True, "linger_s": LINGER_S}
-        if face in ("DB", "SharedDB", "VisitedSharedDB"):
-            db = stack.enter_context(marram.open(directory / "data", **options))
-            if "Visited" in face:
-                stack.enter_context(visit(directory / "data"))
-            yield Face(db)
-            return
-        if face.startswith("Async"):
-            loop = LoopThread()
-            stack.callback(loop.stop)
+        back_end, arguments = face.removeprefix("Async"), {"timeout_s": DEADLINE_S}
         if face == "DictDB":
             place = ForeignTarget("dict", ("here",), b"below/")
             yield Face(stack.enter_context(RemoteDB(AsyncForeignDB(place, DictEngine(), None), 1)))
             return
-        if face == "EtcdDB":
-            yield Face(stack.enter_context(marram.connect(shared_url(), timeout_s=DEADLINE_S)))
-            return
-        if face.endswith("PostgresDB"):
-            postgres, schema = postgres_server.shared(), postgres_server.new_schema()
-            url = postgres.url(schema)
-            if face == "PooledPostgresDB":
-                url = f"{stack.enter_context(postgres.pooler('transaction'))}?schema={schema}"
-            yield Face(stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S)))
-            return
-        if face == "GroupsDB":
-            running, other = stack.enter_context(two_groups(directory))
-        elif "Remote" in face:
-            running = stack.enter_context(Running(config_for(directory, **options)))
-        if face in ("RemoteDB", "GroupsDB"):
-            for server in (other, running) if face == "GroupsDB" else (running,):
-                url = url_of_user(server, *documented_rules().values())
-            yield Face(stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S)))
-            return
-        if face == "AsyncDB" or face in SHARED:
-            opening: Any = marram.open_async(directory / "data", **options)
+        if face in SHARED:
+            stack.callback(wait_ended, directory / "data")
+            options = {**options, "shared": True, "linger_s": LINGER_S}
+        if face in SHARED or back_end == "DB":
+            address, arguments = directory / "data", options
         else:
-            opening = marram.connect_async(url_of(running), timeout_s=DEADLINE_S)
-        db = loop.run(awaited(opening))
-        stack.callback(lambda: loop.run(db.close()))
+            address = _start_server(back_end, stack, directory, options)
+        if face == back_end:
+            db = Face(stack.enter_context(marram.open(address, **arguments)))
+        else:
+            loop = LoopThread()
+            stack.callback(loop.stop)
+            db = Blocking(loop, loop.run(awaited(marram.open_async(address, **arguments))))
+            stack.callback(db.close)
         if "Visited" in face:
             stack.enter_context(visit(directory / "data"))
-        yield Blocking(loop, db)
+        yield db
+
+
+def _start_server(
+    face: str, stack: contextlib.ExitStack, directory: Path, options: dict[str, Any]
+) -> str:
+    """Start what a face connects to, and return its URL. The user has the documented rights."""
+    if face == "EtcdDB":
+        return shared_url()
+    if face.endswith("PostgresDB"):
+        postgres, schema = postgres_server.shared(), postgres_server.new_schema()
+        if face == "PooledPostgresDB":
+            return f"{stack.enter_context(postgres.pooler('transaction'))}?schema={schema}"
+        return postgres.url(schema)
+    if face == "GroupsDB":
+        servers = stack.enter_context(two_groups(directory))
+    elif face == "GroupDB":
+        servers = [stack.enter_context(group(directory))]
+        await_groups(servers[0], 1)
+    else:
+        servers = [stack.enter_context(Running(config_for(directory, **options)))]
+    urls = [url_of_user(server, *documented_rules().values()) for server in servers]
+    return urls[0]

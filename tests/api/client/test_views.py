@@ -1,4 +1,4 @@
-"""Times to live, collections beside typed views, and a view's other methods, on every face."""
+"""Typed views on every face: times to live, collections beside them, and their other methods."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import dataclasses
 import inspect
 import pydoc
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import timedelta
 from decimal import Decimal
@@ -66,70 +66,6 @@ def hours(left_s: float | None) -> int | None:
 
 
 # -- times to live ---------------------------------------------------------------------------------
-
-
-@pytest.mark.slow
-def test_a_write_keeps_the_time_to_live_only_if_it_is_asked_to(db):
-    db.put(b"k", b"1", HOUR)
-    db.put(b"k", b"2", keep_ttl=True)
-    assert db.compare_and_set(b"k", b"2", b"3", keep_ttl=True)
-    assert (db.get(b"k"), hours(db.ttl(b"k"))) == (b"3", 1)
-    assert not db.compare_and_set(b"k", None, b"4", ttl=3 * HOUR)
-    assert not db.compare_and_set(b"k", b"2", b"4", ttl=3 * HOUR)
-    assert db.compare_and_set(b"k", b"3", b"4", ttl=2 * HOUR)
-    assert db.compare_and_set(b"new", None, b"1", ttl=3 * HOUR)
-    db.put(b"none", b"1", keep_ttl=True)
-    assert [hours(db.ttl(key)) for key in (b"k", b"new", b"none")] == [2, 3, None]
-    with pytest.raises(marram.InvalidArgument, match="only one"):
-        db.put(b"k", b"5", 60, keep_ttl=True)
-    with pytest.raises(marram.InvalidArgument, match="only one"):
-        db.compare_and_set(b"k", b"4", b"5", ttl=60, keep_ttl=True)
-    assert db.compare_and_set(b"k", b"4", b"5")
-    assert db.ttl(b"k") is None
-
-
-def test_a_transaction_keeps_the_time_to_live_that_it_sees(db):
-    keys = [b"{t}%d" % number for number in range(5)]
-    db.put_many(dict.fromkeys(keys[:4], b"old"), HOUR)
-    with db.transaction() as t:
-        t.put(keys[1], b"", 2 * HOUR)
-        t.put(keys[2], b"")
-        t.delete(keys[3])
-        for key in 2 * keys:
-            t.put(key, b"new", keep_ttl=True)
-        with pytest.raises(marram.InvalidArgument, match="only one"):
-            t.put(keys[0], b"", 60, keep_ttl=True)
-    assert db.get_many(keys) == 5 * [b"new"]
-    assert [hours(db.ttl(key)) for key in keys] == [1, 2, None, None, None]
-    with suppress(marram.Conflict), db.transaction() as t:
-        t.put(keys[0], b"later", keep_ttl=True)
-        db.expire(keys[0], 3 * HOUR)
-    assert hours(db.ttl(keys[0])) == 3
-    with db.batch() as batch, pytest.raises(marram.InvalidArgument, match="needs a transaction"):
-        db.typed(str, int).on(getattr(batch, "_thing", batch)).put("k", 1, keep_ttl=True)
-
-
-def test_increment_gives_its_ttl_only_to_a_key_that_it_creates(db):
-    assert [db.increment(b"n", 2, ttl=HOUR), db.increment(b"n", ttl=2 * HOUR)] == [2, 3]
-    assert hours(db.ttl(b"n")) == 1
-    db.put(b"text", b"x")
-    with pytest.raises(marram.InvalidArgument):
-        db.increment(b"text", ttl=60)
-    assert db.ttl(b"text") is None
-    with pytest.raises(marram.InvalidArgument, match="None never expires"):
-        db.increment(b"n", ttl=0)
-
-
-def test_expire_takes_either_name_and_deletes_for_0(db):
-    db.put(b"k", b"v")
-    assert db.expire(b"k", seconds=3600)
-    assert db.expire(b"k", ttl=2 * HOUR)
-    assert hours(db.ttl(b"k")) == 2
-    for wrong in ({}, {"ttl": None}, {"ttl": -1}, {"ttl": "1"}, {"ttl": 1, "seconds": 1}):
-        with pytest.raises(marram.InvalidArgument):
-            db.expire(b"k", **wrong)
-    assert [db.expire(b"k", 0), db.expire(b"k", timedelta(0))] == [True, False]
-    assert db.get(b"k") is None
 
 
 def test_a_session_that_is_changed_still_expires(db):

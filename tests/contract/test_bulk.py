@@ -10,33 +10,15 @@ import pytest
 import marram
 from marram.api.handles import loading
 from marram.server.commands import snapshots
-from tests.api.client.faces import APART, FACES, FOREIGN, SHARED, opened
+from tests.api.client.faces import FOREIGN
 
 ROWS = 9000  # more than one batch
-
-
-@pytest.fixture(scope="module", params=[*FACES, *SHARED[1::2], *FOREIGN, APART, "DB-lsm"])
-def face(request):
-    return request.param
-
-
-@pytest.fixture(scope="module")
-def store(face, tmp_path_factory):
-    options = {"engine": "lsm", "blob_bytes": 64} if face == "DB-lsm" else {}
-    with opened(face.removesuffix("-lsm"), tmp_path_factory.mktemp("store"), **options) as db:
-        yield db
-
-
-@pytest.fixture
-def db(store):
-    store.clear()
-    return store
 
 
 @pytest.mark.slow
 def test_load_stores_what_a_generator_yields_and_count_finds_any_range(db, face, monkeypatch):
     monkeypatch.setattr(snapshots, "_COUNTED_KEYS", 1)
-    rows = 300 if face in FOREIGN else ROWS
+    rows = 300 if face.removeprefix("Async") in FOREIGN else ROWS
 
     assert db.load((b"%04d" % n, b"v%d" % n) for n in range(rows)) == rows
 
@@ -107,11 +89,11 @@ def test_the_items_of_a_load_are_numbered_across_its_batches():
 
 def test_count_tells_the_types_apart(db, face):
     db.put(b"k1", b"v" * 100)
-    if face not in FOREIGN:
+    if face.removeprefix("Async") not in FOREIGN:
         db.set(b"k2").add(b"m" * 100)
     if face == "DB-lsm":
         db.checkpoint()  # both values are in a blob now
-    sets = int(face not in FOREIGN)
+    sets = int(face.removeprefix("Async") not in FOREIGN)
 
     assert [db.count(b"k", type=name) for name in (None, "string", "set", "hash")] == [
         1 + sets, 1, sets, 0,
