@@ -22,7 +22,7 @@ from typing import Any, Final
 import click
 
 import marram
-from marram.shared.place import OwnerConnector
+from marram.shared.connect import OwnerConnector
 
 _THREADS: Final = 4
 _VALUE: Final = bytes(100)

@@ -22,7 +22,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import marram
-from marram.shared.place import OwnerConnector
+from marram.shared.connect import OwnerConnector
 
 VALUE = bytes(100)
 

@@ -175,7 +175,7 @@ def test_a_server_that_took_over_is_the_programs_owner(cli, data, program, serve
     address = ready(server)
     options = json.loads((data / "owner.lock").read_text())
     assert (options["durability"], options["max_key_bytes"]) == ("none", 100)
-    monkeypatch.setattr("marram.shared.place.__version__", "999.0")
+    monkeypatch.setattr("marram.shared.connect.__version__", "999.0")
     with marram.open(data, shared=True, durability="none") as newer:
         assert newer[b"a"] == b"1"
         newer.backup("beside")

@@ -10,11 +10,11 @@ import pytest
 import marram
 from marram.api.client import blocking, views
 from marram.api.client.aio import AsyncRemoteDB
-from marram.api.client.foreign import views as foreign_views
-from marram.api.client.foreign.aio import AsyncForeignDB
 from marram.api.client.sync import RemoteDB
 from marram.api.embedded import aio as local_aio
 from marram.api.embedded.aio import AsyncDB
+from marram.foreign import views as foreign_views
+from marram.foreign.handle import AsyncForeignDB
 
 OF_THE_DIRECTORY = {"store", "number", "commit"}
 """What only makes sense where the store is in this process."""

@@ -331,7 +331,7 @@ def test_a_cache_on_a_read_only_mount_gives_advice_that_works(tmp_path: Path, mo
         raise OSError(errno.EROFS, "Read-only file system", path)
 
     Cache(tmp_path).close()
-    monkeypatch.setattr("marram.shared.place.LockFile", refuse)
+    monkeypatch.setattr("marram.shared.connect.LockFile", refuse)
     with pytest.raises(marram.ReadOnly, match="copy it to a writable directory"):
         Cache(tmp_path)
 

@@ -11,9 +11,9 @@ import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
 import marram
-from marram.api.client.foreign.etcd import LACKS
 from marram.cli.serve import serve
 from marram.commands.spec import Command, Support
+from marram.foreign.etcd import LACKS
 from marram.grpc import etcd_pb2, marram_pb2
 from marram.server.commands.table import TABLE
 from marram.server.config import OPTIONS

@@ -36,7 +36,7 @@ from marram.foundation.protocol.frames import (
 )
 from marram.foundation.protocol.resp import RequestParser
 from marram.foundation.protocol.resp_client import ReplyParser
-from marram.shared.place import READY
+from marram.shared.connect import READY
 from tests.server.serving import DEADLINE_S, serving, wire
 
 FOLDER: Final = Path(__file__).parents[1] / "golden/handshakes"

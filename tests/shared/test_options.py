@@ -9,7 +9,7 @@ import shutil
 import pytest
 
 import marram
-from marram.shared import place
+from marram.shared import connect as place
 from tests.api.client.faces import visit
 from tests.shared.crowd import owners
 from tests.shared.test_moves import program, shared

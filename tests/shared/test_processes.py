@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 import marram
-from marram.shared import place
+from marram.shared import connect as place
 from tests.api.client.faces import LINGER_S, open_shared, wait_ended
 from tests.server.serving import DEADLINE_S
 from tests.shared.crew import METHODS

@@ -23,7 +23,7 @@ import redis
 import marram
 from marram.adapters.docket import connection_pool
 from marram.cli.run import run_program
-from marram.shared import keeper
+from marram.shared import keepalive as keeper
 from tests.api.client.faces import wait_ended
 from tests.server.serving import DEADLINE_S
 from tests.system import is_alive

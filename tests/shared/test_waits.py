@@ -16,7 +16,8 @@ import redis
 import marram
 from marram.diskcache import Cache, FanoutCache, Timeout
 from marram.foundation.env.processes import LockFile
-from marram.shared import local_owner, place
+from marram.shared import connect as place
+from marram.shared import local_owner
 from tests.api.client.faces import visit
 from tests.server.serving import DEADLINE_S
 from tests.shared.test_moves import HOLDS_THE_GIL, shared

@@ -81,12 +81,12 @@ class Location:
 
     def connect(self) -> RemoteDB:
         """Connect to the server."""
-        from marram.api.client.foreign import is_postgres
         from marram.api.client.sync import connect
+        from marram.foreign import is_postgres
 
         if self.address is None or not is_postgres(self.address):
             return connect(self.target().url)
-        from marram.api.client.foreign.postgres_url import parse_postgres_url
+        from marram.foreign.postgres_url import parse_postgres_url
 
         if self.keyspace:
             raise click.UsageError("PostgreSQL has no keyspaces; name another schema in the URL")

@@ -2,7 +2,7 @@
 
 PostgreSQL has one keyspace, and only strings. Any other row is refused before its batch is written.
 
-Not here: the commands (transfer.py, imports/), and the engine (api/client/foreign/postgres.py).
+Not here: the commands (transfer.py, imports/), and the engine (foreign/postgres.py).
 Threading: one thread.
 """
 
@@ -12,15 +12,15 @@ from collections.abc import Generator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
-from marram.api.client.foreign.engine import Commit
-from marram.api.client.waiting import block_on
+from marram.api.client.run_sync import block_on
 from marram.errors import Conflict, Unsupported
+from marram.foreign.engine import Commit
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.storage.interchange.dump import Row
 
 if TYPE_CHECKING:
-    from marram.api.client.foreign.postgres import PostgresEngine
     from marram.api.client.sync import RemoteDB
+    from marram.foreign.postgres import PostgresEngine
 
 _PAGE_ROWS = 1000
 
@@ -46,7 +46,7 @@ class PostgresSink:
     """A Sink (sink.py) for PostgreSQL. A batch is atomic, unless it is too large for one commit."""
 
     def __init__(self, engine: PostgresEngine) -> None:
-        from marram.api.client.foreign.postgres_sql import MAX_COMMIT_BYTES, MAX_KEY_BYTES
+        from marram.foreign.postgres_sql import MAX_COMMIT_BYTES, MAX_KEY_BYTES
 
         self._engine = engine
         self.max_key_bytes: int = MAX_KEY_BYTES

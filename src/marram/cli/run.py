@@ -3,7 +3,7 @@
 This process becomes the program (exec), so signals, the terminal and the exit code are the
 program's own. Like `serve`, it uses argparse, so that it works without the extra "cli".
 
-Not here: what keeps the directory's owner running (shared/keeper.py).
+Not here: what keeps the directory's owner running (shared/keepalive.py).
 Threading: the main thread.
 """
 
@@ -20,7 +20,7 @@ from typing import Final
 
 from marram.errors import Error, InvalidArgument
 from marram.foundation.env import posix_env
-from marram.shared.keeper import keep_for
+from marram.shared.keepalive import keep_for
 from marram.shared.redis import Form, check_db, prepare, url_of
 
 _VARIABLES: Final[dict[str, Form]] = {

@@ -4,7 +4,7 @@ Such a command becomes a client of the directory's owner, on owner.sock. If the 
 the directory just then, the connector starts an owner for the command, as it would for a program.
 A directory that is not in use is opened directly, and gets no owner.
 
-Not here: finding and starting the owner (shared/place.py), and `marram serve` on a shared directory
+Not here: finding and starting the owner (shared/connect.py), and `marram serve` on a shared directory
 (shared/takeover.py).
 Threading: the main thread.
 """
@@ -109,7 +109,7 @@ def _is_listening(directory: str) -> bool:
 
 def _owner_target(directory: str, engine: str | None) -> Target:
     from marram.api.client.url import Target
-    from marram.shared.place import OwnerConnector
+    from marram.shared.connect import OwnerConnector
 
     connector = OwnerConnector(directory, {}, _LINGER_S, 0)
     connector.options = connector.held_options()  # in case it has to start the next owner

@@ -16,14 +16,14 @@ store moves back to it. The handles stay the same throughout.
     moved_lock.py   an exclusive transaction that is open when the store moves
     waits.py        how long a call may wait for an owner
     owner.py        the background owner: how it starts, and when it exits
-    place.py        connects to the owner, and starts a background one if there is none
+    connect.py      connects to the owner, and starts a background one if there is none
     takeover.py     `marram serve` on a shared directory: takes it over, or waits
 
 Programs that speak Redis's protocol are always clients of a background owner:
 
     redis.py          marram.redis(), redis_async() and redis_url()
     redis_clients.py  redis-py's clients and connections on a directory
-    keeper.py         keeps an owner running for programs that have only a URL
+    keepalive.py      keeps an owner running for programs that have only a URL
 
 Threading: nothing here.
 """

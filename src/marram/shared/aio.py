@@ -21,9 +21,9 @@ from marram.api.embedded.aio import AsyncDB, on_loop
 from marram.api.embedded.worker import Worker
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.awaitables import Chunks, Opening, Pair, ScanArguments
 from marram.api.handles.element_methods import AsyncRun
 from marram.api.handles.hiding import add_former_names
-from marram.api.handles.opening import Chunks, Opening, Pair, ScanArguments
 from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call

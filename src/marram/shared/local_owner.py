@@ -44,8 +44,7 @@ from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.presence import Presence
 from marram.foundation.env.processes import Descriptor, LockFile, pipe, socket_pair
 from marram.foundation.knobs import knob
-from marram.shared.moved_lock import LOCKED, MovedLock
-from marram.shared.place import (
+from marram.shared.connect import (
     ALONE,
     CANNOT_SHARE,
     LOADED,
@@ -55,6 +54,7 @@ from marram.shared.place import (
     encode_info,
     launch_owner,
 )
+from marram.shared.moved_lock import LOCKED, MovedLock
 from marram.shared.watcher import watch
 from marram.storage.engines.choice import MEMORY
 from marram.storage.store.store import Store

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from marram.api.client.aio import AsyncRemoteDB
     from marram.api.client.sync import RemoteDB
     from marram.api.embedded.aio import AsyncDB
-    from marram.api.handles.opening import Opening
+    from marram.api.handles.awaitables import Opening
     from marram.shared.sharing import Sharing
 
 LINGER_S = 5.0
@@ -117,7 +117,7 @@ def open_async(
     import asyncio
 
     from marram.api.embedded.preloading import load_for_stores
-    from marram.api.handles.opening import Opening
+    from marram.api.handles.awaitables import Opening
     from marram.shared.aio import AsyncSharedDB
 
     async def opened() -> AsyncRemoteDB:

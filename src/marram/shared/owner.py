@@ -22,7 +22,7 @@ older data.
 * Whatever happens, the process exits in the end, which releases the directory.
 * owner.log stays below LOG_MAX bytes.
 
-Not here: how an owner is started (place.py), and serving requests (marram.server).
+Not here: how an owner is started (connect.py), and serving requests (marram.server).
 Threading: the event loop's thread.
 """
 
@@ -51,9 +51,7 @@ from marram.server.app import EXIT_FAILED, Server, install_signals, memory_tuned
 from marram.server.config import OFF, ServerConfig
 from marram.server.listeners.local import LocalConnection
 from marram.server.listeners.paced import paced
-from marram.shared.local_owner import needs_checkpoint
-from marram.shared.moved_lock import LOCKED
-from marram.shared.place import (
+from marram.shared.connect import (
     HAND_BACK_S,
     LOADED,
     READY,
@@ -61,6 +59,8 @@ from marram.shared.place import (
     encode_error,
     encode_info,
 )
+from marram.shared.local_owner import needs_checkpoint
+from marram.shared.moved_lock import LOCKED
 from marram.storage.engines.choice import LSM
 
 LOG_MAX: Final = 1 << 20
@@ -75,7 +75,7 @@ _LINGER_OPENINGS: Final = 10
 
 
 def main(text: str) -> None:
-    """Run an owner, then exit the process. text: Owner's arguments as JSON, from place.py."""
+    """Run an owner, then exit the process. text: Owner's arguments as JSON, from connect.py."""
     code = EXIT_FAILED
     try:
         owner = Owner(**json.loads(text))
@@ -249,7 +249,7 @@ class Owner:
                     return True
 
     def _write_info(self) -> None:
-        """Write this owner's options and version into owner.lock, for place.py."""
+        """Write this owner's options and version into owner.lock, for connect.py."""
         self._lock.write(encode_info(asdict(self._options)))
 
     def _report(self, text: bytes) -> None:

@@ -7,7 +7,7 @@ asked for the URL keeps an owner running.
 These clients are served by a background owner even if their process is alone. Their sessions
 (WATCH, subscriptions, a blocked BLPOP) could not move with the store.
 
-Not here: the classes of the clients (redis_clients.py), and the keeper (keeper.py).
+Not here: the classes of the clients (redis_clients.py), and the keeper (keepalive.py).
 Threading: any thread.
 """
 
@@ -86,7 +86,7 @@ def redis_url(
     store: options of marram.open().
     Raises what marram.open() does.
     """
-    from marram.shared.keeper import keep
+    from marram.shared.keepalive import keep
 
     if not isinstance(form, str) or form not in _FORMS:
         raise InvalidArgument(f"form must be one of {', '.join(map(repr, _FORMS))}, not {form!r}")

@@ -6,7 +6,7 @@ So when redis-py reconnects, as it does after any lost connection, a killed owne
 Connecting waits until an owner answers, so the clients retry without redis-py's pauses. As with
 any server, redis-py sends a command again if its reply was lost. A timeout is not retried.
 
-Not here: checking the arguments (redis.py), and how an owner is found (place.py).
+Not here: checking the arguments (redis.py), and how an owner is found (connect.py).
 Threading: as redis-py's classes.
 """
 
@@ -27,7 +27,7 @@ from redis.backoff import NoBackoff
 from marram.errors import Error
 from marram.foundation.env.layout import OWNER_SOCKET
 from marram.foundation.env.polling import wait_readable
-from marram.shared.place import OwnerConnector
+from marram.shared.connect import OwnerConnector
 from marram.shared.waits import TimeIsUp, connecting_within
 
 _RETRIES: Final = 3

@@ -37,8 +37,8 @@ from marram.foundation.env.green import is_patched
 from marram.foundation.env.layout import OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.presence import Presence
 from marram.foundation.options import Options, options_from
+from marram.shared.connect import HAND_BACK_S, SHARING_LIBRARY, OwnerConnector
 from marram.shared.local_owner import LocalOwner
-from marram.shared.place import HAND_BACK_S, SHARING_LIBRARY, OwnerConnector
 from marram.storage.store.store import Store
 from marram.version import __version__
 

@@ -13,7 +13,7 @@ and no call fails. When the server stops, they start the next owner themselves.
 * A server that can't serve the programs waits until they have closed the directory (why_wait()),
   and does not listen on owner.sock.
 
-Not here: how programs find their owner (place.py), and the server itself (server/app.py).
+Not here: how programs find their owner (connect.py), and the server itself (server/app.py).
 Threading: the main thread, which also runs the event loop.
 """
 
@@ -45,8 +45,8 @@ from marram.server.app import EXIT_FAILED, LOCAL, Server, restore_if_empty, run_
 from marram.server.config import OPTIONS, ServerConfig
 from marram.server.logs import event
 from marram.server.reload import Reloader
+from marram.shared.connect import PROGRAMS, OwnerConnector
 from marram.shared.owner import is_unreachable, watching_lock
-from marram.shared.place import PROGRAMS, OwnerConnector
 from marram.storage.store.directory import prepare_directory
 
 _logger = logging.getLogger("marram.server")

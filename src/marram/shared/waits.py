@@ -3,7 +3,7 @@
 A call meets such a wait when its client has to connect, many layers below the caller. So the limits
 are context variables, which belong to the thread, task or greenlet that sets them.
 
-Not here: the waits themselves (place.py).
+Not here: the waits themselves (connect.py).
 Threading: any thread.
 """
 

@@ -11,7 +11,9 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from marram.api.client.foreign.engine import (
+from marram.api.handles.loading import Portion
+from marram.errors import Closed, Conflict, LogGone, Unsupported
+from marram.foreign.engine import (
     Commit,
     Count,
     Engine,
@@ -22,8 +24,6 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.handles.loading import Portion
-from marram.errors import Closed, Conflict, LogGone, Unsupported
 from marram.foundation.coding.position import Position
 
 LACKS = {"watch": "a dict tells nobody"}

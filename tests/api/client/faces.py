@@ -18,18 +18,18 @@ from pathlib import Path
 from typing import Any
 
 import marram
-from marram.api.client.foreign.aio import AsyncForeignDB
-from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.url import Target
 from marram.api.handles.aio_watch import AsyncWatch
+from marram.api.handles.awaitables import Keys, Rows
 from marram.api.handles.element_methods import Keyed
-from marram.api.handles.opening import Keys, Rows
+from marram.foreign.handle import AsyncForeignDB
+from marram.foreign.url import ForeignTarget
 from marram.foundation.env import posix_env
 from marram.foundation.options import options_from
 from marram.foundation.protocol.replies import OK
+from marram.shared.connect import OwnerConnector
 from marram.shared.opening import NEAR_BYTES
-from marram.shared.place import OwnerConnector
 from marram.storage.store.directory import prepare_directory
 from tests.api.client import postgres_server
 from tests.api.client.dict_engine import DictEngine

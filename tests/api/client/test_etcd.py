@@ -21,12 +21,12 @@ from hypothesis import strategies as st
 
 import marram
 from marram.api.client import calls
-from marram.api.client.foreign.aio import AsyncForeignDB, refuses_other_key_methods
-from marram.api.client.foreign.etcd import LACKS
-from marram.api.client.foreign.etcd_channels import refusal
-from marram.api.client.foreign.keys import Changes
-from marram.api.client.foreign.url import parse_foreign_url
 from marram.api.client.sync import RemoteDB
+from marram.foreign.etcd import LACKS
+from marram.foreign.etcd_channels import refusal
+from marram.foreign.handle import AsyncForeignDB, refuses_other_key_methods
+from marram.foreign.keys import Changes
+from marram.foreign.url import parse_foreign_url
 from marram.grpc import etcd_pb2 as messages
 from marram.lab.prove.relay import Relay
 from tests.api.client.dict_engine import DictEngine
@@ -373,7 +373,7 @@ def test_a_quiet_watch_leaves_a_member_that_has_vanished():
 
 
 def test_a_long_reverse_scan_asks_for_the_whole_range_only_a_few_times(monkeypatch):
-    monkeypatch.setattr("marram.api.client.foreign.keys.CHUNK_ROWS", 7)
+    monkeypatch.setattr("marram.foreign.keys.CHUNK_ROWS", 7)
     engine, keys, sorted_keys = DictEngine(), [b"%03d" % number for number in range(300)], []
     scan = engine.scan
 
@@ -563,7 +563,7 @@ def test_a_forked_child_connects_by_itself_unless_grpc_forbids_it(monkeypatch, s
 def test_without_grpc_the_error_says_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "grpc", None)
     for name in ("etcd", "etcd_channels"):
-        monkeypatch.delitem(sys.modules, f"marram.api.client.foreign.{name}")
+        monkeypatch.delitem(sys.modules, f"marram.foreign.{name}")
     with pytest.raises(marram.Unsupported, match=r'grpc: pip install "marram\[grpc\]"'):
         marram.connect("etcd://127.0.0.1")
 

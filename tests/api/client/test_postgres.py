@@ -19,11 +19,11 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.client.foreign import postgres as engine
-from marram.api.client.foreign import postgres_connection, postgres_group, postgres_sql
-from marram.api.client.foreign.postgres_connection import Connection
-from marram.api.client.foreign.postgres_url import parse_postgres_url
 from marram.cli import app
+from marram.foreign import postgres as engine
+from marram.foreign import postgres_connection, postgres_group, postgres_sql
+from marram.foreign.postgres_connection import Connection
+from marram.foreign.postgres_url import parse_postgres_url
 from marram.foundation.coding.event import read_feed_position
 from marram.lab.prove.relay import Relay
 from tests.api.client.postgres_server import new_schema, postgres, shared
@@ -209,7 +209,7 @@ def test_a_feed_misses_nothing_of_concurrent_writers(url, sql, monkeypatch, way)
 
 
 def test_a_notification_wakes_a_feed_without_polling(db, sql, monkeypatch):
-    monkeypatch.setattr("marram.api.client.foreign.postgres_feed._LISTENING_POLL_S", 3600)
+    monkeypatch.setattr("marram.foreign.postgres_feed._LISTENING_POLL_S", 3600)
     listening = f"SELECT FROM pg_stat_activity WHERE query = 'LISTEN \"{db._db.target.schema}\"'"
     with db.watch() as feed, ThreadPoolExecutor(1) as thread:
         event = thread.submit(next, feed)

@@ -11,8 +11,8 @@ from contextlib import suppress
 import pytest
 
 import marram
-from marram.api.client.foreign import postgres_sql
-from marram.api.client.foreign.postgres_connection import Connection
+from marram.foreign import postgres_sql
+from marram.foreign.postgres_connection import Connection
 from tests.api.client.postgres_server import new_schema, postgres, shared
 from tests.api.client.test_postgres import db, eventually, schema, sql, url  # noqa: F401
 from tests.ports import free_port
@@ -174,8 +174,8 @@ def test_a_step_of_upkeep_is_bounded_in_bytes(db, sql):
 def test_upkeep_keeps_up_with_commits_that_are_larger_than_its_steps(
     db, sql, monkeypatch, count, size_bytes, expires
 ):
-    monkeypatch.setattr("marram.api.client.foreign.postgres._UPKEEP_ROWS", 20)
-    monkeypatch.setattr("marram.api.client.foreign.postgres._UPKEEP_NS", 0)
+    monkeypatch.setattr("marram.foreign.postgres._UPKEEP_ROWS", 20)
+    monkeypatch.setattr("marram.foreign.postgres._UPKEEP_NS", 0)
     sql.execute("UPDATE marram_head SET history_s = 0")
     db._foreign_engine._upkeep_at_ns = 0
     for turn in range(6):

@@ -13,7 +13,7 @@ import pytest
 
 import marram
 from marram.api.client.calls import Slice, Slices
-from marram.api.client.route import ClusterView, Member, SlotRange
+from marram.api.client.leader import ClusterView, Member, SlotRange
 from marram.api.client.shards import Merge, Part, Shards, cover_all_slots, slot_of_range
 from marram.api.client.url import Target
 from marram.api.recipes.leases import Lease

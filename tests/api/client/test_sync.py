@@ -19,13 +19,13 @@ import pytest
 import marram
 from marram.api.client import direct
 from marram.api.client.calls import Call, Opened
-from marram.api.client.pool import Pool
-from marram.api.client.route import Redirected
+from marram.api.client.leader import Redirected
+from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle
+from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target
 from marram.api.client.views import AsyncRemoteSnapshot
-from marram.api.client.waiting import Timeouts
 from marram.api.recipes.steps import finished, rows, with_snapshot
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS

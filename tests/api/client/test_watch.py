@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.client.pool import DedicatedSocket, Pool
-from marram.api.client.shared_connection import DedicatedStream, SharedConnection
-from marram.api.client.waiting import block_on
+from marram.api.client.aio_transport import DedicatedStream, SharedConnection
+from marram.api.client.run_sync import block_on
+from marram.api.client.thread_transport import DedicatedSocket, Pool
 from marram.storage.store.feed import Feed
 from marram.storage.store.wait_queue import ThreadListener
 from tests.api.client.faces import FACES, awaited, opened

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client.aio_connection import Stream
 from marram.api.client.connection import Connection, Unsent
-from marram.api.client.stream import Stream
 from marram.api.client.url import Target
 from marram.foundation.env import linux, macos, posix, processes, system
 from marram.foundation.protocol.resp_client import encode_command

@@ -17,7 +17,7 @@ import marram
 from marram.foundation.env import posix_env, processes
 from marram.foundation.env.ownership import admit_to_socket
 from marram.server.app import Server
-from marram.shared.place import OwnerConnector
+from marram.shared.connect import OwnerConnector
 from tests.api.client.faces import open_shared
 from tests.server.serving import DEADLINE_S, config_for
 from tests.system import linux_only

@@ -22,17 +22,16 @@ from typing import Any, Final, Self, TypeVar, cast, overload
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked, checked_acks, reached, wait_ms_of
+from marram.api.client.aio_transport import SharedConnection
 from marram.api.client.calls import Call, Pair, Slices
 from marram.api.client.conditional import commit_if_call
 from marram.api.client.elements import AsyncRemoteElements
 from marram.api.client.feeds import places_of
-from marram.api.client.foreign import is_foreign
 from marram.api.client.key_methods import AsyncKeyMethods
 from marram.api.client.near_cache import BATCH_KEYS, Unknown
-from marram.api.client.pool import Pool
 from marram.api.client.router import Router, SnapshotConnection
 from marram.api.client.shards import single_answer
-from marram.api.client.shared_connection import SharedConnection
+from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target, parse_url
 from marram.api.client.views import (
     AsyncRemoteBatch,
@@ -44,11 +43,12 @@ from marram.api.client.views import (
 )
 from marram.api.client.watch import AsyncRemoteSource
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.awaitables import Opening, ScanArguments
 from marram.api.handles.conditional import Outcome
-from marram.api.handles.opening import Opening, ScanArguments
 from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound, Unsupported
+from marram.foreign import is_foreign
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     NOT_GIVEN,
@@ -86,7 +86,7 @@ def connect_async(
     """
     timeout_s = server_timeout(timeout, timeout_s)
     if is_foreign(url):
-        from marram.api.client.foreign.aio import connect_async as connect_foreign
+        from marram.foreign.handle import connect_async as connect_foreign
 
         return cast("Opening[AsyncRemoteDB]", connect_foreign(url, timeout_s=timeout_s))
     target = parse_url(url)

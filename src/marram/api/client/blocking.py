@@ -30,12 +30,12 @@ from marram.api.client.calls import (
 from marram.api.client.conditional import commit_if_call
 from marram.api.client.elements import in_one_step
 from marram.api.client.near_cache import Unknown
-from marram.api.client.waiting import block_on, each, rows
+from marram.api.client.run_sync import block_on, each, rows
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.awaitables import CHUNK_ROWS
 from marram.api.handles.conditional import Outcome
+from marram.api.handles.counting import added, check_step
 from marram.api.handles.mapping import Ordered, Writable
-from marram.api.handles.opening import CHUNK_ROWS
-from marram.api.recipes.counting import added, check_step
 from marram.errors import InvalidArgument, NotFound, ServerError
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
@@ -51,8 +51,8 @@ from marram.storage.tools.verify import Report
 
 if TYPE_CHECKING:
     from marram.api.client.aio import AsyncRemoteDB
-    from marram.api.client.foreign.aio import AsyncForeignDB
-    from marram.api.client.pool import Pool
+    from marram.api.client.thread_transport import Pool
+    from marram.foreign.handle import AsyncForeignDB
 
 T = TypeVar("T")
 

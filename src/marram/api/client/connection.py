@@ -18,8 +18,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from marram.api.client.calls import Call
-from marram.api.client.refusals import refusal
-from marram.api.client.route import (
+from marram.api.client.leader import (
     LOST,
     ClusterView,
     Redirected,
@@ -27,6 +26,7 @@ from marram.api.client.route import (
     check_leads,
     read_cluster_view,
 )
+from marram.api.client.refusals import refusal
 from marram.api.client.tls import connected, reason
 from marram.api.client.url import DEFAULT_PORT, Target
 from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError, Unsupported

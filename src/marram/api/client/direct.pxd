@@ -3,7 +3,7 @@ cimport cython
 from marram.api.client.conditional cimport batch_call, call_of, commit_if_call
 from marram.api.client.connection cimport Connection, request_of
 from marram.api.client.near_cache cimport NearCache
-from marram.api.client.pooling cimport Connections
+from marram.api.client.pool cimport Connections
 from marram.foundation.arguments cimport check_key, check_value
 from marram.foundation.native.digits cimport decimal
 from marram.foundation.protocol.resp_client cimport encode_command

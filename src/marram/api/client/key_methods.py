@@ -2,7 +2,7 @@
 
 Each method is declared here once, with its signature, its docstring and the commands that it sends.
 AsyncRemoteDB inherits them, and RemoteDB gets a generated copy (blocking.py). The handle on etcd
-implements some of them itself, and refuses the others by name (foreign/aio.py).
+implements some of them itself, and refuses the others by name (foreign/handle.py).
 
 To add a method to all handles, write it here and in the embedded DB (embedded/db.py), with the same
 arguments. Then run `python tools/generate.py`. Await nothing but self._send(): the generated copy
@@ -29,7 +29,7 @@ from marram.api.client.calls import (
     read_value,
 )
 from marram.api.client.elements import in_one_step
-from marram.api.recipes.counting import added, check_step
+from marram.api.handles.counting import added, check_step
 from marram.errors import InvalidArgument, NotFound, ServerError
 from marram.foundation.arguments import MISSING, NOT_GIVEN, Duration, expiry_ms
 from marram.foundation.protocol.replies import Reply

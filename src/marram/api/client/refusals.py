@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from marram.api.client.route import Redirected
+from marram.api.client.leader import Redirected
 from marram.errors import (
     Behind,
     Conflict,

@@ -1,8 +1,8 @@
 """The router: sends each call to the leader of the shard that owns its key.
 
 The router keeps one Transport for each shard and keyspace in use. A transport holds the
-connections: it is a Pool for threads (pool.py), or a SharedConnection for an event loop
-(shared_connection.py). The router's coroutines serve both kinds (waiting.py). When a call fails
+connections: it is a Pool for threads (thread_transport.py), or a SharedConnection for an event loop
+(aio_transport.py). The router's coroutines serve both kinds (run_sync.py). When a call fails
 because the leader has changed or a slot has moved, the router finds the new leader and retries,
 until the timeout.
 
@@ -23,9 +23,10 @@ from typing import Any, Protocol, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
+from marram.api.client.leader import LOST, Redirected, Route, Search
 from marram.api.client.near_cache import NearCache
 from marram.api.client.refusals import refusal
-from marram.api.client.route import LOST, Redirected, Route, Search
+from marram.api.client.run_sync import PAUSE_S, Timeouts, outcomes, pause
 from marram.api.client.shards import (
     Answer,
     Shards,
@@ -34,7 +35,6 @@ from marram.api.client.shards import (
     with_slots,
 )
 from marram.api.client.url import Target
-from marram.api.client.waiting import PAUSE_S, Timeouts, outcomes, pause
 from marram.errors import ConnectionLost, CrossSlot, Error
 from marram.foundation.coding.slots import Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply

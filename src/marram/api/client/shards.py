@@ -9,7 +9,7 @@ Rule answers-cover-all-slots: an answer about all keys, such as a count or a sca
 if the shards that gave it owned every slot exactly once between them, both before and after they
 answered. So no key is missed or seen twice while slots move.
 
-Not here: connections (connection.py, stream.py), and commands (calls.py).
+Not here: connections (connection.py, aio_connection.py), and commands (calls.py).
 Threading: any thread. The map is replaced, never changed, so a reader sees one whole version.
 """
 
@@ -20,7 +20,7 @@ from dataclasses import replace
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from marram.api.client.calls import Call, Pair, Slice, Slices
-from marram.api.client.route import ClusterView, Member, Redirected, Route
+from marram.api.client.leader import ClusterView, Member, Redirected, Route
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, CrossSlot, Error, ProtocolError, Unsupported
 from marram.foundation.coding.position import Position

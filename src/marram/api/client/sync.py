@@ -1,6 +1,6 @@
 """connect() and RemoteDB: a handle on a server, a cluster or a foreign engine, for threads.
 
-A RemoteDB wraps an asynchronous handle, and runs its coroutines on the calling thread (waiting.py).
+A RemoteDB wraps an asynchronous handle, and runs its coroutines on this thread (run_sync.py).
 Most methods are generated (blocking.py). This file has the rest: how a thread runs a call, and the
 methods that differ from their asynchronous forms.
 
@@ -21,12 +21,11 @@ from marram.api.client.aio import TIMEOUT_S, AsyncRemoteDB, server_timeout
 from marram.api.client.blocking import RemoteMethods, RemoteTransaction
 from marram.api.client.calls import Call
 from marram.api.client.elements import in_one_step
-from marram.api.client.foreign import is_foreign
-from marram.api.client.pool import Pool
-from marram.api.client.route import LOST
+from marram.api.client.leader import LOST
 from marram.api.client.router import Router
+from marram.api.client.run_sync import block_on
+from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target, parse_url
-from marram.api.client.waiting import block_on
 from marram.api.client.watch import BlockingSource
 from marram.api.handles.collections import Elements
 from marram.api.handles.element_methods import Run
@@ -36,14 +35,15 @@ from marram.api.handles.watch import Watch, checked_timeout
 from marram.api.recipes import leases
 from marram.api.recipes.blocking import Recipes
 from marram.errors import InvalidArgument, Unsupported
+from marram.foreign import is_foreign
 from marram.foundation.arguments import NOT_GIVEN, Duration, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply
 
 if TYPE_CHECKING:
-    from marram.api.client.foreign.aio import AsyncForeignDB
-    from marram.api.client.foreign.engine import Engine
     from marram.api.recipes.jobs import JobSteps
+    from marram.foreign.engine import Engine
+    from marram.foreign.handle import AsyncForeignDB
 
 T = TypeVar("T")
 
@@ -86,7 +86,7 @@ def handle(to: str | Target, timeout_s: float | None = 10.0, max_connections: in
     if max_connections < 1:
         raise InvalidArgument(f"max_connections must be at least 1, not {max_connections}")
     if isinstance(to, str) and is_foreign(to):
-        from marram.api.client.foreign.aio import opened
+        from marram.foreign.handle import opened
 
         return RemoteDB(opened(to, timeout_s, max_connections), max_connections)
     target = parse_url(to) if isinstance(to, str) else to

@@ -26,9 +26,9 @@ from typing import Final, TypeVar
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked, checked_acks
 from marram.api.client.calls import Call, Opened, Pair, Slices, Writes
+from marram.api.client.leader import LOST, Redirected
 from marram.api.client.near_cache import NearCache, Unknown
 from marram.api.client.reads import ReadsAndWrites
-from marram.api.client.route import LOST, Redirected
 from marram.api.client.router import Router, SnapshotConnection, Transport
 from marram.api.client.shards import (
     Merge,
@@ -37,7 +37,7 @@ from marram.api.client.shards import (
     slot_of_range,
 )
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.opening import Chunks, ScanArguments
+from marram.api.handles.awaitables import Chunks, ScanArguments
 from marram.api.handles.pending import Overlay
 from marram.errors import Conflict, ConnectionLost
 from marram.foundation.arguments import ended, to_bytes

@@ -12,9 +12,9 @@ from __future__ import annotations
 from typing import Protocol
 
 from marram.api.client.feeds import Feeds, Places, Question
-from marram.api.client.route import LOST, Route
+from marram.api.client.leader import LOST, Route
 from marram.api.client.router import DedicatedConnection, Router, Transport
-from marram.api.client.waiting import PAUSE_S, Timeouts, block_on, pause
+from marram.api.client.run_sync import PAUSE_S, Timeouts, block_on, pause
 from marram.api.handles.aio_watch import AsyncSource
 from marram.errors import Error
 from marram.foundation.coding.event import Event

@@ -34,9 +34,9 @@ from marram.api.embedded.transaction import ExclusiveTransaction, Transaction, W
 from marram.api.embedded.worker import LoopCommitter, Worker, run_in_thread
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.awaitables import Opening, Pair, ScanArguments
 from marram.api.handles.conditional import Outcome
 from marram.api.handles.element_methods import AsyncRun
-from marram.api.handles.opening import Opening, Pair, ScanArguments
 from marram.api.handles.watch import parse_after
 from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes

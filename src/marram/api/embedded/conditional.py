@@ -12,7 +12,7 @@ from typing import Any
 
 from marram.api.embedded.key_methods import KeyMethods, live_entry
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
-from marram.api.recipes.counting import added
+from marram.api.handles.counting import added
 from marram.foundation.coding.batch import Batch, Change, delete, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 

@@ -42,11 +42,11 @@ from marram.api.embedded.snapshot import Snapshot
 from marram.api.embedded.transaction import DBBatch, ExclusiveTransaction, Transaction, WriteBatch
 from marram.api.handles.collections import Elements
 from marram.api.handles.conditional import Outcome
+from marram.api.handles.counting import added
 from marram.api.handles.element_methods import Run
 from marram.api.handles.mapping import WholeStore
 from marram.api.recipes import leases
 from marram.api.recipes.blocking import Recipes
-from marram.api.recipes.counting import added
 from marram.errors import BackupFailed, Error, InvalidArgument, NotFound
 from marram.foundation.arguments import (
     LOCK_WAIT_S,

@@ -1,7 +1,7 @@
 """The asyncio methods of scans, batches, snapshots and transactions, for every kind of store.
 
 These are abstract classes. Their subclasses do the reading and committing: embedded/aio.py for a
-store in this process, client/views.py for servers, client/foreign/views.py for other engines. The
+store in this process, client/views.py for servers, foreign/views.py for other engines. The
 client's classes for threads are generated from this file (client/blocking.py).
 
 Threading: each object by one task or thread at a time.
@@ -14,9 +14,9 @@ from collections.abc import AsyncIterable, Iterable
 from typing import Any, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_watch import AsyncSource, AsyncWatch
+from marram.api.handles.awaitables import CHUNK_ROWS, Chunks, Keys, Lists, Rows, ScanArguments
 from marram.api.handles.hiding import Hiding
 from marram.api.handles.loading import PORTION, Items, Pair, Portion, async_batches
-from marram.api.handles.opening import CHUNK_ROWS, Chunks, Keys, Lists, Rows, ScanArguments
 from marram.api.handles.watch import checked_timeout
 from marram.foundation.arguments import NOT_GIVEN, Duration
 from marram.foundation.coding.entry import WrongType

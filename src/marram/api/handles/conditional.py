@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from marram.api.recipes.counting import check_step
+from marram.api.handles.counting import check_step
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import check_key, check_value
 

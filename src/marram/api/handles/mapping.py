@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from marram.api.handles.hiding import Hiding
 from marram.api.handles.loading import PORTION, Items, Portion, batches
-from marram.api.recipes.pairs import ScannedItems, ScannedValues
+from marram.api.handles.pairs import ScannedItems, ScannedValues
 from marram.errors import InvalidArgument, NotFound
 from marram.foundation.arguments import to_bytes
 from marram.foundation.coding.entry import WrongType

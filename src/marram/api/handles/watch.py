@@ -3,7 +3,7 @@
 It takes events from a Source in batches, and hands them out one by one. The iteration ends when it
 is closed, or when the source has had no event for timeout_s.
 
-Not here: the sources (embedded/watch.py, client/watch.py, client/foreign/watch.py), and the
+Not here: the sources (embedded/watch.py, client/watch.py, foreign/watch.py), and the
 iterator for asyncio (aio_watch.py).
 Threading: a Watch by one thread at a time; close() from any thread.
 """

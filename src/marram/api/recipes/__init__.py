@@ -10,7 +10,7 @@ How handles offer them
 
 Building blocks
     steps.py        runs one coroutine on both blocking and asynchronous handles
-    running.py      run(): a transaction that is retried after a conflict
+    retry.py        run(): a transaction that is retried after a conflict
     leases.py       keeps a key with a TTL alive while its owner lives
 
 Locks, queues and memoization
@@ -37,10 +37,6 @@ Typed views
     plain_bytes.py  its bytes; compiled
     plain_classes.py  the classes that a program adds to it
 
-Used by the handles themselves
-    counting.py     the integers of increment()
-    pairs.py        items() and values()
-
-Opening a store imports at most methods.py, blocking.py, steps.py, counting.py and pairs.py. The
-other modules are imported on first use.
+Opening a store imports at most methods.py, blocking.py, steps.py and leases.py. The other modules
+are imported on first use.
 """

@@ -41,7 +41,7 @@ class Recipes(Generic[Tx]):
         other side effects must be safe to repeat. Raises Conflict if all `attempts` conflict. If
         the function raises, nothing is written and the exception is passed on.
         """
-        from marram.api.recipes.running import run
+        from marram.api.recipes.retry import run
 
         result: T = steps.finished(run(self, function, attempts))
         return result

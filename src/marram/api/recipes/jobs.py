@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.queue_keys import Deliveries, QueueKeys
-from marram.api.recipes.running import run
+from marram.api.recipes.retry import run
 from marram.api.recipes.steps import done
 from marram.errors import Error, InvalidArgument, JobLost
 from marram.foundation.arguments import Duration, to_seconds

@@ -25,7 +25,7 @@ from typing import Any, Final, Self
 
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.lock_keys import counter_of, is_sweep_due, read_floor, sweep
-from marram.api.recipes.running import run
+from marram.api.recipes.retry import run
 from marram.api.recipes.steps import changed, countdown, done, rows, with_snapshot
 from marram.errors import Error, InvalidArgument, InvalidType, Locked, LockLost, StoreFull
 from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds

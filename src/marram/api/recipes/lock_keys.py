@@ -24,7 +24,7 @@ from __future__ import annotations
 from typing import Any, Final
 from urllib.parse import quote
 
-from marram.api.recipes.running import run
+from marram.api.recipes.retry import run
 from marram.api.recipes.steps import done, rows
 from marram.errors import ServerError
 from marram.foundation.env import posix_env

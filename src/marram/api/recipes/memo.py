@@ -48,7 +48,7 @@ from urllib.parse import quote
 
 from marram.api.recipes.codecs import REFUSALS, decoded, decoded_many, encoded, to_json, value_codec
 from marram.api.recipes.leases import Lease, checked_ttl
-from marram.api.recipes.running import run
+from marram.api.recipes.retry import run
 from marram.api.recipes.steps import changed, done, finished, is_async
 from marram.errors import Error, InvalidArgument, InvalidType, ServerError, StoreFull
 from marram.foundation.arguments import Duration

@@ -42,7 +42,7 @@ class AsyncRecipes(Generic[Tx]):
         `function` may be a coroutine function. After a conflict it is called again, as by DB.run().
         Raises Conflict if all `attempts` conflict, and whatever the function raises.
         """
-        from marram.api.recipes.running import run
+        from marram.api.recipes.retry import run
 
         return await run(self, function, attempts)
 

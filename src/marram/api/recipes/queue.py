@@ -52,7 +52,7 @@ from marram.api.recipes.queue_keys import (
     new_id,
     read_deliveries,
 )
-from marram.api.recipes.running import run
+from marram.api.recipes.retry import run
 from marram.api.recipes.steps import backoff, changed, countdown, done, pause, rows, with_snapshot
 from marram.errors import (
     Conflict,

@@ -17,6 +17,7 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, Final, Literal, TypeVar, overload
 
+from marram.api.handles.pairs import ScannedItems, ScannedValues
 from marram.api.recipes.coded import (
     GAPS_MAX,
     Bound,
@@ -27,7 +28,6 @@ from marram.api.recipes.coded import (
     gaps,
     unless_server_is_older,
 )
-from marram.api.recipes.pairs import ScannedItems, ScannedValues
 from marram.api.recipes.sampling import Reservoir
 from marram.api.recipes.typed_watch import TypedWatch
 from marram.errors import InvalidType, NotFound

@@ -16,12 +16,12 @@ from functools import partial
 from typing import Any, Final
 
 from marram.api.client.calls import Call
-from marram.api.client.pool import Pool
+from marram.api.client.leader import LOST
 from marram.api.client.refusals import refusal
-from marram.api.client.route import LOST
 from marram.api.client.router import Router
+from marram.api.client.run_sync import block_on
+from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target
-from marram.api.client.waiting import block_on
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 

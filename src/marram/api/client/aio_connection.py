@@ -19,7 +19,7 @@ from contextvars import copy_context
 from typing import cast
 
 from marram.api.client.connection import Unsent, explain_handshake, handshake, read_handshake
-from marram.api.client.route import ClusterView
+from marram.api.client.leader import ClusterView
 from marram.api.client.tls import arguments, reason
 from marram.api.client.url import Connector, Target
 from marram.errors import ConnectionLost, ProtocolError
@@ -44,7 +44,7 @@ class Stream(asyncio.Protocol):
     def __init__(self, address: str, timeout_s: float | None) -> None:
         self.closed: bool = False
         self.was_used: bool = False
-        self.snapshots = 0  # open on this stream; shared_connection.py counts them
+        self.snapshots = 0  # open on this stream; aio_transport.py counts them
         self.address = address
         self.view: ClusterView | None = None  # from the handshake
         self.timeout_s = timeout_s

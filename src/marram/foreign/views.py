@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from marram.api.client.calls import Pair, Slices
-from marram.api.client.foreign.engine import Row
-from marram.api.client.foreign.keys import Changes, Keys, Pages, View, value_of
 from marram.api.client.reads import ReadsAndWrites
 from marram.api.client.views import Overlaid
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.opening import ScanArguments
+from marram.api.handles.awaitables import ScanArguments
 from marram.api.handles.pending import Overlay
+from marram.foreign.engine import Row
+from marram.foreign.keys import Changes, Keys, Pages, View, value_of
 from marram.foundation.arguments import ended, to_bytes
 from marram.foundation.coding.position import Position
 

@@ -17,11 +17,11 @@ Threading: more() by one task or thread at a time; close() from any thread.
 from __future__ import annotations
 
 from marram.api.client.calls import Slices
-from marram.api.client.foreign.engine import Change, Feed
-from marram.api.client.foreign.keys import Keys, Pages, View
-from marram.api.client.waiting import PAUSE_S, Timeouts, pause
-from marram.api.handles.opening import CHUNK_ROWS
+from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
+from marram.api.handles.awaitables import CHUNK_ROWS
 from marram.errors import ConnectionLost, LogGone
+from marram.foreign.engine import Change, Feed
+from marram.foreign.keys import Keys, Pages, View
 from marram.foundation.coding.event import Event, FeedPosition
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import after_prefix

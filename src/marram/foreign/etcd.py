@@ -22,7 +22,10 @@ from typing import Any, Final
 
 import grpc
 
-from marram.api.client.foreign.engine import (
+from marram.api.client.run_sync import Timeouts, until
+from marram.api.handles.loading import Portion
+from marram.errors import Conflict, Error, LogGone, ServerError
+from marram.foreign.engine import (
     At,
     Change,
     Commit,
@@ -35,11 +38,8 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.client.foreign.etcd_channels import EtcdChannels, Failure
-from marram.api.client.foreign.url import ForeignTarget
-from marram.api.client.waiting import Timeouts, until
-from marram.api.handles.loading import Portion
-from marram.errors import Conflict, Error, LogGone, ServerError
+from marram.foreign.etcd_channels import EtcdChannels, Failure
+from marram.foreign.url import ForeignTarget
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob

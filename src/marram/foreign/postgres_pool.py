@@ -20,18 +20,18 @@ from typing import Any
 
 from psycopg.pq.abc import PGresult
 
-from marram.api.client.foreign.postgres_connection import (
+from marram.api.client.run_sync import Timeouts, pause, until
+from marram.api.recipes.steps import backoff
+from marram.errors import Closed, ConnectionLost, OutcomeUnknown
+from marram.foreign.postgres_connection import (
     TOO_MANY,
     Connection,
     Make,
     Refused,
     check_options,
 )
-from marram.api.client.foreign.postgres_sql import Statement
-from marram.api.client.foreign.postgres_url import PostgresTarget
-from marram.api.client.waiting import Timeouts, pause, until
-from marram.api.recipes.steps import backoff
-from marram.errors import Closed, ConnectionLost, OutcomeUnknown
+from marram.foreign.postgres_sql import Statement
+from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import notice_fork, reset_in_child
 

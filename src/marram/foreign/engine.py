@@ -12,7 +12,7 @@ API refuses that.
   it was applied, it raises OutcomeUnknown.
 * An engine may lose commits in a failover, and use their sequences again in a later epoch. It then
   refuses their positions: a read or a feed raises LogGone, and a commit Conflict.
-* A method waits only through client/waiting.py, so that one class serves threads and event loops.
+* A method waits only through client/run_sync.py, so that one class serves threads and event loops.
 
 Rule engine-ranges-not-empty: a range that is passed to an engine has room for a key. Its stop is
 greater than its start, and greater than b"\0", the smallest possible key.

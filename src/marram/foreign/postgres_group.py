@@ -28,12 +28,12 @@ from typing import Final, NamedTuple
 
 from psycopg.pq.abc import PGresult
 
-from marram.api.client.foreign.engine import Put
-from marram.api.client.foreign.postgres_pipeline import fit_one_send
-from marram.api.client.foreign.postgres_pool import Pool
-from marram.api.client.foreign.postgres_sql import Statement, putting
-from marram.api.client.waiting import block_on, until
+from marram.api.client.run_sync import block_on, until
 from marram.errors import Error, OutcomeUnknown
+from marram.foreign.engine import Put
+from marram.foreign.postgres_pipeline import fit_one_send
+from marram.foreign.postgres_pool import Pool
+from marram.foreign.postgres_sql import Statement, putting
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import notice_fork, reset_in_child
 from marram.foundation.knobs import knob

@@ -14,10 +14,10 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import quote, quote_from_bytes, unquote, unquote_to_bytes
 
-from marram.api.client.foreign import ENGINES
 from marram.api.client.tls import Tls
 from marram.api.client.url import address_of, hosts_of, query_of, tls_of
 from marram.errors import InvalidArgument
+from marram.foreign import ENGINES
 
 _URL = re.compile(
     r"(?P<scheme>etcd)(?P<tls>s?)://"

@@ -8,7 +8,7 @@ or the connection was never made (rule write-sent-once). A standalone server is 
 elsewhere. A server that is reached through a connector (url.py) comes back at the same place, so it
 is tried again.
 
-Not here: connections (pool.py), and which shard owns which keys (shards.py).
+Not here: connections (thread_transport.py), and which shard owns which keys (shards.py).
 Threading: any thread; every change is the assignment of a single reference.
 """
 

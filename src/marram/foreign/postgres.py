@@ -28,8 +28,10 @@ from typing import Any, Final, NamedTuple
 
 from psycopg.pq.abc import PGresult
 
-from marram.api.client.foreign import postgres_sql as sql
-from marram.api.client.foreign.engine import (
+from marram.api.handles.loading import PORTION
+from marram.errors import Conflict, LogGone, OutcomeUnknown, ReadOnly, ServerError, StoreFull
+from marram.foreign import postgres_sql as sql
+from marram.foreign.engine import (
     At,
     Commit,
     Count,
@@ -42,15 +44,13 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.client.foreign.postgres_connection import DECODED_ROWS, Make, rows_of
-from marram.api.client.foreign.postgres_feed import Listener, PostgresFeed, check_kept
-from marram.api.client.foreign.postgres_group import GroupCommit
-from marram.api.client.foreign.postgres_jobs import PostgresJobs
-from marram.api.client.foreign.postgres_pool import Pool
-from marram.api.client.foreign.postgres_sql import Statement, bigint, bigints, byteas
-from marram.api.client.foreign.postgres_url import PostgresTarget
-from marram.api.handles.loading import PORTION
-from marram.errors import Conflict, LogGone, OutcomeUnknown, ReadOnly, ServerError, StoreFull
+from marram.foreign.postgres_connection import DECODED_ROWS, Make, rows_of
+from marram.foreign.postgres_feed import Listener, PostgresFeed, check_kept
+from marram.foreign.postgres_group import GroupCommit
+from marram.foreign.postgres_jobs import PostgresJobs
+from marram.foreign.postgres_pool import Pool
+from marram.foreign.postgres_sql import Statement, bigint, bigints, byteas
+from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob

@@ -18,8 +18,8 @@ from marram.foundation.env import processes
 from marram.foundation.env.polling import wait_readable
 from marram.server.app import Server
 from marram.server.listeners import local
-from marram.shared import place
-from marram.shared.place import decode_error, encode_error
+from marram.shared import connect as place
+from marram.shared.connect import decode_error, encode_error
 from tests.api.client.faces import open_shared, wait_ended
 from tests.server.serving import config_for, serving
 from tests.shared.test_processes import owner_of

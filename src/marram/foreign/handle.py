@@ -31,29 +31,29 @@ from marram.api.client.calls import (
     checked_value,
     pairs_of,
 )
-from marram.api.client.foreign import ENGINES, is_postgres
-from marram.api.client.foreign.engine import Commit, Engine, Row
-from marram.api.client.foreign.keys import Changes, Keys, OnePage, Pages, View, has_room, value_of
-from marram.api.client.foreign.postgres_url import parse_postgres_url
-from marram.api.client.foreign.url import ForeignTarget, parse_foreign_url
-from marram.api.client.foreign.views import (
+from marram.api.client.key_methods import AsyncKeyMethods
+from marram.api.handles.aio_elements import AsyncElements
+from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.awaitables import Chunks, Opening, ScanArguments
+from marram.api.handles.conditional import Outcome, checked_steps, checked_values
+from marram.api.handles.counting import added
+from marram.api.handles.loading import Portion
+from marram.api.handles.watch import parse_after
+from marram.api.recipes import leases
+from marram.api.recipes.jobs import JobSteps
+from marram.api.recipes.methods import AsyncRecipes
+from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
+from marram.foreign import ENGINES, is_postgres
+from marram.foreign.engine import Commit, Engine, Row
+from marram.foreign.keys import Changes, Keys, OnePage, Pages, View, has_room, value_of
+from marram.foreign.postgres_url import parse_postgres_url
+from marram.foreign.url import ForeignTarget, parse_foreign_url
+from marram.foreign.views import (
     AsyncForeignBatch,
     AsyncForeignSnapshot,
     AsyncForeignTransaction,
 )
-from marram.api.client.foreign.watch import AsyncForeignSource
-from marram.api.client.key_methods import AsyncKeyMethods
-from marram.api.handles.aio_elements import AsyncElements
-from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.conditional import Outcome, checked_steps, checked_values
-from marram.api.handles.loading import Portion
-from marram.api.handles.opening import Chunks, Opening, ScanArguments
-from marram.api.handles.watch import parse_after
-from marram.api.recipes import leases
-from marram.api.recipes.counting import added
-from marram.api.recipes.jobs import JobSteps
-from marram.api.recipes.methods import AsyncRecipes
-from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
+from marram.foreign.watch import AsyncForeignSource
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     MISSING,

@@ -6,7 +6,7 @@ wire protocols. They are imported only when a URL names the engine.
     engine.py         the seam: the protocol that an engine implements
     url.py            etcd://host:port/prefix
     keys.py           adds and strips the handle's prefix; collects the changes of a batch
-    aio.py            AsyncForeignDB, the handle
+    handle.py         AsyncForeignDB, the handle
     views.py          batches, snapshots and transactions
     watch.py          the change feed
     etcd.py           the engine for etcd's v3 API
@@ -46,8 +46,8 @@ class Known(NamedTuple):
 
 
 ENGINES: Final = {
-    "etcd": Known("marram.api.client.foreign.etcd", "EtcdEngine", "grpc", 2379),
-    "postgresql": Known("marram.api.client.foreign.postgres", "PostgresEngine", "postgres", 5432),
+    "etcd": Known("marram.foreign.etcd", "EtcdEngine", "grpc", 2379),
+    "postgresql": Known("marram.foreign.postgres", "PostgresEngine", "postgres", 5432),
 }
 """The engines by URL scheme."""
 

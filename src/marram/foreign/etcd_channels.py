@@ -21,9 +21,8 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
-from marram.api.client.foreign.url import ForeignTarget
+from marram.api.client.run_sync import PAUSE_S, Timeouts, pause, until
 from marram.api.client.tls import Tls, reason
-from marram.api.client.waiting import PAUSE_S, Timeouts, pause, until
 from marram.api.recipes.steps import backoff
 from marram.errors import (
     Closed,
@@ -37,6 +36,7 @@ from marram.errors import (
     ServerError,
     StoreFull,
 )
+from marram.foreign.url import ForeignTarget
 from marram.foundation.env.forks import fork_count
 from marram.grpc import etcd_pb2 as messages
 

@@ -21,12 +21,12 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from marram.api.client import calls
+from marram.api.client.aio_connection import Stream
 from marram.api.client.calls import Call, LockWait, Opened
 from marram.api.client.connection import Unsent, answer_of, in_doubt, request_of
+from marram.api.client.leader import LOST, Route
 from marram.api.client.near_cache import NearCache
-from marram.api.client.route import LOST, Route
 from marram.api.client.shards import Part, Shards, with_slots
-from marram.api.client.stream import Stream
 from marram.api.client.url import Target
 from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument, OutcomeUnknown
 from marram.foundation.coding.slots import Slots

@@ -23,8 +23,8 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Final
 
-from marram.api.client.foreign import postgres_sql as sql
-from marram.api.client.foreign.postgres_sql import Statement
+from marram.foreign import postgres_sql as sql
+from marram.foreign.postgres_sql import Statement
 from marram.foundation.knobs import knob
 
 BEGIN: Final[Statement] = "BEGIN", ()

@@ -14,7 +14,7 @@ every other case the keeper closes its copy first, or it would wait for an answe
 
 `marram run` replaces itself with the program, so its keeper has a process of its own: keep_for().
 
-Not here: how an owner is found and started (place.py).
+Not here: how an owner is found and started (connect.py).
 Threading: keep() from any thread. Once it is started, only its own thread uses a Keeper.
 """
 
@@ -36,7 +36,13 @@ from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.links import plain_path
 from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.processes import Descriptor, pipe, start_detached
-from marram.shared.place import READY, OwnerConnector, encode_error, launch_owner, wait_until_ready
+from marram.shared.connect import (
+    READY,
+    OwnerConnector,
+    encode_error,
+    launch_owner,
+    wait_until_ready,
+)
 
 _logger = logging.getLogger("marram.store")
 

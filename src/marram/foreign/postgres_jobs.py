@@ -14,12 +14,12 @@ from functools import lru_cache
 
 from psycopg.pq.abc import PGresult
 
-from marram.api.client.foreign import postgres_sql as sql
-from marram.api.client.foreign.engine import Row
-from marram.api.client.foreign.postgres_connection import KeyExists
-from marram.api.client.foreign.postgres_sql import Statement, bigint
 from marram.api.recipes.jobs import FIRST_DELIVERY, NOT_DELIVERED, JobSteps
 from marram.api.recipes.queue_keys import QueueKeys
+from marram.foreign import postgres_sql as sql
+from marram.foreign.engine import Row
+from marram.foreign.postgres_connection import KeyExists
+from marram.foreign.postgres_sql import Statement, bigint
 from marram.foundation.coding.prefix import after_prefix
 
 

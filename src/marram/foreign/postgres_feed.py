@@ -17,12 +17,12 @@ from contextlib import closing, contextmanager, suppress
 from threading import RLock
 from typing import Final
 
-from marram.api.client.foreign import postgres_sql as sql
-from marram.api.client.foreign.engine import Change, Feed
-from marram.api.client.foreign.postgres_connection import Connection, Refused, rows_of
-from marram.api.client.foreign.postgres_pool import Pool
-from marram.api.client.waiting import Timeouts, block_on, until
+from marram.api.client.run_sync import Timeouts, block_on, until
 from marram.errors import ConnectionLost, Error, LogGone
+from marram.foreign import postgres_sql as sql
+from marram.foreign.engine import Change, Feed
+from marram.foreign.postgres_connection import Connection, Refused, rows_of
+from marram.foreign.postgres_pool import Pool
 from marram.foundation.coding.position import Position
 from marram.foundation.env import Task, posix_env
 from marram.foundation.env.forks import notice_fork, reset_in_child

@@ -19,7 +19,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any, Final, Protocol, TypeVar
 
-from marram.api.handles.opening import Pair, Rows
+from marram.api.handles.awaitables import Pair, Rows
 from marram.api.recipes.steps import finished
 from marram.errors import Error
 from marram.foundation.env import posix_env

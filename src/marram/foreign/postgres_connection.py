@@ -27,11 +27,7 @@ from psycopg import pq
 from psycopg.adapt import Transformer
 from psycopg.pq.abc import PGresult
 
-from marram.api.client.foreign import postgres_pipeline as pipeline
-from marram.api.client.foreign import postgres_sql as sql
-from marram.api.client.foreign.postgres_sql import Statement
-from marram.api.client.foreign.postgres_url import PostgresTarget
-from marram.api.client.waiting import Readiness, block_on
+from marram.api.client.run_sync import Readiness, block_on
 from marram.errors import (
     ConnectionLost,
     Error,
@@ -43,6 +39,10 @@ from marram.errors import (
     Unsupported,
     UnsupportedFormat,
 )
+from marram.foreign import postgres_pipeline as pipeline
+from marram.foreign import postgres_sql as sql
+from marram.foreign.postgres_sql import Statement
+from marram.foreign.postgres_url import PostgresTarget
 from marram.foundation.env import posix_env
 from marram.foundation.env.processes import shut_down
 from marram.foundation.knobs import knob

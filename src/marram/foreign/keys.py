@@ -4,7 +4,7 @@ Keys adds and strips the prefix, and refuses what the engine lacks. Changes redu
 change for each key, with the same result as applying the batch in order. Pages reads a scan; all
 its pages are at the position of the first.
 
-Not here: the methods of the API (aio.py).
+Not here: the methods of the API (handle.py).
 Threading: Keys from any thread; a Changes or a Pages by one thread at a time.
 """
 
@@ -16,7 +16,9 @@ from itertools import starmap
 from typing import Final
 
 from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_value
-from marram.api.client.foreign.engine import (
+from marram.api.handles.awaitables import CHUNK_ROWS
+from marram.errors import InvalidArgument, Unsupported
+from marram.foreign.engine import (
     At,
     Commit,
     Count,
@@ -28,8 +30,6 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.handles.opening import CHUNK_ROWS
-from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.arguments import Duration, check_no_ttl, check_seconds, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import prefix_range
@@ -273,7 +273,7 @@ class OnePage:
 
 
 class Pages:
-    """The chunks of a scan, all at one position; see Chunks in handles/opening.py.
+    """The chunks of a scan, all at one position; see Chunks in handles/awaitables.py.
 
     For each page of a reverse scan, etcd reads and sorts the whole range. So once such a scan turns
     out to be long, it is read forwards once, to split the rest into ranges of one page.

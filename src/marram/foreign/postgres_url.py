@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote, unquote
 
-from marram.api.client.foreign.url import ForeignTarget
 from marram.errors import InvalidArgument
+from marram.foreign.url import ForeignTarget
 
 _URL: Final = re.compile(
     r"postgres(?:ql)?://(?:(?P<user>[^:@/?]*)(?::(?P<password>[^@/]*))?@)?"

@@ -1,0 +1,279 @@
+"""The Transport for threads: a pool of connections, and those that snapshots and watches keep.
+
+The coroutines here block instead of suspending; block_on() runs them (run_sync.py).
+
+A snapshot that is dropped without close() closes its connection, so the server frees it.
+
+Not here: taking and returning connections (pool.py), which commands are sent (calls.py), and to
+which shard (router.py).
+Threading: a pool from any thread; a connection that it hands out by one thread at a time.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any, TypeVar
+
+from marram.api.client import calls
+from marram.api.client.calls import Call, LockWait, Opened
+from marram.api.client.connection import Connection, Unsent, answer_of, in_doubt, request_of
+from marram.api.client.leader import LOST, ClusterView, Route
+from marram.api.client.pool import Connections
+from marram.api.client.shards import Shards, with_slots
+from marram.api.client.url import Target
+from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument
+from marram.foundation.coding.slots import Slots
+from marram.foundation.env.forks import fork_count, in_child
+from marram.foundation.env.polling import READABLE, new_poll
+
+T = TypeVar("T")
+
+
+class Pool(Connections):
+    """The connections to one shard and keyspace, as a Transport."""
+
+    def __init__(
+        self, shards: Shards, route: Route, keyspace: int, timeout_s: float | None, size: int
+    ) -> None:
+        """Connections are opened on demand. shards: updated from each new handshake."""
+        super().__init__(shards, route, keyspace, timeout_s, size)
+        self.dedicated_connections: set[Guard] = set()
+        _pools.add(self)
+
+    def after_fork(self) -> None:
+        """In a forked child: stop using the parent's connections, permits and cache."""
+        self.dedicated_connections = set()
+        self.start_again()
+
+    async def run(self, call: Call[T]) -> T:
+        """See Transport."""
+        return self.run_blocking(call)
+
+    async def run_alone(self, call: Call[T]) -> T:
+        """Same as run(): here every call has a connection to itself."""
+        return await self.run(call)
+
+    async def open_snapshot(self, lock: LockWait | None = None) -> PoolSnapshot:
+        """See Transport."""
+        while True:
+            snapshot = PoolSnapshot(self)
+            try:
+                await snapshot.open(lock)
+            except ConnectionLost as error:
+                if not snapshot.was_used or isinstance(error.__cause__, TimeoutError):
+                    raise
+            else:
+                return snapshot
+
+    async def dedicated(self) -> DedicatedSocket:
+        """See Transport."""
+        self.check()
+        made = Connection(self.target, self.timeout_s, self.forks)
+        self.shards.learn(made.view, self.route)
+        dedicated = DedicatedSocket(self, Guard(made))
+        self.check()  # close() may have come before it could see this one
+        return dedicated
+
+    async def wait_for_replies(
+        self, connections: Sequence[DedicatedSocket]
+    ) -> Sequence[DedicatedSocket]:
+        """See Transport. After the timeout it returns one connection, whose read then times out."""
+        poll, found = new_poll(), {}
+        with ExitStack() as used:
+            for each in connections:
+                try:
+                    fileno = used.enter_context(each.guard.in_use()).fileno()
+                except ConnectionLost:
+                    return [each]  # whose receive() raises it again
+                found[fileno] = each
+                poll.register(fileno, READABLE)
+            ready = poll.poll(None if self.timeout_s is None else self.timeout_s * 1000)
+        return [found[fileno] for fileno, _ in ready] or connections[:1]
+
+    async def discover(self, target: Target) -> None:
+        """See Transport."""
+        connection = Connection(target, self.timeout_s, leads=False)
+        connection.close()
+        self.shards.learn(connection.view)
+
+    async def close(self) -> None:
+        """Close the idle connections now, and the others when they come back; idempotent.
+
+        Threads that wait for a permit, or on a dedicated connection, are woken.
+        """
+        self.shut()
+        for guard in list(self.dedicated_connections):
+            guard.hang_up()
+
+
+class Guard:
+    """Guards a connection that one thread uses, and that any thread may end.
+
+    A socket is not closed under its user, since its number could then go to another file. Each side
+    sets its own flag before it reads the other's, so at least one of them closes the socket.
+    """
+
+    __slots__ = ("_is_hung_up", "_is_in_use", "connection")
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection: Connection = connection
+        self._is_hung_up = self._is_in_use = False
+
+    @contextmanager
+    def in_use(self) -> Iterator[Connection]:
+        """Keep hang_up() from closing the socket. Raises ConnectionLost if that came first."""
+        self._is_in_use = True
+        try:
+            if self._is_hung_up:
+                raise ConnectionLost(f"the connection to {self.connection.address} was closed")
+            yield self.connection
+        finally:
+            self._is_in_use = False
+            if self._is_hung_up:
+                self.connection.close()
+
+    def hang_up(self) -> None:
+        """Close the socket; or, while it is in use, wake its user, who closes it."""
+        self._is_hung_up = True
+        if self.connection.forks == fork_count():  # else it would end for the parent, too
+            self.connection.hang_up()
+        if not self._is_in_use:
+            self.connection.close()
+
+
+class DedicatedSocket:
+    """The DedicatedConnection of a pool."""
+
+    __slots__ = ("_call", "_pool", "guard")
+
+    def __init__(self, pool: Pool, guard: Guard) -> None:
+        self._pool = pool
+        self.guard: Guard = guard
+        self._call: Call[Any] = calls.ping()
+        pool.dedicated_connections.add(guard)
+
+    def send(self, call: Call[Any]) -> None:
+        """See DedicatedConnection. Also raises Forked if it belongs to the parent process."""
+        self._pool.check_owner(self.guard.connection)
+        self._call = call
+        with self.guard.in_use() as connection:
+            connection.send(request_of(call))
+
+    async def receive(self) -> Any:
+        """See DedicatedConnection."""
+        call = self._call
+        if self.guard.connection.forks != fork_count():
+            self._pool.check_owner(self.guard.connection)
+        with self.guard.in_use() as connection:
+            return answer_of(call, connection.exchange(b"", len(call.commands)))
+
+    def hang_up(self) -> None:
+        """See DedicatedConnection."""
+        self.guard.hang_up()
+
+    def close(self) -> None:
+        """See DedicatedConnection."""
+        self._pool.dedicated_connections.discard(self.guard)
+        self.guard.connection.close()
+
+    def __del__(self) -> None:
+        self.close()
+
+
+class LeasedConnection:
+    """A connection lent to one caller. It is closed with this object, unless it was returned."""
+
+    __slots__ = ("_connection", "_pool", "view", "was_used")
+
+    def __init__(self, pool: Pool) -> None:
+        """Raises ConnectionLost, Closed."""
+        self._pool = pool
+        self._connection: Connection | None = None
+        self._connection, self.was_used = pool.lend()
+        self.view: ClusterView | None = self._connection.view
+
+    async def run(self, call: Call[T]) -> T:
+        """See SnapshotConnection. Also raises Forked if it belongs to the parent process."""
+        connection = self.check()
+        if not call.commands:
+            return call.read([])
+        self._pool.check_owner(connection)
+        try:
+            replies = connection.exchange(
+                request_of(call), len(call.commands), patient=call.patient
+            )
+        except ConnectionLost as error:
+            self._connection = None
+            if call.writes and not isinstance(error, Unsent):
+                raise in_doubt(error) from error
+            raise
+        except BaseException:
+            self._connection = None
+            raise
+        return answer_of(call, replies)
+
+    def check(self) -> Connection:
+        """Return the connection. Raises InvalidArgument if it was closed or returned."""
+        if self._connection is None:
+            raise InvalidArgument("the snapshot is closed")
+        return self._connection
+
+    def __del__(self) -> None:
+        # A finalizer must not make a round trip. The server drops the snapshot with the connection.
+        connection = getattr(self, "_connection", None)
+        if connection is not None:
+            connection.close()
+
+
+class PoolSnapshot(LeasedConnection):
+    """The SnapshotConnection of a pool: a snapshot on a connection of its own."""
+
+    __slots__ = ("opened", "slots")
+
+    opened: Opened
+    slots: Slots
+
+    async def open(self, lock: LockWait | None) -> None:
+        """Open the snapshot on the server."""
+        call = with_slots(calls.open_snapshot(lock), is_clustered=self.view is not None)
+        self.opened, self.slots = await self.run(call)
+
+    async def end(self, call: Call[None]) -> None:
+        """See SnapshotConnection. If the server refuses the call, the snapshot stays open."""
+        try:
+            await self.run(call)
+        except Conflict:
+            self._give_back()
+            raise
+        self._give_back()
+
+    async def close(self) -> None:
+        """See SnapshotConnection."""
+        connection = self._connection
+        if connection is None:
+            return
+        try:
+            await self.run(calls.close_snapshot(self.opened))
+        except (*LOST, Closed):
+            connection.close()  # the server forgets the snapshot with the connection
+            self._connection = None
+        else:
+            self._give_back()
+
+    def _give_back(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            self._pool.adopt(connection)
+
+
+_pools: weakref.WeakSet[Pool] = weakref.WeakSet()
+
+
+def _after_fork_in_child() -> None:
+    for pool in list(_pools):
+        pool.after_fork()
+
+
+in_child(_after_fork_in_child)
