@@ -22,6 +22,7 @@ The parts of the package, from top to bottom. A part imports only parts below it
     lab/          `marram bench` and `marram prove`, which try marram from outside
     cli/          the `marram` command
     diskcache/    the classes of the package diskcache, on a shared directory
+    foreign/      the handle on etcd and PostgreSQL, which connect() finds by its URL scheme
     shared/       open(), and the background process that owns a shared store
     api/          the Python handles: embedded, client, and recipes such as locks and queues
     server/       the server, with its listeners for Redis's protocol, HTTP and gRPC

@@ -41,7 +41,7 @@ LACKS = {
     "any keys": Lack("a batch, snapshot or transaction with any keys", {SHARDS: CrossSlot}),
     "exclusive": Lack("`transaction(exclusive=True)`", {SHARDS: Unsupported, **_FOREIGN}),
     "collections": Lack("`hash()`, `list()`, `set()`, `sorted_set()`", _FOREIGN),
-    "keyspaces": Lack("`keyspace()`", {ONE_SHARD: ServerError, SHARDS: ServerError, **_FOREIGN}),
+    "keyspaces": Lack("`keyspace()`", {ONE_SHARD: ServerError, SHARDS: Unsupported, **_FOREIGN}),
     "acks": Lack("`acks`", {DIRECTORY: InvalidArgument, **_FOREIGN}),
     "upkeep": Lack("`checkpoint()`, `compact()`", _FOREIGN),
     "files": Lack("`backup()`, `verify()`", {SHARDS: CrossSlot, **_FOREIGN}),

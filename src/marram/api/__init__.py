@@ -2,6 +2,6 @@
 
 handles/   what all kinds of handles share: the mapping protocol, collections, watches
 embedded/  a handle on a store in this process
-client/    a handle on a server, a cluster, or etcd
+client/    a handle on a server or a cluster
 recipes/   locks, queues, memoization and typed views, built on the methods of any handle
 """

@@ -81,8 +81,8 @@ class Location:
 
     def connect(self) -> RemoteDB:
         """Connect to the server."""
+        from marram.api.client.schemes import is_postgres
         from marram.api.client.sync import connect
-        from marram.foreign import is_postgres
 
         if self.address is None or not is_postgres(self.address):
             return connect(self.target().url)

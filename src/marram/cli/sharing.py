@@ -4,8 +4,8 @@ Such a command becomes a client of the directory's owner, on owner.sock. If the 
 the directory just then, the connector starts an owner for the command, as it would for a program.
 A directory that is not in use is opened directly, and gets no owner.
 
-Not here: finding and starting the owner (shared/connect.py), and `marram serve` on a shared directory
-(shared/takeover.py).
+Not here: finding and starting the owner (shared/connect.py), and `marram serve` on a shared
+directory (shared/takeover.py).
 Threading: the main thread.
 """
 

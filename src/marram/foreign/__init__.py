@@ -22,7 +22,8 @@ wire protocols. They are imported only when a URL names the engine.
     postgres_feed.py        its change feed, and LISTEN
     postgres_jobs.py        takes and completes a queue's jobs in SQL
 
-To add an engine, put a file beside etcd.py, add a row to ENGINES, and its URLs to is_foreign().
+To add an engine, put a file beside etcd.py, add a row to ENGINES, and its URLs to
+api/client/schemes.py.
 
 Threading: constants and pure functions.
 """
@@ -50,15 +51,3 @@ ENGINES: Final = {
     "postgresql": Known("marram.foreign.postgres", "PostgresEngine", "postgres", 5432),
 }
 """The engines by URL scheme."""
-
-
-def is_postgres(url: str) -> bool:
-    """Return whether a URL names PostgreSQL."""
-    return url.startswith(("postgresql://", "postgres://"))
-
-
-def is_foreign(url: str) -> bool:
-    """Return whether a URL names a foreign engine."""
-    return isinstance(url, str) and (
-        is_postgres(url) or url.partition("://")[0] in ("etcd", "etcds")
-    )

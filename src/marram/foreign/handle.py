@@ -32,6 +32,7 @@ from marram.api.client.calls import (
     pairs_of,
 )
 from marram.api.client.key_methods import AsyncKeyMethods
+from marram.api.client.schemes import is_postgres
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.awaitables import Chunks, Opening, ScanArguments
@@ -43,7 +44,7 @@ from marram.api.recipes import leases
 from marram.api.recipes.jobs import JobSteps
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
-from marram.foreign import ENGINES, is_postgres
+from marram.foreign import ENGINES
 from marram.foreign.engine import Commit, Engine, Row
 from marram.foreign.keys import Changes, Keys, OnePage, Pages, View, has_room, value_of
 from marram.foreign.postgres_url import parse_postgres_url

@@ -19,7 +19,7 @@ import pytest
 import marram
 from marram.api.client import direct
 from marram.api.client.calls import Call, Opened
-from marram.api.client.leader import Redirected
+from marram.api.client.refusals import Redirected
 from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from marram.api.client.feeds import Feeds, Question, places_of
-from marram.api.client.leader import Redirected, Route, read_cluster_view
+from marram.api.client.leader import Route, read_cluster_view
+from marram.api.client.refusals import Redirected
 from marram.api.client.shards import Shards
 from marram.api.client.url import parse_url
 from marram.errors import ConnectionLost, Error

@@ -41,6 +41,7 @@ Commands and replies, without I/O:
 
 Routing and connections:
 
+    schemes.py           etcd:// and postgresql://, which lead to marram.foreign
     url.py               marram://host:port/keyspace
     router.py            sends a call to its shard, and retries
     shards.py            the slot map; answers that are combined from all shards

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
+from importlib import import_module
 from itertools import chain
 from typing import Any, Final, Self, TypeVar, cast, overload
 
@@ -30,6 +31,7 @@ from marram.api.client.feeds import places_of
 from marram.api.client.key_methods import AsyncKeyMethods
 from marram.api.client.near_cache import BATCH_KEYS, Unknown
 from marram.api.client.router import Router, SnapshotConnection
+from marram.api.client.schemes import FOREIGN, is_foreign
 from marram.api.client.shards import single_answer
 from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target, parse_url
@@ -48,7 +50,6 @@ from marram.api.handles.conditional import Outcome
 from marram.api.recipes import leases
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound, Unsupported
-from marram.foreign import is_foreign
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     NOT_GIVEN,
@@ -86,9 +87,9 @@ def connect_async(
     """
     timeout_s = server_timeout(timeout, timeout_s)
     if is_foreign(url):
-        from marram.foreign.handle import connect_async as connect_foreign
-
-        return cast("Opening[AsyncRemoteDB]", connect_foreign(url, timeout_s=timeout_s))
+        return cast(
+            "Opening[AsyncRemoteDB]", import_module(FOREIGN).connect_async(url, timeout_s=timeout_s)
+        )
     target = parse_url(url)
 
     async def connected() -> AsyncRemoteDB:

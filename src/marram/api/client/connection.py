@@ -18,15 +18,8 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from marram.api.client.calls import Call
-from marram.api.client.leader import (
-    LOST,
-    ClusterView,
-    Redirected,
-    Route,
-    check_leads,
-    read_cluster_view,
-)
-from marram.api.client.refusals import refusal
+from marram.api.client.leader import LOST, ClusterView, Route, check_leads, read_cluster_view
+from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.tls import connected, reason
 from marram.api.client.url import DEFAULT_PORT, Target
 from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError, Unsupported

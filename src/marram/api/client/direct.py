@@ -20,10 +20,10 @@ from marram.api.client import calls
 from marram.api.client.calls import MAX_KEY_BYTES, MAX_VALUE_BYTES, Call, LockWait, Pair
 from marram.api.client.conditional import batch_call, call_of, commit_if_call
 from marram.api.client.connection import Connection, Unsent, in_doubt, request_of
-from marram.api.client.leader import LOST, Redirected
+from marram.api.client.leader import LOST
 from marram.api.client.near_cache import UNKNOWN
 from marram.api.client.pool import Connections
-from marram.api.client.refusals import refusal
+from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
 from marram.api.handles.conditional import Outcome, Values
 from marram.commands.ordered import MAX_ANSWER_BYTES

@@ -32,8 +32,8 @@ from typing import Any, Final, NamedTuple
 from marram.api.client import calls
 from marram.api.client.ack_levels import wait_ms_of
 from marram.api.client.calls import Call
-from marram.api.client.leader import LOST, Member, Redirected, Route
-from marram.api.client.refusals import refusal
+from marram.api.client.leader import LOST, Member, Route
+from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards, cover_all_slots, slots_in, uncovered_slots_error
 from marram.errors import Error, InvalidArgument, InvalidType, LogGone, ProtocolError, Unsupported

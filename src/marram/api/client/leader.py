@@ -16,23 +16,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
+from marram.api.client.refusals import Redirected
 from marram.api.client.url import Target, address_of, parse_address
-from marram.errors import ConnectionLost, Error, NotLeader
+from marram.errors import ConnectionLost, Error
 from marram.foundation.coding.slots import SLOTS
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import Reply
 
-if TYPE_CHECKING:
-    from marram.api.client.shards import Shards
-
 _DEFAULT_TIMEOUT_S: Final = 10.0  # for a handle without a timeout
 _PAUSE_S: Final = 0.02  # between two rounds over all addresses
-
-
-class Redirected(NotLeader):
-    """A node is not the leader. address: the leader's; None if there is none at present."""
 
 
 class Member(NamedTuple):
@@ -151,6 +145,14 @@ class Route:
         return Search(self, timeout_s)
 
 
+class SlotMap(Protocol):
+    """What a Search asks of Shards (shards.py)."""
+
+    def route_of(self, key: bytes) -> Route: ...
+
+    def node_to_ask(self, route: Route, error: Error, /, *, is_lost: bool) -> Target | None: ...
+
+
 class Search:
     """The retries of one call.
 
@@ -162,7 +164,7 @@ class Search:
         self,
         route: Route,
         timeout_s: float | None,
-        shards: Shards | None = None,
+        shards: SlotMap | None = None,
         key: bytes | None = None,
     ) -> None:
         self.discover_at: Target | None = None

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from marram.api.client.leader import Redirected
 from marram.errors import (
     Behind,
     Conflict,
@@ -32,6 +31,11 @@ from marram.foundation.coding.entry import WrongType
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 _PRIMARY = re.compile(r"the primary at (\S+)$")
+
+
+class Redirected(NotLeader):
+    """A node is not the leader. address: the leader's; None if there is none at present."""
+
 
 _CLASSES: dict[str, type[Error]] = {
     "CONFLICT": Conflict,

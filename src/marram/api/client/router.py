@@ -23,9 +23,9 @@ from typing import Any, Protocol, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
-from marram.api.client.leader import LOST, Redirected, Route, Search
+from marram.api.client.leader import LOST, Route, Search
 from marram.api.client.near_cache import NearCache
-from marram.api.client.refusals import refusal
+from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import PAUSE_S, Timeouts, outcomes, pause
 from marram.api.client.shards import (
     Answer,

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from marram.api.client.aio import TIMEOUT_S, AsyncRemoteDB, server_timeout
@@ -24,6 +25,7 @@ from marram.api.client.elements import in_one_step
 from marram.api.client.leader import LOST
 from marram.api.client.router import Router
 from marram.api.client.run_sync import block_on
+from marram.api.client.schemes import FOREIGN, is_foreign
 from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target, parse_url
 from marram.api.client.watch import BlockingSource
@@ -35,7 +37,6 @@ from marram.api.handles.watch import Watch, checked_timeout
 from marram.api.recipes import leases
 from marram.api.recipes.blocking import Recipes
 from marram.errors import InvalidArgument, Unsupported
-from marram.foreign import is_foreign
 from marram.foundation.arguments import NOT_GIVEN, Duration, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply
@@ -86,9 +87,9 @@ def handle(to: str | Target, timeout_s: float | None = 10.0, max_connections: in
     if max_connections < 1:
         raise InvalidArgument(f"max_connections must be at least 1, not {max_connections}")
     if isinstance(to, str) and is_foreign(to):
-        from marram.foreign.handle import opened
-
-        return RemoteDB(opened(to, timeout_s, max_connections), max_connections)
+        return RemoteDB(
+            import_module(FOREIGN).opened(to, timeout_s, max_connections), max_connections
+        )
     target = parse_url(to) if isinstance(to, str) else to
     router = Router(target, timeout_s, partial(Pool, size=max_connections))
     return RemoteDB(AsyncRemoteDB(router, target.keyspace), max_connections)

@@ -26,9 +26,10 @@ from typing import Final, TypeVar
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked, checked_acks
 from marram.api.client.calls import Call, Opened, Pair, Slices, Writes
-from marram.api.client.leader import LOST, Redirected
+from marram.api.client.leader import LOST
 from marram.api.client.near_cache import NearCache, Unknown
 from marram.api.client.reads import ReadsAndWrites
+from marram.api.client.refusals import Redirected
 from marram.api.client.router import Router, SnapshotConnection, Transport
 from marram.api.client.shards import (
     Merge,

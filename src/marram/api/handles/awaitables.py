@@ -22,7 +22,7 @@ T = TypeVar("T", bound=AbstractAsyncContextManager[Any])
 
 Pair = tuple[bytes, bytes]
 
-CHUNK_ROWS = knob("handles.opening.chunk_rows", 1000)
+CHUNK_ROWS = knob("handles.chunk_rows", 1000)
 """The number of rows that a scan over a connection fetches at once, by default."""
 
 

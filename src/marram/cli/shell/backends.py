@@ -24,8 +24,8 @@ from queue import Empty, SimpleQueue
 from typing import Any, Protocol
 
 from marram.api.client.connection import Connection, connect_to_leader
-from marram.api.client.leader import Redirected, Route
-from marram.api.client.refusals import refusal
+from marram.api.client.leader import Route
+from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.url import Target
 from marram.cli.shell.all_shards import COMMANDS, AllShards
 from marram.errors import OutcomeUnknown

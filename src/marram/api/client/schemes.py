@@ -1,0 +1,24 @@
+"""The URL schemes of stores that are not marram's: etcd:// and postgresql://.
+
+Their handle is in marram.foreign, which stands on top of the core. So it is found here by name.
+
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+FOREIGN: Final = "marram.foreign.handle"
+
+
+def is_postgres(url: str) -> bool:
+    """Return whether a URL names PostgreSQL."""
+    return url.startswith(("postgresql://", "postgres://"))
+
+
+def is_foreign(url: str) -> bool:
+    """Return whether a URL names a foreign engine."""
+    return isinstance(url, str) and (
+        is_postgres(url) or url.partition("://")[0] in ("etcd", "etcds")
+    )
