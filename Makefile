@@ -53,7 +53,7 @@ check-c: build $(VENV)/gcc/bin/gcc
 	done; echo 'the C is not checked: there is no GCC 14 or newer' >&2
 
 # Runs compiled if that was built, and since then nothing of it changed.
-serve: $(VENV)/.has-server,scripts
+serve: $(VENV)/.has-server,scripts,cli
 	@test $$($(BIN)/python -c 'from marram.compiled import *; print(state(), *outdated())') = compiled \
 	    || { export MARRAM_PURE=1; echo 'marram runs interpreted; `make build` has it compiled' >&2; }; \
 	exec $(BIN)/marram serve --dir ./data $(ARGS)

@@ -12,7 +12,7 @@ import pytest
 
 import marram
 from marram import __version__, compiled
-from marram.cli.app import _COMMANDS
+from marram.cli.commands import COMMANDS
 from tests.cli.running import Cli
 from tests.server.serving import Running, serving
 
@@ -45,12 +45,12 @@ def server(tmp_path: Path) -> Iterator[tuple[str, Running]]:
 def test_help_lists_the_commands(cli):
     for flag in ("--help", "-h"):
         text = cli.ok(flag)
-        for name in [*_COMMANDS, "version"]:
+        for name in COMMANDS:
             assert f"\n  {name} " in text
     assert cli().code == 2
 
 
-@pytest.mark.parametrize("name", [*_COMMANDS, "version"])
+@pytest.mark.parametrize("name", COMMANDS)
 def test_every_command_has_help(cli, name):
     text = cli.ok(name, "--help")
     assert text.startswith(f"Usage: marram {name}")
@@ -412,3 +412,9 @@ def test_the_shell_makes_no_store_where_it_is_told_not_to(cli, tmp_path):
     done = cli("shell", "--no-create", "--dir", tmp_path / "none", "-c", "PING")
     assert done.code == 1
     assert "does not exist" in done.error
+
+
+def test_the_help_of_serve_is_short_and_names_the_long_one(cli):
+    text = cli.ok("serve", "--help")
+    assert len(re.findall(r"^  --", text, re.MULTILINE)) == 15
+    assert ("--help-all" in text, "--maxclients" in text) == (True, False)

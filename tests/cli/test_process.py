@@ -24,7 +24,7 @@ ANY_PORTS = [word for name in ("resp", "http", "frame", "grpc") for word in (f"-
 @pytest.mark.parametrize(
     ("module", "arguments", "extra"),
     [
-        ("click", ["--help"], "cli"),
+        ("click", ["stats"], "cli"),
         ("click", ["get", "k"], "cli"),
         ("prompt_toolkit", ["shell"], "cli"),
         ("starlette", ["serve", *ANY_PORTS], "server"),
@@ -219,3 +219,22 @@ def test_serve_says_where_it_is_and_stops_when_told(tmp_path):
         assert (figures["requests"], figures["errors"]) == (500, 0)
         running.send_signal(signal.SIGTERM)
         assert running.wait(DEADLINE_S) == 0
+
+
+@pytest.mark.slow
+def test_help_and_version_need_no_extra():
+    def bare(*words: str) -> tuple[int, str]:
+        done = subprocess.run(
+            [sys.executable, "-S", "-m", "marram", *words],  # -S: without installed packages
+            capture_output=True, text=True, timeout=DEADLINE_S, check=False,
+            env={**os.environ, "PYTHONPATH": os.path.dirname(marram.__path__[0])},
+        )  # fmt: skip
+        return done.returncode, done.stdout + done.stderr
+
+    code, text = bare("--help")
+    assert (code, bare()) == (0, (2, text))
+    assert all(part in text for part in ("\n  serve  ", "\n  load *  ", '"marram[cli]"'))
+    assert bare("version") == (0, process("version").text)
+    assert bare("lod") == (2, process("lod").err.decode())
+    code, text = bare("load")
+    assert (code, 'needs the extra "cli"' in text) == (1, True)

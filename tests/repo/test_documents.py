@@ -150,7 +150,7 @@ def test_the_reference_has_every_public_name() -> None:
 def test_the_help_of_serve_has_every_option_under_a_heading(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    assert serve(["--help"]) == 0
+    assert serve(["--help-all"]) == 0
     _, *parts = re.split(r"^(\S[^\n]*):\n(?=  -)", capsys.readouterr().out, flags=re.MULTILINE)
     heading_of = {
         flag: heading

@@ -429,7 +429,17 @@ def test_errors_of_clients_do_not_reach_the_terminal_raw(tmp_path: Path) -> None
 # -- what people see -------------------------------------------------------------------------------
 
 
-def test_the_screen_has_lines_to_copy(tmp_path: Path) -> None:
+def test_the_screen_suggests_no_command_that_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shutil.which", lambda _: None)
+    monkeypatch.setattr("marram.server.screen.find_spec", lambda _: None)
+    text = lines(ServerConfig(), {"resp": "h:1", "http": "h:2"}, "/d", {"num_keys": 0})
+    assert not re.search("redis-cli|curl|marram shell", text)
+    assert "redis://h:1\n" in text
+    assert '"marram[cli]"' in text
+
+
+def test_the_screen_has_lines_to_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shutil.which", lambda name: name)
     addresses = {"resp": "127.0.0.1:7379", "http": "[::1]:7380"}
     text = lines(ServerConfig(), addresses, "/srv/data", {"num_keys": 1234})
     assert "redis-cli -h 127.0.0.1 -p 7379 SET" in text

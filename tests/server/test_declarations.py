@@ -34,7 +34,7 @@ def test_a_help_text_names_only_options_that_exist() -> None:
 
 
 def test_the_help_of_serve_shows_other_options_as_flags(capsys: pytest.CaptureFixture[str]) -> None:
-    assert serve(["--help"]) == 0
+    assert serve(["--help-all"]) == 0
     text = " ".join(capsys.readouterr().out.split())
     assert "With --durability interval" in text
     assert "`" not in text

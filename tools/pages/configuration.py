@@ -1,4 +1,4 @@
-"""docs/configuration.md: every option, in the groups of `marram serve --help`."""
+"""docs/configuration.md: every option, in the groups of `marram serve --help-all`."""
 
 from __future__ import annotations
 

@@ -6,7 +6,8 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted. The com
 
     main.py       the entry point; names the extra to install if one is missing
     quick.py      `marram get` in its shortest form, without click
-    app.py        the table of commands, and errors printed as one line
+    commands.py   the table of commands, and the help that lists them
+    app.py        finding a command, and errors printed as one line
     options.py    options that commands share, and opening the store that they name
     sharing.py    reaching a directory that programs share, through its owner
     oneshot.py    get, put, delete, scan

@@ -1,4 +1,4 @@
-"""The click group: the table of commands, and how errors are reported.
+"""The click group: finding a command, and how errors are reported.
 
 Owns the exit codes:
 
@@ -10,49 +10,21 @@ lost connection never shows a traceback.
 A command's module is imported only when the command is used, so `marram get` loads neither an event
 loop nor the server.
 
+Not here: the table of commands (commands.py).
 Threading: the main thread.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Any
 
 import click
 
+from marram.cli.commands import COMMANDS, no_such_command, overview, version_line
 from marram.errors import Error, Locked
 from marram.version import __version__
-
-_COMMANDS = {
-    "serve": "cli.app",
-    "run": "cli.app",
-    "shell": "cli.shell.command",
-    "get": "cli.oneshot",
-    "put": "cli.oneshot",
-    "delete": "cli.oneshot",
-    "scan": "cli.oneshot",
-    "stats": "cli.upkeep",
-    "checkpoint": "cli.upkeep",
-    "compact": "cli.tables",
-    "backup": "cli.backups",
-    "restore": "cli.backups",
-    "verify": "cli.upkeep",
-    "doctor": "cli.doctor",
-    "convert": "cli.tables",
-    "cluster": "cli.cluster.command",
-    "diverged": "cli.cluster.diverged",
-    "promote": "cli.cluster.promote",
-    "follow": "cli.cluster.promote",
-    "dump": "cli.transfer",
-    "load": "cli.transfer",
-    "import": "cli.imports.redis",
-    "migrate": "cli.imports.migrate",
-    "bench": "lab.bench.command",
-    "prove": "lab.prove.command",
-}
-"""Commands by name, in the order help lists them, and the module of marram that has each."""
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -63,13 +35,12 @@ class _Commands(click.Group):
     """A click group that imports a command's module on first use."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return [*_COMMANDS, *self.commands]
+        return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        module = _COMMANDS.get(cmd_name)
-        if module is None:
-            return super().get_command(ctx, cmd_name)
-        names = vars(import_module(f"marram.{module}"))
+        if cmd_name not in COMMANDS:
+            return None
+        names = vars(import_module(f"marram.{COMMANDS[cmd_name].module}"))
         found = names.get(f"{cmd_name}_") or names[cmd_name]  # with "_" if the name is taken
         assert isinstance(found, click.Command)
         return found
@@ -77,16 +48,12 @@ class _Commands(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        try:
-            return super().resolve_command(ctx, args)
-        except click.UsageError as error:
-            from difflib import get_close_matches
+        if args[0] not in COMMANDS:
+            raise click.UsageError(no_such_command(args[0]), ctx)
+        return super().resolve_command(ctx, args)
 
-            close = get_close_matches(args[0], self.list_commands(ctx), n=1)
-            if not close:
-                raise
-            message = f"{error.format_message()} Did you mean {close[0]!r}?"
-            raise click.UsageError(message, ctx) from None
+    def get_help(self, ctx: click.Context) -> str:
+        return overview()
 
 
 @click.group(
@@ -116,18 +83,11 @@ def run_(arguments: tuple[str, ...]) -> int:
     return run_program(arguments)
 
 
-@marram.command()
+@click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def version(as_json: bool) -> None:
     """Print the version, and whether the hot modules are compiled."""
-    from marram.cli.options import print_json
-    from marram.compiled import state
-
-    python = sys.version.split()[0]
-    if as_json:
-        print_json({"version": __version__, "python": python, "leaves": state()})
-    else:
-        click.echo(f"marram {__version__} ({state()}, Python {python})")
+    click.echo(version_line(as_json=as_json))
 
 
 def run(arguments: Sequence[str]) -> int:

@@ -1,7 +1,8 @@
 """The entry point `marram`.
 
-`serve`, `run` and `--version` are handled here, so they work without any extra. If another command
-needs an extra that is not installed, or the system is unsupported, the user gets a one-line error.
+`serve`, `run`, `version` and the help are handled here, so they work without any extra. If another
+command needs an extra that is not installed, or the system is unsupported, the user gets a one-line
+error.
 
 Threading: the main thread.
 """
@@ -51,9 +52,7 @@ def main() -> None:
             print(__version__)
             code = 0
         else:
-            from marram.cli.app import run
-
-            code = run(arguments)
+            code = _run(arguments)
     except ModuleNotFoundError as error:
         code = _missing(error)
     except KeyboardInterrupt:
@@ -64,6 +63,25 @@ def main() -> None:
     except OSError as error:  # from printing here; the commands report their own errors
         code = _unwritten(error)
     sys.exit(_end_output(code))
+
+
+def _run(arguments: list[str]) -> int:
+    """Answer what the table of commands can, and leave the rest to click."""
+    from marram.cli import commands
+
+    if arguments in ([], ["-h"], ["--help"]):
+        print(commands.overview())
+        return 0 if arguments else 2
+    if arguments in (["version"], ["version", "--json"]):
+        print(commands.version_line(as_json="--json" in arguments))
+        return 0
+    if arguments[0] not in commands.COMMANDS and not arguments[0].startswith("-"):
+        problem = commands.no_such_command(arguments[0])
+        print(f"Error: {problem} (see 'marram --help')", file=sys.stderr)
+        return 2
+    from marram.cli.app import run
+
+    return run(arguments)
 
 
 def _open_closed_streams() -> None:
@@ -100,8 +118,11 @@ def _missing(error: ModuleNotFoundError) -> int:
     package = (error.name or "").partition(".")[0]
     if package not in _EXTRAS:
         raise error
+    from marram.foundation.env.installation import install_command
+
     extra = _EXTRAS[package]
-    print(f'Error: {package} is not installed: pip install "marram[{extra}]"', file=sys.stderr)
+    problem = f'this command needs the extra "{extra}", because {package} is not installed'
+    print(f"Error: {problem}: {install_command(extra)}", file=sys.stderr)
     return 1
 
 

@@ -10,17 +10,18 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from importlib.util import find_spec
 
 Callback = Callable[[int, int], None]
 
 
 @contextmanager
 def show(title: str, *, size: bool = False) -> Iterator[Callback | None]:
-    """Show a bar on stderr, and yield its callback. Yields None if stderr is not a terminal.
+    """Show a bar on stderr, and yield its callback. Yields None without a terminal or rich.
 
     size: done and total are bytes.
     """
-    if not sys.stderr.isatty():
+    if not sys.stderr.isatty() or not find_spec("rich"):
         yield None
         return
     from rich.console import Console

@@ -50,6 +50,12 @@ _PLACEHOLDERS: Final = {
     "replica_of": "HOST:FRAMEPORT|URL|none", "backup_to": "URL", "restore_from": "URL",
 }  # fmt: skip
 
+_USUAL: Final = (
+    "dir", "engine", "durability", "max_bytes", "host", "resp_port", "http_port", "password_file",
+    "tls_cert", "tls_key", "backup_to", "cluster",
+)  # fmt: skip
+"""The options that --help shows. --help-all shows every one."""
+
 _ABOUT: Final = """Usage: marram serve [OPTIONS]
 
 Run the server.
@@ -73,8 +79,8 @@ def serve(arguments: Sequence[str]) -> int:
     parser = _parser()
     try:
         flags, unknown = parser.parse_known_args(arguments)
-        if flags.help:
-            print(parser.format_help(), end="")
+        if flags.help or flags.help_all:
+            print(_parser(shows_all=flags.help_all).format_help(), end="")
             return 0
         values = {option.name: getattr(flags, option.name) for option in OPTIONS}
         if unknown:
@@ -171,12 +177,14 @@ def _unknown_flag(word: str) -> dict[str, str]:
     return {word[2:].partition("=")[0].replace("-", "_"): ""}
 
 
-def _parser() -> ArgumentParser:
+def _parser(*, shows_all: bool = True) -> ArgumentParser:
     parser = _Parser(
         usage=SUPPRESS, description=_ABOUT, add_help=False, allow_abbrev=False,
         formatter_class=RawDescriptionHelpFormatter,
+        epilog=None if shows_all else f"--help-all shows all {len(OPTIONS)} options.",
     )  # fmt: skip
     parser.add_argument("-h", "--help", action="store_true", help="Show this message and exit.")
+    parser.add_argument("--help-all", action="store_true", help="Show every option and exit.")
     parser.add_argument("--config", metavar="FILE", help="Options, as TOML [marram.toml].")
     parser.add_argument(
         "--processes", metavar="N", type=int, default=1,
@@ -186,7 +194,8 @@ def _parser() -> ArgumentParser:
         group = parser.add_argument_group(title)
         for option in options:
             flags = (option.flag, *_ALIASES.get(option.name, ()))
-            text = _help(option).replace("%", "%%")
+            is_shown = shows_all or option.name in _USUAL
+            text = _help(option).replace("%", "%%") if is_shown else SUPPRESS
             if option.kind is SWITCH:
                 group.add_argument(*flags, action=BooleanOptionalAction, help=text)
             else:
@@ -210,7 +219,7 @@ def _metavar(option: Option) -> str:
         return "|".join(filter(None, option.choices))
     if option.kind is PORT:
         return "PORT"
-    if option.name.endswith("_file") or option.name.startswith("tls_"):
+    if option.is_file:
         return "FILE"
     return (option.unit or option.kind.name.split()[-1]).upper()
 

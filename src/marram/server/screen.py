@@ -1,6 +1,7 @@
 """The welcome text of a server that was started on a terminal: its addresses, and commands to try.
 
-If the package rich is installed, it colours the text.
+It suggests only commands that this machine can run. If the package rich is installed, it colours
+the text.
 
 Threading: called once, on the main thread.
 """
@@ -8,8 +9,11 @@ Threading: called once, on the main thread.
 from __future__ import annotations
 
 import re
+import shutil
+from importlib.util import find_spec
 from typing import Any, Final
 
+from marram.foundation.env.installation import install_command
 from marram.server.config import ServerConfig
 from marram.version import __version__
 
@@ -57,12 +61,16 @@ def lines(
         out.append(f"  page:  http{secure}://{addresses['http']}/")
     if "resp" in addresses:
         host, port = addresses["resp"].rsplit(":", 1)
-        out.append(f"  RESP:  redis-cli{tls} -h {host.strip('[]')} -p {port} SET greeting hello")
-    if "http" in addresses:  # quoted: ? and [::1] are patterns to some shells
+        command = f"redis-cli{tls} -h {host.strip('[]')} -p {port} SET greeting hello"
+        url = f"redis{secure}://{addresses['resp']}"
+        out.append(f"  RESP:  {command if shutil.which('redis-cli') else url}")
+    if "http" in addresses and shutil.which("curl"):
         url = f"http{secure}://{addresses['http']}/v1/kv/greeting?encoding=utf-8"
-        out.append(f"  HTTP:  curl '{url}'")
+        out.append(f"  HTTP:  curl '{url}'")  # quoted: ? and [::1] are patterns to some shells
     if "resp" in addresses:
-        out.append(f"  shell: marram shell --connect marram{secure}://{addresses['resp']}")
+        command = f"marram shell --connect marram{secure}://{addresses['resp']}"
+        remedy = f"not installed; {install_command('cli')}"
+        out.append(f"  shell: {command if find_spec('prompt_toolkit') else remedy}")
     if config.password_file:
         out.append(f"  login: the password is the first line of {config.password_file}")
     return "\n".join([*out, "", "Ctrl-C stops it.", ""])
