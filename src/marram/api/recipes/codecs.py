@@ -19,6 +19,7 @@ Threading: pure functions; codecs hold no state.
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -32,7 +33,7 @@ from marram.foundation.native.json_text import loads_many
 
 T = TypeVar("T")
 
-REFUSALS: Final = (ValueError, TypeError, LookupError, ArithmeticError)
+REFUSALS: Final = (ValueError, TypeError, LookupError, ArithmeticError, RecursionError)
 """What a decoder raises for bytes that are not of its type."""
 
 
@@ -68,6 +69,8 @@ def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
         return codec.encode(value)
     except Error:
         raise
+    except RecursionError:
+        raise InvalidType(f"the {what} {_too_deep()}") from None
     except (ValueError, TypeError, ArithmeticError) as error:
         raise InvalidType(f"the {what} {value!r:.60} does not fit this view: {error}") from error
 
@@ -76,8 +79,14 @@ def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
     """Decode a value. key: where it is stored, for the error. Raises WrongType."""
     try:
         return codec.decode(data)
+    except RecursionError:
+        raise WrongType(f"the value of {key!r} {_too_deep()}") from None
     except REFUSALS as error:
         raise WrongType(f"{key!r} does not fit this view: {error}") from error
+
+
+def _too_deep() -> str:
+    return f"is nested too deeply for Python's recursion limit, {sys.getrecursionlimit()}"
 
 
 def decoded_many(codec: Codec[T], column: list[bytes]) -> Iterable[T]:
