@@ -201,3 +201,14 @@ def test_a_shelf_and_a_dbm_are_told_apart_by_their_values(cli, tmp_path):
     cli.ok("migrate", tmp_path / "shelf", *place)
     assert contents(tmp_path / "d") == {b"k": b"\x80 no pickle", b"s": b'[1,"two"]'}
     assert b"is not a store of diskcache" in cli("migrate", tmp_path / "none", *place).err
+
+
+def test_a_value_that_json_cannot_store_is_skipped_with_a_remedy_that_works(cli, tmp_path):
+    with shelve.Shelf(dbm.dumb.open(str(tmp_path / "shelf"), "c")) as shelf:
+        shelf["a"] = {1, 2}
+    command = ("migrate", tmp_path / "shelf", "--dir", tmp_path / "d", "--allow-pickle", "--value")
+    error = cli(*command, "json").error
+    assert "1 with a value of type set that --value cannot store (a); --value plain" in error
+    cli.ok(*command, "plain")
+    with marram.open(tmp_path / "d") as db:
+        assert db.typed(str, "plain")["a"] == {1, 2}

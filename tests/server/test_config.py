@@ -162,7 +162,7 @@ def test_white_space_stays_in_a_password_and_is_warned_of(
         return 0
 
     file = tmp_path / "secret"
-    for text, warnings in (("canary ", 1), ("\tcanary", 1), ("\ufeffcanary", 1), ("can ary", 0)):
+    for text, warnings in (("canary ", 1), ("\tcanary", 1), ("\ufeff canary", 1), ("can ary", 0)):
         file.write_text(f"{text}\r\n", encoding="utf-8")
         config = load({"password_file": str(file)}, {})
         assert config.password == text

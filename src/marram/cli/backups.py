@@ -18,6 +18,7 @@ from click.core import ParameterSource
 from marram.cli import progress
 from marram.cli.options import (
     Location,
+    UserPath,
     directory_options,
     json_option,
     print_json,
@@ -78,7 +79,7 @@ def verify_archive(archive: Archive) -> Report:
               help="With --add: keep what is needed to restore this many days back, and "
               "delete older backups.")  # fmt: skip
 @key_option
-@click.argument("target", type=click.Path(file_okay=False))
+@click.argument("target", type=UserPath(file_okay=False))
 def backup(
     location: Location, as_json: bool, lists: bool, add: bool, keep_days: int, key_file: str,
     target: str,
@@ -227,7 +228,7 @@ def _list(backups: list[_Row], as_json: bool) -> None:
 @click.option("--to", "moment", metavar="TIME|POSITION", help="Restore to this point in time, as in"
               " 2026-12-20T07:30:00 (local; with Z: UTC), or 3-1234 [the latest].")  # fmt: skip
 @key_option
-@click.argument("source", type=click.Path(file_okay=False))
+@click.argument("source", type=UserPath(file_okay=False))
 def restore(
     location: Location, as_json: bool, moment: str | None, key_file: str, source: str
 ) -> None:

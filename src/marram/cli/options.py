@@ -21,6 +21,7 @@ import click
 
 from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.errors import InvalidArgument
+from marram.foundation.env.paths import expand_home
 from marram.foundation.options import ENGINES
 
 if TYPE_CHECKING:
@@ -104,6 +105,14 @@ class Location:
             raise click.BadParameter(str(error), param_hint="'--connect'") from None
 
 
+class UserPath(click.Path):
+    """A path in which ~ is expanded. A shell does not do that in --to=~/x, or within quotes."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Expand the path, and then check it."""
+        return super().convert(expand_home(os.fspath(value)), param, ctx)
+
+
 def location_options(function: Callable[Concatenate[Location, P], R]) -> Callable[..., R]:
     """Give a command --dir, --connect and --keyspace; its first argument is a Location."""
     decorated = click.option(
@@ -179,7 +188,7 @@ def make_location(
             from marram.server.config import served_directory
 
             directory = served_directory(os.environ)
-        return Location(directory, None, keyspace)
+        return Location(expand_home(directory), None, keyspace)
     if directory is not None:
         raise click.UsageError("give --dir or --connect, not both")
     if ask_password:

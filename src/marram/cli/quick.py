@@ -22,7 +22,7 @@ def get(arguments: list[str]) -> bool:
     if len(arguments) != 3 or arguments[0] != "--dir" or sys.stdout.isatty():
         return False
     _, directory, key = arguments
-    if not key or key.startswith("-") or not directory:
+    if not key or key.startswith("-") or directory[:1] in ("", "~"):
         return False
     if os.path.lexists(f"{directory}/{OWNER_SOCKET}"):  # programs share it (sharing.py)
         return False

@@ -18,6 +18,7 @@ from marram.cli.options import (
     KEYSPACES,
     Coding,
     Location,
+    UserPath,
     coding_options,
     directory_options,
     json_option,
@@ -129,7 +130,7 @@ def _tables(lsm: dict[str, Any]) -> str:
 
 @click.command()
 @directory_options
-@click.option("--to", "target", required=True, metavar="NEWDIR", type=click.Path(file_okay=False),
+@click.option("--to", "target", required=True, metavar="NEWDIR", type=UserPath(file_okay=False),
               help="The copy's directory, new or empty.")  # fmt: skip
 @click.option("--engine", type=click.Choice(ENGINES), metavar="|".join(ENGINES),
               help="The copy's engine; by default the store's.")  # fmt: skip

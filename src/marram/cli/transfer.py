@@ -28,6 +28,7 @@ from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
     KEYSPACES,
     Location,
+    UserPath,
     engine_option,
     json_option,
     print_json,
@@ -64,7 +65,7 @@ _JOINED_BYTES = knob("cli.transfer.joined_bytes", 4 << 20)
     type=click.IntRange(0, KEYSPACES - 1),
     help="Only this keyspace [all].",
 )
-@click.argument("file", default="-", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", default="-", type=UserPath(dir_okay=False, allow_dash=True))
 def dump(location: Location, only: int | None, file: str) -> None:
     """Write a store as JSON Lines to FILE [stdout].
 
@@ -89,7 +90,7 @@ def dump(location: Location, only: int | None, file: str) -> None:
 @click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
 @json_option
-@click.argument("file", default="-", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", default="-", type=UserPath(dir_okay=False, allow_dash=True))
 def load(location: Location, no_create: bool, engine: str | None, as_json: bool, file: str) -> None:
     """Load a dump from FILE [stdin] into a store.
 

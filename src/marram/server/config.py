@@ -25,6 +25,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram import compiled
 from marram.errors import InvalidArgument
+from marram.foundation.coding.text import BYTE_ORDER_MARK, utf8_of
+from marram.foundation.env.paths import expand_home
 from marram.foundation.options import (
     AUTO,
     MIB,
@@ -156,6 +158,11 @@ class Option:
         """The environment variable, such as MARRAM_RESP_PORT."""
         return _as_variable(self.name)
 
+    @property
+    def is_file(self) -> bool:
+        """Whether the value names a file that the server reads."""
+        return self.name.endswith("_file") or self.name.startswith("tls_")
+
     def convert(self, value: Any, source: str) -> Any:
         """Parse `value` if it is text, check it, and return it. Raises InvalidArgument.
 
@@ -169,6 +176,8 @@ class Option:
                 raise self._refusal(value, source, f"must be {kind.name}") from None
         if not kind.accepts(value):
             raise self._refusal(value, source, f"must be {kind.name}")
+        if self.is_file or self.name.endswith("dir"):
+            return expand_home(value)
         if kind is LIST:
             return tuple(value)
         if self.choices and value not in self.choices:
@@ -569,7 +578,8 @@ def served_directory(environ: Mapping[str, str]) -> str:
 
 
 def _from_file(path: str | None) -> dict[str, Any]:
-    name = path or DEFAULT_FILE
+    """A file that this one names is looked for in the working directory, and then beside it."""
+    name = expand_home(path or DEFAULT_FILE)
     try:
         with open(name, "rb") as file:
             text = file.read(_FILE_MAX + 1)
@@ -579,7 +589,12 @@ def _from_file(path: str | None) -> dict[str, Any]:
         raise InvalidArgument(f"{name} does not exist") from None
     except OSError as error:
         raise InvalidArgument(f"cannot read {name}: {error.strerror}") from None
-    return values_of(text, name)
+    values = values_of(text, name)
+    for key, value in values.items():
+        if _BY_NAME[key].is_file and value and not os.path.lexists(value):
+            beside = os.path.join(os.path.dirname(name), value)
+            values[key] = beside if os.path.lexists(beside) else value
+    return values
 
 
 def values_of(text: bytes, name: str) -> dict[str, Any]:
@@ -591,9 +606,10 @@ def values_of(text: bytes, name: str) -> dict[str, Any]:
 
     if len(text) > _FILE_MAX:
         raise InvalidArgument(f"{name} is longer than {_FILE_MAX} bytes")
+    decoded = _decoded(text, f"{name} is not TOML")
     try:
-        table = tomllib.loads(text.decode())
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        table = tomllib.loads(decoded)
+    except tomllib.TOMLDecodeError as error:
         raise InvalidArgument(f"{name} is not TOML: {error}") from None
     except (RecursionError, ValueError):  # too deeply nested, or a number with too many digits
         raise InvalidArgument(f"{name} is nested too deeply, or has too long a number") from None
@@ -650,17 +666,35 @@ def _suggestion(word: object, known: Iterable[str]) -> str:
 
 
 def _read_password(path: str, name: str) -> str:
+    """Return the file's first line.
+
+    UTF-8's byte order mark stays before it, because servers of 0.3 and clients that read the same
+    file have it in their password. Logins succeed with it and without (node/rights.py).
+    """
     try:
-        with open(path, encoding="utf-8") as file:
-            password = file.readline(_FILE_MAX + 1).rstrip("\r\n")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
-        raise InvalidArgument(f"cannot read {name} {path}: {reason}") from None
+        with open(path, "rb") as file:
+            data = file.readline(_FILE_MAX + 1)
+            if b"\0" in data or data >= b"\xfe":  # UTF-16, where a line does not end at that byte
+                data += file.read(_FILE_MAX + 1 - len(data))
+    except OSError as error:
+        raise InvalidArgument(f"cannot read {name} {path}: {error.strerror}") from None
+    if len(data.rstrip(b"\r\n")) > _FILE_MAX:
+        raise InvalidArgument(f"{name} {path} begins with a line longer than {_FILE_MAX} bytes")
+    password = re.split("[\r\n]", _decoded(data, f"cannot read {name} {path}"), maxsplit=1)[0]
     if not password:
         raise InvalidArgument(f"{name} {path} begins with an empty line")
-    if len(password) > _FILE_MAX:
-        raise InvalidArgument(f"{name} {path} begins with a line longer than {_FILE_MAX} bytes")
-    return password
+    return "\ufeff" + password if data.startswith(BYTE_ORDER_MARK) else password
+
+
+def _decoded(data: bytes, failure: str) -> str:
+    """Return a file's text. Raises InvalidArgument, whose message begins with `failure`."""
+    try:
+        return utf8_of(data).decode()
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise InvalidArgument(f"{failure}: line {line} is not UTF-8; save it as UTF-8") from None
+    except ValueError as error:
+        raise InvalidArgument(f"{failure}: {error}") from None
 
 
 def is_loopback(host: str) -> bool:

@@ -22,7 +22,7 @@ from marram.server.node.parameters import Parameters
 
 _logger = logging.getLogger("marram.server")
 
-_PADDED = re.compile(r"\A[\s\ufeff]|\s\Z")  # with a file's byte order mark
+_PADDED = re.compile(r"\A\ufeff?\s|\s\Z")
 
 
 class Reloader:
@@ -61,12 +61,17 @@ class Reloader:
 
 
 def warn_of_padded_passwords(config: ServerConfig) -> None:
-    """Log each password that begins or ends with white space, which is usually an accident."""
+    """Log each password that begins or ends with white space, or has a byte order mark."""
     for name in PASSWORD_FILES:
         if _PADDED.search(getattr(config, name)):
             event(
                 _logger, logging.WARNING, "a password begins or ends with white space",
                 option=name, reason="it is part of the password, so logins must have it too",
+            )  # fmt: skip
+        if getattr(config, name).startswith("\ufeff"):
+            event(
+                _logger, logging.INFO, "a password begins with a byte order mark", option=name,
+                reason="clients need not send it, but replicas and nodes need the same file",
             )  # fmt: skip
 
 

@@ -61,6 +61,7 @@ from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT, Change
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.foundation.env.paths import expand_home
 from marram.foundation.knobs import knob
 from marram.shared.key_methods import SharedKeyMethods
 from marram.shared.opening import SERVE_IT
@@ -494,8 +495,9 @@ def backup_path(directory: str, *given: str | os.PathLike[str] | None) -> str:
         raise InvalidType(f"the backup's name must be str or a path, not {type(name).__name__}")
     if isinstance(name, str) and "://" in name:
         raise InvalidArgument(f"a shared store has no backups at a URL: {SERVE_IT}")
-    is_plain = isinstance(name, str) and "/" not in name
-    return os.path.join(os.path.dirname(directory), name) if is_plain else os.path.abspath(name)
+    if isinstance(name, str) and "/" not in name and name != "~":
+        return os.path.join(os.path.dirname(directory), name)
+    return os.path.abspath(expand_home(os.fspath(name)))
 
 
 class BackupRefused(InvalidArgument, ServerError):

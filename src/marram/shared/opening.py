@@ -19,6 +19,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
+from marram.foundation.env.paths import expand_home
 from marram.foundation.options import AUTO, options_from
 
 if TYPE_CHECKING:
@@ -193,7 +194,7 @@ def prepare_shared(directory: Path, options: dict[str, Any]) -> tuple[str, dict[
             "read_only cannot be used with shared=True: any number of processes can read a "
             "directory without sharing it, as long as none writes; leave out shared"
         )
-    path = os.path.abspath(os.fspath(directory))
+    path = os.path.abspath(expand_home(os.fspath(directory)))
     if isinstance(path, bytes):
         raise InvalidArgument("give the directory as str")
     prepare_directory(posix_env(), path, chosen)

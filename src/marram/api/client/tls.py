@@ -18,6 +18,7 @@ from functools import lru_cache
 from typing import Any
 
 from marram.errors import InvalidArgument
+from marram.foundation.env.paths import expand_home
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +34,11 @@ class Tls:
     cert: str | None = None
     key: str | None = None
     insecure: bool = False
+
+    def __post_init__(self) -> None:
+        for name in ("ca", "cert", "key"):
+            if path := getattr(self, name):
+                object.__setattr__(self, name, expand_home(path))
 
 
 def context_of(tls: Tls) -> ssl.SSLContext:

@@ -72,6 +72,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.forks import notice_fork
 from marram.foundation.env.layout import MEMBER, ROLE
+from marram.foundation.env.paths import expand_home
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import Options, options_from
 from marram.storage.engines.contract import SLICE_KEYS, Progress
@@ -121,7 +122,7 @@ def open_db(
         from marram.foundation.env.posix import PosixEnv
 
         env = PosixEnv()
-    path = os.path.abspath(os.fspath(directory))
+    path = os.path.abspath(expand_home(os.fspath(directory)))
     if isinstance(path, bytes):
         raise InvalidArgument("give the directory as str")
     chosen = {"engine": engine, "durability": durability, "create": create, **options}
@@ -636,7 +637,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
             from marram.api.embedded.bucket import upload
 
             return self._env.uninterrupted(partial(upload, self._store, target, key_file, progress))
-        path = os.path.abspath(os.fspath(target))
+        path = os.path.abspath(expand_home(os.fspath(target)))
         return self._env.uninterrupted(partial(backup, self._store, path, progress))
 
     @shielded

@@ -23,7 +23,7 @@ from marram.cli import progress
 from marram.cli.cluster.local_cluster import LocalCluster
 from marram.cli.cluster.rebalance import moves_of, spread
 from marram.cli.cluster.status import Json, addresses, ask, ask_status, leaders, problem, target_at
-from marram.cli.options import Location, json_option, print_json, server_options
+from marram.cli.options import Location, UserPath, json_option, print_json, server_options
 from marram.errors import ConnectionLost, Error, InvalidArgument, NotLeader
 from marram.foundation.coding.slots import Slots
 from marram.foundation.env import posix_env
@@ -44,7 +44,7 @@ def cluster() -> None:
 
 
 @cluster.command(name="try")
-@click.option("--dir", "directory", default="./cluster", metavar="DIR",
+@click.option("--dir", "directory", default="./cluster", metavar="DIR", type=UserPath(),
               help="Where to put the nodes' directories [./cluster].")  # fmt: skip
 @click.option("--nodes", type=click.IntRange(1, 7), default=3, help="Nodes per shard [3].")
 @click.option("--port", type=click.IntRange(1, 65000), default=7379,
@@ -334,7 +334,8 @@ def _number(groups: int) -> str:
 
 
 @cluster.command()
-@click.option("--dir", "directory", required=True, metavar="DIR", help="A survivor's directory.")
+@click.option("--dir", "directory", required=True, metavar="DIR", type=UserPath(),
+              help="A survivor's directory.")  # fmt: skip
 @click.option("--yes", "is_sure", is_flag=True, help="Recover; without it, only show the position.")
 @json_option
 def recover(directory: str, is_sure: bool, as_json: bool) -> None:

@@ -15,7 +15,7 @@ from contextlib import closing
 import click
 
 from marram.cli.imports.skipped import SkippedKeys, skipped_text
-from marram.cli.options import Location, json_option, print_json, write_bytes
+from marram.cli.options import Location, UserPath, json_option, print_json, write_bytes
 from marram.cli.sink import Batches, ServerSink
 from marram.errors import NotAStore
 from marram.foundation.coding.batch import (
@@ -36,7 +36,7 @@ _KeyId = tuple[int, bytes]  # keyspace, key
 
 
 @click.command()
-@click.argument("directory", metavar="DIR")
+@click.argument("directory", metavar="DIR", type=UserPath())
 @click.argument("name", required=False, metavar="[FILE]")
 @click.option("--replay", "address", metavar="HOST:PORT",
               help="Write FILE's changes to this server, overwriting its values.")  # fmt: skip

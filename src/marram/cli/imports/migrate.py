@@ -32,6 +32,7 @@ from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
     Location,
+    UserPath,
     engine_option,
     json_option,
     location_options,
@@ -45,6 +46,7 @@ from marram.errors import Error
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env import layout
 
+_UNFIT = "not for --value"  # the reasons are keys of the JSON report, which scripts read
 _PROGRESS_KEYS = 1000  # keys between two updates of the progress bar
 
 
@@ -75,7 +77,7 @@ class _Plan:
 
 
 @click.command()
-@click.argument("source", type=click.Path(exists=False))
+@click.argument("source", type=UserPath(exists=False))
 @location_options
 @click.option("--table", metavar="NAME", help="The table to copy, if an sqlitedict has several.")
 @click.option("--prefix", default="", help="A prefix to add to every key, such as 'users/'.")
@@ -147,7 +149,7 @@ def migrate(
         except (Error, OSError) as error:
             done = number_of(tally.copied, "key")
             raise click.ClickException(f"{error}; {done} copied so far") from error
-    _report(kind, tally, as_json, has_tags=tags is not None)
+    _report(kind, tally, codec, as_json, has_tags=tags is not None)
 
 
 def _own_store(source: str) -> Location | None:
@@ -199,7 +201,7 @@ def _copy(
     index.write()
 
 
-def _report(kind: str, tally: _Tally, as_json: bool, *, has_tags: bool) -> None:
+def _report(kind: str, tally: _Tally, codec: str | None, as_json: bool, *, has_tags: bool) -> None:
     """Print the report. Raises click.ClickException if keys were skipped."""
     skipped = tally.skipped
     if as_json:
@@ -225,9 +227,17 @@ def _report(kind: str, tally: _Tally, as_json: bool, *, has_tags: bool) -> None:
         click.echo(text if skipped else f"OK ({text})")
     if skipped:
         count = sum(each.count for each in skipped.values())
-        raise click.ClickException(
-            f"{number_of(count, 'key')} skipped: {skipped_text(skipped.items())}"
-        )
+        worded = [(_worded(reason), each) for reason, each in skipped.items()]
+        message = f"{number_of(count, 'key')} skipped: {skipped_text(worded)}"
+        if codec != "plain" and any(reason.startswith(_UNFIT) for reason in skipped):
+            message += "; --value plain also stores sets, tuples, bytes, dates and decimals"
+        raise click.ClickException(message)
+
+
+def _worded(reason: str) -> str:
+    """Return a reason as it reads after a count."""
+    _, is_unfit, kind = reason.partition(f"{_UNFIT}, ")
+    return f"with a value of type {kind} that --value cannot store" if is_unfit else reason
 
 
 def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
@@ -250,7 +260,7 @@ def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
     try:
         data = _plain(value) if plan.values is None else plan.values.encode(value)
     except (Error, TypeError, ValueError, ArithmeticError) as error:
-        raise _Skipped(f"not for --value, {type(value).__name__}") from error
+        raise _Skipped(f"{_UNFIT}, {type(value).__name__}") from error
     if not 0 < len(key) <= sink.max_key_bytes or len(data) > sink.max_value_bytes:
         raise _Skipped("too long" if key else "with an empty key")
     return key, data

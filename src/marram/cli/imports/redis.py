@@ -37,6 +37,7 @@ from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
     KEYSPACES,
     Location,
+    UserPath,
     engine_option,
     json_option,
     store_options,
@@ -45,6 +46,7 @@ from marram.cli.progress import Callback
 from marram.cli.sink import Sink, sink_for
 from marram.errors import Error, InvalidArgument
 from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.env.paths import expand_home
 from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row
 
@@ -67,7 +69,7 @@ class _Plan:
 
 
 def _tls_options(function: Any) -> Any:
-    file = click.Path(exists=True, dir_okay=False)
+    file = UserPath(exists=True, dir_okay=False)
     for name, variable, text in (
         ("--key", "key", "rediss://: the client certificate's private key (PEM)."),
         ("--cert", "cert", "rediss://: a client certificate (PEM)."),
@@ -132,6 +134,7 @@ def import_(
     Keys can change during the copy, so run it again after all writes to the Redis have stopped.
     It is safe to repeat; with --keep-existing it resumes an interrupted import.
     """
+    url = expand_home(url)
     is_file = "://" not in url and (url == "-" or os.path.isfile(url))
     where = RedisUrl() if is_file else _source_url(url, ask_redis_password)
     number = _database(where, database, chosen)

@@ -12,6 +12,7 @@ slots.py        the hash slot of a key, and sets of slots
 checksum.py     CRC-32 and CRC-64
 folding.py      the step of CRC-32 that a processor instruction speeds up
 compression.py  zlib and zstd for blocks, with limits on what a block may inflate to
+text.py         text files that people write: byte order marks, and UTF-16
 fields.py       reading little-endian numbers, with bounds checks
 raw.py          unchecked access to bytes in place, for compiled code, and its pure-Python fallback
 """

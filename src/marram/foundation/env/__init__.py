@@ -8,6 +8,8 @@
     wrappers.py       base classes for a File or an Env that changes a few methods of another
     children.py       its child processes
     ticks.py          its monotonic clock
+    paths.py          `~` in the paths that people write
+    installation.py   the command that installs an extra
     limits.py         how many more files the process may open
     ownership.py      which user new files belong to
     forks.py          noticing a fork, and resetting what the child has inherited

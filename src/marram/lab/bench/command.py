@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from marram.cli.options import UserPath
 from marram.errors import InvalidArgument
 from marram.foundation.options import DURABILITIES, ENGINES
 from marram.lab.bench.comparisons.command import (
@@ -87,7 +88,7 @@ class _Sizes(click.ParamType[tuple[int, int]]):
     "--dir",
     "directory",
     metavar="DIR",
-    type=click.Path(exists=True, file_okay=False),
+    type=UserPath(exists=True, file_okay=False),
     help="Where the temporary server keeps its data: the disk to measure [the temp directory].",
 )
 @click.option("--durability", type=click.Choice(DURABILITIES), help="Without --connect [sync].")

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from marram.cli.options import json_option, print_json
+from marram.cli.options import UserPath, json_option, print_json
 from marram.errors import Error
 from marram.foundation.options import ENGINES
 from marram.lab.bench.comparisons.command import need_linux
@@ -41,7 +41,7 @@ _PATIENT = ("--election-timeout-ms", "10000")  # the nodes compete for one machi
 @click.option("--engine", type=click.Choice(ENGINES), default="memory", help="[memory]")
 @click.option("--seconds", type=click.FloatRange(0, 10**6, min_open=True), default=10.0,
               help="How long to measure writes [10].")  # fmt: skip
-@click.option("--dir", "directory", metavar="DIR", type=click.Path(exists=True, file_okay=False),
+@click.option("--dir", "directory", metavar="DIR", type=UserPath(exists=True, file_okay=False),
               help="On the disk to measure [the temp directory].")  # fmt: skip
 @json_option
 def sizing(

@@ -19,7 +19,7 @@ from typing import Any
 
 import click
 
-from marram.cli.options import print_json
+from marram.cli.options import UserPath, print_json
 from marram.errors import Error, Unsupported
 from marram.lab.bench.machine import file_system, marram_version
 from marram.lab.prove.faults import HOW
@@ -48,10 +48,10 @@ _OPERATIONS_MAX = 2_000_000  # a history is checked in memory
               help="For Redis: appendfsync always, everysec, no.")  # fmt: skip
 @click.option("--lease", "has_lease", is_flag=True, help="Run clusters with a read lease.")
 @click.option("--seed", type=int, help="Chooses operations and faults. By default a random one.")
-@click.option("--dir", "parent", type=click.Path(exists=True, file_okay=False, path_type=Path),
+@click.option("--dir", "parent", type=UserPath(exists=True, file_okay=False, path_type=Path),
               help="Work in new folders below this one, by default the temporary one.")  # fmt: skip
 @click.option("--keep", is_flag=True, help="Keep the files of runs that pass, too.")
-@click.option("--check", "kept", type=click.Path(exists=True, file_okay=False, path_type=Path),
+@click.option("--check", "kept", type=UserPath(exists=True, file_okay=False, path_type=Path),
               help="Run nothing, and check the kept folder of a run again.")  # fmt: skip
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def prove(

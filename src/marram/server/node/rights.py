@@ -30,6 +30,7 @@ from marram.commands.glob import Glob
 from marram.commands.spec import Args, Command, CommandError, flags
 from marram.errors import Error
 from marram.foundation.coding.prefix import after_prefix
+from marram.foundation.coding.text import BYTE_ORDER_MARK
 from marram.server.commands.introspection import CATEGORIES, READ, WRITE, categories, needs
 
 _BOTH: Final = READ | WRITE
@@ -273,11 +274,15 @@ class User:
         return any(selector.has_channel(name, is_pattern=is_pattern) for selector in self.selectors)
 
     def accepts(self, password: bytes) -> bool:
-        """Whether the user may log in with this password."""
+        """Whether the user may log in with this password.
+
+        A kept password may begin with its file's byte order mark (server/config.py says why). A
+        login does not need that.
+        """
         if not self.is_on:
             return False
-        given = digest_of(password)
-        found = [hmac.compare_digest(given, kept) for kept in self.passwords]
+        forms = digest_of(password), digest_of(BYTE_ORDER_MARK + password)
+        found = [hmac.compare_digest(given, kept) for given in forms for kept in self.passwords]
         return not self.needs_password or any(found)
 
     def set(self, rules: Sequence[str], find: Find) -> User:

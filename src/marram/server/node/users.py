@@ -32,6 +32,7 @@ from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import OWN_KEYSPACE, patch, put
 from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.text import utf8_of
 from marram.foundation.env.layout import put_in_place, write_new
 from marram.server.node.rights import EVERYTHING, Denied, RuleError, User, read_user
 
@@ -341,11 +342,15 @@ class Users:
             try:
                 if file.size() > FILE_BYTES_MAX:
                     raise InvalidArgument(f"users_file {path}: {_too_long(file.size())}")
-                text = file.read(file.size(), 0)
+                data = file.read(file.size(), 0)
             finally:
                 file.close()
         except OSError as error:
             raise InvalidArgument(f"users_file {path}: {error.strerror}") from None
+        try:
+            text = utf8_of(data)
+        except ValueError as error:
+            raise InvalidArgument(f"users_file {path}: {error}") from None
         found: dict[str, User] = {}
         for number, line in enumerate(text.splitlines(), 1):
             if line.lstrip()[:1] in (b"", b"#"):

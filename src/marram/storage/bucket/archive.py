@@ -26,6 +26,7 @@ from typing import Final, NamedTuple
 
 from marram.errors import Corruption
 from marram.foundation.env.api import Env
+from marram.foundation.env.paths import expand_home
 from marram.storage.bucket.bucket import Body, Bucket, read_key
 from marram.storage.bucket.objects import open_objects
 from marram.storage.bucket.segment import End, Segment, unpack
@@ -128,7 +129,7 @@ class Archive:
     @classmethod
     def open(cls, env: Env, url: str, key_file: str = "") -> Archive:
         """Return the archive at a URL, without making a request. Raises InvalidArgument."""
-        key = read_key(env, os.path.abspath(key_file)) if key_file else None
+        key = read_key(env, os.path.abspath(expand_home(key_file))) if key_file else None
         return cls(Bucket(env, open_objects(env, url), key))
 
     # -- what there is -----------------------------------------------------------------------------

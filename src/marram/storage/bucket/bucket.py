@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 
 from marram.errors import Corruption, InvalidArgument, LaterFormat
 from marram.foundation.coding.compression import NONE, compressor, inflate
+from marram.foundation.coding.text import utf8_of
 from marram.foundation.env.api import Env, Task
 from marram.storage.bucket.objects import Objects, missing_package
 
@@ -185,7 +186,7 @@ def read_key(env: Env, path: str) -> bytes:
     try:
         file = env.open(path)
         try:
-            key = bytes.fromhex(file.read(1024, 0).decode())
+            key = bytes.fromhex(utf8_of(file.read(1024, 0)).decode())
         finally:
             file.close()
     except OSError as error:

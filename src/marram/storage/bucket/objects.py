@@ -22,6 +22,7 @@ from urllib.parse import unquote, urlsplit
 from marram.errors import InvalidArgument
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.foundation.env.paths import expand_home
 from marram.storage.tools.backup import check_room, make_folder
 
 CLOUDS: Final = ("s3", "gs", "az")
@@ -55,7 +56,7 @@ def locate(url: str) -> str:
     Raises InvalidArgument if it is neither.
     """
     if "://" not in url and url and "\0" not in url:
-        return os.path.abspath(url)
+        return os.path.abspath(expand_home(url))
     scheme, _, rest = url.partition("://")
     if "@" in rest.partition("/")[0] or "?" in rest or "#" in rest:
         raise InvalidArgument(

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 
 import click
 
-from marram.cli.options import json_option, print_json
+from marram.cli.options import UserPath, json_option, print_json
 from marram.errors import InvalidArgument
 from marram.foundation.options import DURABILITIES, ENGINES
 
@@ -53,7 +53,7 @@ def output_options(function: Callable[..., R]) -> Callable[..., R]:
 
 def _directory_option(function: Callable[..., R]) -> Callable[..., R]:
     return click.option(
-        "--dir", "directory", metavar="DIR", type=click.Path(exists=True, file_okay=False),
+        "--dir", "directory", metavar="DIR", type=UserPath(exists=True, file_okay=False),
         help="Where to keep temporary data: the disk to measure [the temp directory].",
     )(function)  # fmt: skip
 
@@ -258,7 +258,7 @@ def _check_machine(directory: str | None) -> None:
 
 
 @click.command("plot")
-@click.argument("results", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False))
+@click.argument("results", nargs=-1, required=True, type=UserPath(exists=True, dir_okay=False))
 @click.option("--plot", metavar="FILE.png", help="Draw all in one picture; only for loads.")
 def plot_results(results: tuple[str, ...], plot: str | None) -> None:
     """Draw results that were saved with --output.

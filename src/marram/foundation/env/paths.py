@@ -1,0 +1,37 @@
+"""Paths as people write them, where no shell has expanded `~`: in code, files and variables.
+
+Every path that a caller or an operator gives passes through expand_home().
+
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+
+_logger = logging.getLogger("marram.store")
+
+
+def expand_home(path: str, *, keep_literal: bool = True) -> str:
+    """Replace a leading ~ or ~user with that home directory. Other paths are returned unchanged.
+
+    keep_literal: up to 0.3, "~/store" meant a folder named ~ in the working directory. If that
+    place has a file, or a directory that is not empty, return it instead, and log a warning.
+    """
+    expanded = os.path.expanduser(path)
+    if expanded == path or not keep_literal or not _has_data(path):
+        return expanded
+    literal = os.path.abspath(path)
+    _logger.warning(
+        "%s is taken to mean %s, because that exists, in a folder named %s. To use the home "
+        "directory, move it to %s", path, literal, path.partition("/")[0], expanded,
+    )  # fmt: skip
+    return literal
+
+
+def _has_data(path: str) -> bool:
+    try:
+        return bool(os.listdir(path))
+    except OSError:
+        return os.path.exists(path)
