@@ -394,3 +394,34 @@ def test_the_examples_in_the_docstrings_hold(
     for module in (marram.diskcache.cache, marram.diskcache.persistent):
         failed, attempted = doctest.testmod(module)
         assert attempted and not failed
+
+
+def test_a_read_only_cache_changes_nothing(tmp_path: Path) -> None:
+    with Cache(tmp_path, statistics=True, eviction_policy="least-recently-used") as cache:
+        cache.set("n", 1, tag="t")
+        before = cache.stats(), sorted(tmp_path.glob("*/*/*.val"))
+        with Cache(tmp_path, read_only=True, cull_limit=3) as reader:
+            writes = [
+                lambda: reader.set("long", b"x" * 100_000), lambda: reader.add("new", 1),
+                lambda: reader.incr("n"), lambda: reader.pop("n"), lambda: reader.delete("n"),
+                lambda: reader.touch("n", 5), lambda: reader.push(1), lambda: reader.evict("t"),
+                reader.clear, lambda: reader.reset("cull_limit", 1),
+                lambda: pickle.loads(pickle.dumps(reader)).set("n", 2),
+            ]  # fmt: skip
+            for write in writes:
+                with pytest.raises(marram.ReadOnly, match="read_only=True"):
+                    write()
+            assert (reader["n"], reader.get("none"), list(reader)) == (1, None, ["n"])
+        assert (cache.stats(), sorted(tmp_path.glob("*/*/*.val"))) == before
+        assert cache.reset("cull_limit") == 10
+        with FanoutCache(tmp_path, read_only=True) as fanout, pytest.raises(marram.ReadOnly):
+            fanout.set("n", 2)
+        assert cache.incr("n") == 2
+
+
+def test_a_fanout_cache_takes_the_size_limits_that_a_cache_takes(tmp_path: Path) -> None:
+    with FanoutCache(tmp_path, size_limit=None) as cache:
+        assert cache.set("a", 1, retry=True)
+        assert cache.size_limit == float("inf")
+    with pytest.raises(TypeError, match="size_limit must be a number"):
+        FanoutCache(tmp_path, size_limit="1gb")

@@ -38,7 +38,9 @@ class FanoutCache:
         """The arguments are those of Cache. size_limit is for the whole cache."""
         if not isinstance(shards, int) or shards < 1:
             raise InvalidArgument(f"shards must be a positive integer, not {shards!r}")
-        size_limit = settings.pop("size_limit", DEFAULT_SETTINGS["size_limit"]) / shards
+        size_limit = settings.pop("size_limit", DEFAULT_SETTINGS["size_limit"])
+        if isinstance(size_limit, int | float):  # Cache takes None, and refuses all else
+            size_limit /= shards
         self.__setstate__(
             Cache(directory, timeout, disk, size_limit=size_limit, shards=shards, **settings)
         )

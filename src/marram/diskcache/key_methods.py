@@ -102,6 +102,8 @@ class KeyMethods(Settings):
     def _record_uses(self, found: list[tuple[bytes, Item | None]], retry: bool) -> None:
         """Count hits and misses, and note the uses, as far as the settings ask for that."""
         rows, change = self._rows, Change()
+        if rows.is_read_only:
+            return
         for at, item in found:
             if item is not None and self.eviction_policy in _RECORDS_USES:
                 change.expected[order_key(item.number, at)] = order_value(item)

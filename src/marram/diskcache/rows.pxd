@@ -11,6 +11,7 @@ cdef class _Handle:
 cdef class Rows:
     cdef readonly object directory, timeout, size
     cdef public object remove_file
+    cdef public bint is_read_only
     cdef public double next_expiry_s, expired_until_s
     cdef object _durability, _local, _stamp
     cdef _Handle _handle

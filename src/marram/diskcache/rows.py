@@ -47,7 +47,7 @@ from marram.diskcache.items import (
     is_live_counter,
 )
 from marram.diskcache.names import Timeout
-from marram.errors import Corruption, Error, InvalidArgument, Locked, Moved
+from marram.errors import Corruption, Error, InvalidArgument, Locked, Moved, ReadOnly
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 from marram.shared.opening import open_db
@@ -121,17 +121,20 @@ class Rows:
     size: the sum of the items' sizes, as this process has last seen it.
     next_expiry_s, expired_until_s: when to look for expired items again, and from which time on.
     remove_file: takes a file's name within the directory.
+    is_read_only: every change raises ReadOnly.
     """
 
     __slots__ = (
         "_counters", "_durability", "_handle", "_hot_keys", "_last_read", "_local", "_stamp",
-        "directory", "expired_until_s", "next_expiry_s", "remove_file", "size", "timeout",
+        "directory", "expired_until_s", "is_read_only", "next_expiry_s", "remove_file", "size",
+        "timeout",
     )  # fmt: skip
 
     def __init__(self, directory: str, timeout: float, durability: str | None) -> None:
         """durability: None for "interval", or what the store is running with."""
         self.directory = directory
         self.timeout = timeout
+        self.is_read_only = False
         self.remove_file: Callable[[str], object] = str
         self.next_expiry_s = self.expired_until_s = -math.inf
         self._durability = durability
@@ -245,7 +248,7 @@ class Rows:
         Returns None, and changes nothing, in a transaction, after a conflict, and unless the item
         is a live integer whose sum has 64 bits. Raises Timeout.
         """
-        if self._local.transaction is not None or not is_counted(by):
+        if self._local.transaction is not None or self.is_read_only or not is_counted(by):
             return None
         timeout, token = None if retry else self.timeout, self.begin_call(retry)
         try:
@@ -295,6 +298,8 @@ class Rows:
             return False
 
     def _commit(self, change: Change, timeout: float | None) -> bool:
+        if self.is_read_only:
+            raise ReadOnly(f"the cache in {self.directory} was opened with read_only=True")
         if change.first_expiry_s < self.next_expiry_s:
             self.next_expiry_s = change.first_expiry_s
             self.expired_until_s = min(self.expired_until_s, change.first_expiry_s)

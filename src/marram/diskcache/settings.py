@@ -26,6 +26,7 @@ from marram.diskcache.names import DEFAULT_SETTINGS, ENOVAL, METADATA, NO_EVICTI
 from marram.diskcache.old_files import old_folders
 from marram.diskcache.rows import Rows
 from marram.errors import Corruption, InvalidArgument, InvalidType, ReadOnly, StoreFull
+from marram.foundation.env.paths import expand_home
 from marram.storage.store.checkpointer import LIMIT_KEY
 
 Directory = str | bytes | os.PathLike[str] | None
@@ -34,7 +35,7 @@ _CREATED: Final = b"#format"
 _FORMAT: Final = b"1"
 _MAX_SETTINGS: Final = 1000
 _ALL: Final = 1 << 20  # items to cull after one write
-_NOT_SETTINGS: Final = ("types", "allow_pickle", "pickle_key", "durability")
+_NOT_SETTINGS: Final = ("types", "allow_pickle", "pickle_key", "durability", "read_only")
 
 
 class Settings:
@@ -64,6 +65,7 @@ class Settings:
         durability: as for marram.open(). The default, "interval", survives a crash of the process,
             and a power cut may lose the last second.
         settings: those of DEFAULT_SETTINGS. Those that begin with sqlite_ have no effect.
+            With read_only=True, this object changes no item and no setting: writes raise ReadOnly.
 
         Raises ValueError, TypeError, OSError, and what marram.open() does.
         """
@@ -71,12 +73,13 @@ class Settings:
         self._open(directory, timeout, disk, allowed, durability, settings)
 
     def __getstate__(self) -> tuple[Any, ...]:
-        return self.directory, self.timeout, type(self._disk), self._policy, self._durability
+        state = self.directory, self.timeout, type(self._disk), self._policy, self._durability
+        return (*state, True) if self.read_only else state  # 0.3 reads five items
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         directory, timeout, disk, *ours = state  # diskcache's state has only the first three
-        allowed, durability = ours or (policy.default, None)
-        self._open(directory, timeout, disk, allowed, durability, {})
+        allowed, durability, *read_only = ours or (policy.default, None)
+        self._open(directory, timeout, disk, allowed, durability, {"read_only": any(read_only)})
 
     @property
     def directory(self) -> str:
@@ -87,6 +90,11 @@ class Settings:
     def timeout(self) -> float:
         """The seconds that a write waits for another thread's transaction."""
         return self._rows.timeout
+
+    @property
+    def read_only(self) -> bool:
+        """Whether this object refuses to write."""
+        return self._rows.is_read_only
 
     @property
     def disk(self) -> Disk:
@@ -147,9 +155,10 @@ class Settings:
         types: Iterable[type] | None = None, allow_pickle: bool | None = None,
         pickle_key: bytes | str | None = None, durability: str | None = None, **settings: Any,
     ) -> Self:  # fmt: skip
-        """Open another cache, by default with this one's policy and durability."""
+        """Open another cache, by default with this one's policy, durability and read_only."""
         other = object.__new__(type(self))
         allowed = policy.chosen(types, allow_pickle, pickle_key, self._policy)
+        settings.setdefault("read_only", self.read_only)
         other._open(directory, timeout, disk, allowed, durability or self._durability, settings)
         return other
 
@@ -161,6 +170,7 @@ class Settings:
             raise InvalidArgument("disk must subclass diskcache.Disk")
         if not isinstance(timeout, int | float) or not timeout >= 0:
             raise InvalidArgument(f"timeout must be 0 or more seconds, not {timeout!r}")
+        read_only = bool(given.pop("read_only", False))
         given = {name: _checked(name, it) for name, it in given.items() if name not in METADATA}
         self._directory, self._policy, self._durability = _made(directory), allowed, durability
         path = os.path.abspath(self._directory)  # the process may change its directory later
@@ -175,14 +185,16 @@ class Settings:
             self._disk = disk(path, **for_disk)
             self._disk._policy = allowed
             rows.remove_file = self._disk.remove
-            self._save(given)
-            self._save_limit(settings)
+            if not read_only:
+                self._save(given)
+                self._save_limit(settings)
             for name, value in settings.items():
                 self._show(name, value)
             if importing.is_importing(rows):
                 importing.Importer(rows, folders, self._disk, self.eviction_policy).finish()
             for name in METADATA:
                 self._show(name, rows.number(b"#" + name.encode()))
+            rows.is_read_only = read_only
         except BaseException:
             rows.close()
             raise
@@ -289,6 +301,6 @@ def _made(directory: Directory) -> str:
         from tempfile import mkdtemp
 
         return mkdtemp(prefix="diskcache-")
-    path = os.path.expandvars(os.path.expanduser(os.fsdecode(directory)))
+    path = os.path.expandvars(expand_home(os.fsdecode(directory), keep_literal=False))
     os.makedirs(path, 0o700, exist_ok=True)
     return path
