@@ -13,11 +13,11 @@ import pytest
 import marram
 from marram.api.client import ack_levels
 from marram.api.client.watch import BlockingSource
-from marram.cli import sink, transfer
+from marram.cli import load, sink, transfer
 from marram.foundation.protocol.replies import OK
 from marram.server.node import info
 from marram.server.node.feeds import Feeds
-from marram.storage.interchange.dump import dump_lines
+from marram.storage.interchange.dump import dump_lines, read_rows
 from tests.cli.running import Cli
 from tests.server.serving import serving, wire
 
@@ -207,7 +207,7 @@ def test_a_bad_line_stops_before_its_batch(cli, tmp_path, monkeypatch, where):
         )
         assert len(cli.ok("scan", *place, "--keys").splitlines()) == 30
         done = cli("load", *place, stdin=b"[]\n")
-        assert done.error == "Error: line 1: a record is a JSON object; nothing was loaded"
+        assert done.error.startswith("Error: line 1: a record is a JSON object; nothing was loaded")
 
 
 def test_a_batch_is_one_commit(cli, tmp_path, monkeypatch):
@@ -224,7 +224,7 @@ def test_a_collection_may_be_longer_than_each_of_its_elements(tmp_path):
         db.hash(b"hash").update({b"%d" % number: b"v" * 90 for number in range(9)})
         lines = b"".join(map(dump_lines, transfer._store_rows(db, None, None)))
         db.clear()
-        assert transfer._load(io.BytesIO(lines), sink.StoreSink(db), len(lines), None) == (1, 0)
+        assert load._write_dump(read_rows(io.BytesIO(lines)), sink.StoreSink(db)) == (1, 0)
         assert len(db.hash(b"hash")) == 9
 
 

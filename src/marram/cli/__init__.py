@@ -15,7 +15,8 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted. The com
     tables.py     compact, convert
     backups.py    backup, restore
     doctor.py     doctor, and its health checks
-    transfer.py   dump, load
+    transfer.py   dump
+    load.py       load
     sink.py       bulk writes to a directory or a server, for load, import and migrate
     postgres.py   rows from and to PostgreSQL
     serve.py      serve

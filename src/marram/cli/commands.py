@@ -40,7 +40,7 @@ GROUPS: Final = {
         "scan": Command("cli.oneshot", "Print keys and values in key order."),
     },
     "Moving data in and out": {
-        "load": Command("cli.transfer", "Load a CSV file, a JSON file or a dump."),
+        "load": Command("cli.load", "Load a CSV file, a JSON file or a dump."),
         "dump": Command("cli.transfer", "Write a store as JSON Lines."),
         "import": Command("cli.imports.redis", "Copy from a running Redis or an RDB file."),
         "migrate": Command(

@@ -2,7 +2,7 @@
 
 PostgreSQL has one keyspace, and only strings. Any other row is refused before its batch is written.
 
-Not here: the commands (transfer.py, imports/), and the engine (foreign/postgres.py).
+Not here: the commands (transfer.py, load.py, imports/), and the engine (foreign/postgres.py).
 Threading: one thread.
 """
 

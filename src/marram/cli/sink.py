@@ -7,7 +7,7 @@ apply_new() skips keys that exist. On a server it writes strings with SET NX, so
 overwrite what other clients write meanwhile. A batch with a collection in it is checked first and
 written afterwards.
 
-Not here: where the rows come from (transfer.py, imports/).
+Not here: where the rows come from (load.py, imports/).
 
 Threading: one thread.
 """

@@ -1,19 +1,15 @@
-"""The commands dump and load: a store as JSON Lines, and back.
+"""The command dump: a store as JSON Lines.
 
 A dump of a directory is a consistent snapshot. A dump of a server or of a shared directory is
 consistent per keyspace, and in a cluster per shard. The output is named FILE.part until it is
 complete, so a partial dump can't be mistaken for a whole one.
 
-load writes in batches. A bad line stops it before any row of that line's batch is written. The
-error names the line, and says which lines were loaded.
-
-Not here: the line format (storage/interchange/dump.py), and writing the batches (sink.py).
+Not here: the line format (storage/interchange/dump.py), and the way back (load.py).
 Threading: the main thread, which also reports the progress.
 """
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
 from collections.abc import Generator, Iterable, Iterator
@@ -25,23 +21,18 @@ import click
 from marram.api.handles.loading import survey
 from marram.cli import progress
 from marram.cli.options import (
-    ENGINE_IS_THE_SERVERS,
     KEYSPACES,
     Location,
     UserPath,
-    engine_option,
-    json_option,
-    print_json,
     store_options,
 )
 from marram.cli.progress import Callback
-from marram.cli.sink import Batches, Sink, longest, sink_for
-from marram.errors import ConnectionLost, InvalidArgument
+from marram.errors import ConnectionLost
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.live import TYPE_NUMBERS
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob
-from marram.storage.interchange.dump import Row, dump_lines, read_rows
+from marram.storage.interchange.dump import Row, dump_lines
 from marram.storage.store.clock import wall_time
 
 if TYPE_CHECKING:
@@ -51,7 +42,6 @@ if TYPE_CHECKING:
 Rows = Generator[list[Row], None, None]
 
 _PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
-_GC_THRESHOLD = 50_000
 # Rows that are larger in all are converted to lines one by one.
 _JOINED_BYTES = knob("cli.transfer.joined_bytes", 4 << 20)
 
@@ -83,45 +73,6 @@ def dump(location: Location, only: int | None, file: str) -> None:
             return
         with _new_file(file) as target:
             _write(target, rows)
-
-
-@click.command()
-@store_options
-@click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
-@engine_option
-@json_option
-@click.argument("file", default="-", type=UserPath(dir_okay=False, allow_dash=True))
-def load(location: Location, no_create: bool, engine: str | None, as_json: bool, file: str) -> None:
-    """Load a dump from FILE [stdin] into a store.
-
-    Existing keys with the same name are overwritten; other keys are kept. Expired records are
-    skipped.
-    """
-    if location.directory is None and engine is not None:
-        raise click.UsageError(ENGINE_IS_THE_SERVERS)
-    with ExitStack() as stack:
-        if file == "-":
-            source: BinaryIO = sys.stdin.buffer
-            size = 0
-        else:
-            source = stack.enter_context(open(file, "rb"))
-            size = source.seek(0, 2)
-            source.seek(0)
-        db = location.open(create=not no_create, engine=engine)
-        stack.callback(db.close)
-        sink = sink_for(db)
-        on_progress = stack.enter_context(progress.show("load", size=True))
-        # Rows have no cycles, and with the usual threshold the collector takes a fifth of the time.
-        stack.callback(gc.set_threshold, *gc.get_threshold())
-        gc.set_threshold(_GC_THRESHOLD)
-        loaded, expired = _load(source, sink, size, on_progress)
-    if as_json:
-        print_json({"ok": True, "records": loaded, "expired": expired})
-    else:
-        click.echo(f"OK ({loaded} records{f', {expired} expired' if expired else ''})")
-
-
-# -- dump ------------------------------------------------------------------------------------------
 
 
 def all_rows(db: DB | RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
@@ -223,46 +174,3 @@ def _new_file(path: str) -> Iterator[BinaryIO]:
             env.remove(part)
             raise
     env.sync_dir(os.path.dirname(path) or ".")
-
-
-# -- load ------------------------------------------------------------------------------------------
-
-
-def _load(source: BinaryIO, sink: Sink, size: int, on_progress: Callback | None) -> tuple[int, int]:
-    """Load the records; return how many were written and how many had expired.
-
-    Raises InvalidArgument for a bad line.
-    """
-    now_ms = sink.now_ms()
-    batches = Batches(sink)
-    expired = last_line = 0
-    try:
-        for first, rows, done in read_rows(source):
-            if _are_all_fine(rows, sink, now_ms):  # HOT: the usual case, without a call for each
-                if batches.extend(rows):
-                    last_line = first + len(rows) - 1 - batches.waiting
-            else:
-                for number, row in enumerate(rows, first):
-                    if len(row[1]) > sink.max_key_bytes or len(row[2]) > longest(sink, row[4]):
-                        raise InvalidArgument(f"line {number}: the key or the value is too long")
-                    if 0 < row[3] <= now_ms:
-                        expired += 1
-                    elif batches.add(row):
-                        last_line = number - 1
-            if on_progress is not None:
-                on_progress(done, size)
-    except InvalidArgument as error:
-        before = f"lines 1 to {last_line} were loaded" if last_line else "nothing was loaded"
-        raise InvalidArgument(f"{error}; {before}") from None
-    batches.write()
-    return batches.written, expired
-
-
-def _are_all_fine(rows: list[Row], sink: Sink, now_ms: int) -> bool:
-    """Whether the rows are of one keyspace, and none has expired or may be too long."""
-    are_plain, longest_key, size_bytes = survey(rows)
-    if longest_key > sink.max_key_bytes:
-        return False
-    if size_bytes > min(sink.max_value_bytes, sink.max_collection_bytes):
-        return False
-    return are_plain or all(row[0] == rows[0][0] and not 0 < row[3] <= now_ms for row in rows)

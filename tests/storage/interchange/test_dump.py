@@ -28,7 +28,7 @@ ROW = (0, b"a", b"b", 0, 0)
 
 def numbered(text: bytes, *limit: int) -> list[tuple[int, Row]]:
     slices = read_rows(io.BytesIO(text), *limit)
-    return [each for first, rows, _ in slices for each in enumerate(rows, first)]
+    return [each for first, rows in slices for each in enumerate(rows, first)]
 
 
 @settings(max_examples=deep(300))

@@ -16,7 +16,7 @@ Each record is one line of UTF-8 that ends with "\\n":
 * A dumped line contains no control characters, so it is safe to show on a terminal.
 
 Not here: choosing the rows to dump (the caller pins a snapshot), and writing them back in batches
-(cli/transfer.py).
+(cli/load.py).
 
 Threading: pure functions.
 """
@@ -45,7 +45,7 @@ Row = tuple[int, bytes, bytes, int, int]
 MAX_LINE_BYTES = 3 << 30
 """Longer lines are refused. It is four times the largest value, because escapes make text grow."""
 
-_FIELDS = frozenset(
+FIELDS = frozenset(
     ("key", "key_base64", "value", "value_base64", "deadline_ms", "keyspace", "type")
 )
 # json escapes only the controls below 0x20; 0x7f to 0x9f would reach a terminal unescaped.
@@ -88,7 +88,7 @@ def parse_line(line: bytes, number: int) -> Row:
     """
     try:
         if line.startswith(BOM_UTF8):
-            raise ValueError("it begins with a byte order mark; save the file as UTF-8 without one")
+            raise ValueError("it begins with a byte order mark, which only the file may have")
         return _row(_DECODER.decode(line.decode()))
     except RecursionError as error:
         raise InvalidArgument(f"line {number}: the JSON nests too deeply") from error
@@ -106,33 +106,31 @@ def parse_line(line: bytes, number: int) -> Row:
 
 def read_rows(
     stream: BinaryIO, max_line_bytes: int = MAX_LINE_BYTES
-) -> Iterator[tuple[int, list[Row], int]]:
-    """Yield the rows of consecutive lines, as (first line's number, rows, bytes read so far).
+) -> Iterator[tuple[int, list[Row]]]:
+    """Yield the rows of consecutive lines, as (first line's number, rows).
 
     Blank lines are skipped. Raises InvalidArgument as parse_line() does, after the rows before the
     bad line. A line is not read to its end if it exceeds `max_line_bytes` or the available memory,
     or if it does not begin like a record.
     """
-    number, done, size, is_over = 1, 0, min(_PIECE_BYTES, max_line_bytes), False
+    number, size, is_over = 1, min(_PIECE_BYTES, max_line_bytes), False
     while not is_over:
         block = stream.read(size)
         is_over = len(block) < size  # on a terminal, another read would wait for another Ctrl-D
         whole, newline, begun = block.rpartition(b"\n")
         if newline:
-            done += len(whole) + 1
             rows = dumped_strings(whole, DATABASES) or _rows_at_once(whole)
             if rows is not None:
-                yield number, rows, done
+                yield number, rows
             else:
                 for at, line in enumerate(whole.split(b"\n"), number):
                     if line.strip():
-                        yield at, [parse_line(line, at)], done
+                        yield at, [parse_line(line, at)]
             number += whole.count(b"\n") + 1 if rows is None else len(rows)
         if begun:
             line = _whole_line(stream, begun, number, max_line_bytes)
-            done += len(line)
             if not line.isspace():
-                yield number, [parse_line(line, number)], done
+                yield number, [parse_line(line, number)]
             number += 1
 
 
@@ -203,8 +201,8 @@ def _row(fields: Any) -> Row:
     if len(record) < len(fields):
         ((name, _),) = Counter(name for name, _ in fields).most_common(1)
         raise ValueError(f"the field {name!r} comes twice")
-    if not _FIELDS.issuperset(record):
-        raise ValueError(f"unknown field {min(record.keys() - _FIELDS)!r}")
+    if not FIELDS.issuperset(record):
+        raise ValueError(f"unknown field {min(record.keys() - FIELDS)!r}")
     key = _take_bytes(record, "key", "key_base64")
     if not key:
         raise ValueError("the key is empty")

@@ -1,0 +1,331 @@
+"""The command load: a dump, or the records of a CSV or JSON file, into a store.
+
+It streams, and writes in batches. A line that can't be read stops it before any row of that line's
+batch is written, and the error says what was loaded. A record without a usable key is skipped and
+reported. A new store is created only when its first batch is written.
+
+Not here: the formats (storage/interchange/), and writing the batches (sink.py).
+Threading: the main thread, which also reports the progress.
+"""
+
+from __future__ import annotations
+
+import gc
+import io
+import os
+import shlex
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from functools import cache
+from itertools import chain, islice
+from typing import BinaryIO
+
+import click
+
+from marram.api.handles.loading import survey
+from marram.cli import progress
+from marram.cli.imports.skipped import number_of
+from marram.cli.options import (
+    ENGINE_IS_THE_SERVERS,
+    KEYSPACES,
+    Location,
+    UserPath,
+    engine_option,
+    json_option,
+    print_json,
+    store_options,
+)
+from marram.cli.progress import Callback
+from marram.cli.sink import Batches, Sink, longest, sink_for
+from marram.errors import InvalidArgument
+from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.env import layout, posix_env
+from marram.foundation.options import Options
+from marram.storage.interchange.csv_records import csv_options, csv_records
+from marram.storage.interchange.dump import FIELDS, Row, read_rows
+from marram.storage.interchange.json_records import (
+    first_fields,
+    is_json,
+    json_options,
+    json_records,
+)
+from marram.storage.interchange.records import NeedsOptions, listed, unique_slices
+from marram.storage.interchange.text_stream import PIECE_BYTES, open_text
+from marram.storage.store.group import BATCH_BYTES_MAX
+
+_GC_THRESHOLD = 50_000
+_SHOWN_SKIPS = 20
+_DUMP = 'Without --key, load reads a dump: JSON Lines such as {"key": "a", "value": "text"}'
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """How records become rows. key: None for the names of an object's members."""
+
+    key: str | None
+    within: str | None
+    prefix: bytes
+    keyspace: int
+
+
+class _Report:
+    """The counts of a load. It prints notes, and the first skipped records, on stderr."""
+
+    def __init__(self) -> None:
+        self.loaded = self.expired = self.skipped = 0
+        self.skips: list[tuple[int, str]] = []
+
+    def note(self, message: str) -> None:
+        print(f"Note: {message}", file=sys.stderr)
+
+    def skip(self, line: int, reason: str) -> None:
+        self.skipped += 1
+        if self.skipped <= _SHOWN_SKIPS:
+            self.skips.append((line, reason))
+
+    def end(self, *, as_json: bool) -> None:
+        """Print the outcome. Raises click.ClickException if records were skipped."""
+        skips = sorted(self.skips)
+        if as_json:
+            figures = {"ok": not skips, "records": self.loaded, "expired": self.expired}
+            examples = [{"line": line, "reason": reason} for line, reason in skips]
+            print_json(figures | ({"skipped": self.skipped, "examples": examples} if skips else {}))
+        elif not skips:
+            expired = f", {self.expired} expired" if self.expired else ""
+            click.echo(f"OK ({self.loaded} records{expired})")
+        for line, reason in skips:
+            click.echo(f"line {line}: {reason}", err=True)
+        if skips:
+            skipped = number_of(self.skipped, "record")
+            raise click.ClickException(f"{skipped} skipped, and {self.loaded} loaded")
+
+
+def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | None:
+    try:
+        "a".encode(name or "utf-8")
+    except (LookupError, ValueError):
+        raise click.BadParameter(f"{name!r} is unknown; write a name such as cp1250") from None
+    return name
+
+
+@click.command()
+@store_options
+@click.option("--key", metavar="FIELD", help="The column or field that is each record's key.")
+@click.option("--by-name", is_flag=True, help="Store each member of a JSON object under its name.")
+@click.option("--prefix", default="", help="A prefix to add to each record's key, such as 'user:'.")
+@click.option("--in", "within", metavar="PATH",
+              help="Where in a JSON object the records are, such as data.users.")  # fmt: skip
+@click.option("--encoding", metavar="NAME", callback=_encoding,
+              help="The file's encoding [UTF-8, UTF-16, or for records Windows-1252].")  # fmt: skip
+@click.option("-n", "--keyspace", "into", type=click.IntRange(0, KEYSPACES - 1),
+              help="The keyspace for records [0].")  # fmt: skip
+@click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
+@engine_option
+@json_option
+@click.argument("file", default="-", type=UserPath(dir_okay=False, allow_dash=True))
+def load(
+    location: Location, key: str | None, by_name: bool, prefix: str, within: str | None,
+    encoding: str | None, into: int | None, no_create: bool, engine: str | None, as_json: bool,
+    file: str,
+) -> None:  # fmt: skip
+    """Load a CSV file, a JSON file or a dump from FILE [stdin], which may be gzipped.
+
+    With --key, each row of a table (CSV, TSV) or each object of JSON (an array, JSON Lines) is
+    stored as JSON. Records with a missing or duplicate key are skipped and reported, and the
+    command then fails.
+
+    \b
+    marram load users.csv --key id --prefix user:
+    marram load settings.json --by-name
+
+    Without --key or --by-name, FILE is JSON Lines as `marram dump` writes them; expired keys are
+    left out. Existing keys with the same name are overwritten, and other keys are kept.
+    """
+    if location.directory is None and engine is not None:
+        raise click.UsageError(ENGINE_IS_THE_SERVERS)
+    if key is not None and (by_name or not key):
+        raise click.UsageError("give --key with the name of a field, or --by-name")
+    plan = _Plan(key, within, os.fsencode(prefix), into or 0) if key or by_name else None
+    if plan is None and (prefix or within is not None or into is not None):
+        raise click.UsageError("--prefix, --in and --keyspace need --key or --by-name")
+    report = _Report()
+    with ExitStack() as stack:
+
+        @cache
+        def opened() -> Sink:
+            db = location.open(create=not no_create, engine=engine)
+            return sink_for(stack.enter_context(closing(db)))
+
+        def sink() -> Sink:
+            return opened() if no_create or not _is_new(location) else _NewStore(opened)
+
+        source = sys.stdin.buffer if file == "-" else stack.enter_context(open(file, "rb"))
+        pieces = _pieces(source, stack.enter_context(progress.show("load", size=True)))
+        # Rows have no cycles, and with the usual threshold the collector takes a fifth of the time.
+        stack.callback(gc.set_threshold, *gc.get_threshold())
+        gc.set_threshold(_GC_THRESHOLD)
+        try:
+            head, stream = open_text(pieces, encoding, None if plan is None else report.note)
+            beginning = head.decode(errors="surrogateescape")
+            if plan is None:
+                _load_dump(stream, beginning, sink, report)
+            else:
+                _load_records(stream, beginning, plan, sink, report)
+        except NeedsOptions as error:
+            raise InvalidArgument(f"{error}{_advice(error.options)}") from None
+        except MemoryError:
+            raise InvalidArgument("there is not enough memory for one of the records") from None
+        if not report.skipped:
+            opened()  # the dump of an empty store gives an empty store
+    report.end(as_json=as_json)
+
+
+def _pieces(source: BinaryIO, on_progress: Callback | None) -> Iterator[bytes]:
+    size = done = 0
+    if source.seekable():  # a pipe has no size
+        done, size = source.tell(), source.seek(0, os.SEEK_END)
+        source.seek(done)
+    while True:
+        piece = source.read(PIECE_BYTES)
+        done += len(piece)
+        if on_progress is not None:
+            on_progress(done, size)
+        yield piece
+        if len(piece) < PIECE_BYTES:  # on a terminal, another read would wait for another Ctrl-D
+            return
+
+
+def _advice(options: list[str]) -> str:
+    """Return a sentence with the running command, with `options` in place of its --key."""
+    if not options or not "".join(options).isprintable():
+        return ""
+    given = click.get_current_context().params
+    words = ["marram", "load", *([] if given["file"] == "-" else [given["file"]]), *options]
+    if "@" in (given["address"] or ""):  # it may have a password
+        given = given | {"address": "URL"}
+    kept = {"prefix": "--prefix", "encoding": "--encoding", "into": "--keyspace"}
+    kept |= {"directory": "--dir", "address": "--connect", "engine": "--engine"}
+    for name, flag in kept.items():
+        words += [flag, str(given[name])] if given[name] else []
+    return f". Try: {shlex.join(words + ['--ask-password'] * given['ask_password'])}"
+
+
+# -- a store that does not exist yet ---------------------------------------------------------------
+
+
+def _is_new(location: Location) -> bool:
+    directory = location.directory
+    return directory is not None and not os.path.exists(os.path.join(directory, layout.VERSION))
+
+
+class _NewStore:
+    """A Sink with the limits of a new store. It calls opened() only when it needs the store."""
+
+    def __init__(self, opened: Callable[[], Sink]) -> None:
+        self._opened = opened
+        self.max_key_bytes: int = Options().max_key_bytes
+        self.max_value_bytes: int = Options().max_value_bytes
+        self.max_collection_bytes: int = BATCH_BYTES_MAX
+
+    def now_ms(self) -> int:
+        return posix_env().wall_ms()
+
+    def apply(self, rows: list[Row]) -> None:
+        self._opened().apply(rows)
+
+    def missing(self, keyspace: int, keys: Sequence[bytes]) -> list[bytes]:
+        return self._opened().missing(keyspace, keys)
+
+    def apply_new(self, rows: list[Row]) -> list[Row]:
+        return self._opened().apply_new(rows)
+
+
+# -- records ---------------------------------------------------------------------------------------
+
+
+def _load_records(
+    stream: BinaryIO, head: str, plan: _Plan, open_sink: Callable[[], Sink], report: _Report
+) -> None:
+    """Raises InvalidArgument."""
+    newline = None if is_json(head) else ""  # a line break within a cell stays as it is
+    text = io.TextIOWrapper(stream, "utf-8", "surrogateescape", newline)
+    if is_json(head):
+        records = json_records(text, head, plan.key, plan.within, report)
+    elif plan.key is None or plan.within is not None:
+        raise NeedsOptions("--by-name and --in are for a JSON object", csv_options(head))
+    else:
+        records = csv_records(text, head, plan.key, report)
+    slices = unique_slices(records, report)
+    try:
+        first = list(islice(slices, 1))  # a refusal does not wait for a large store to open
+        sink = open_sink()
+        batches = Batches(sink)
+        for found in chain(first, slices):
+            rows = []
+            for line, key, value in found:
+                if len(plan.prefix + key) > sink.max_key_bytes or len(value) > sink.max_value_bytes:
+                    report.skip(line, "the key or the value is too long")
+                else:
+                    rows.append((plan.keyspace, plan.prefix + key, value, 0, TYPE_STRING))
+            batches.extend(rows)
+            report.loaded = batches.written
+    except InvalidArgument as error:
+        before = f"{report.loaded} records were" if report.loaded else "nothing was"
+        error.args = (f"{error}; {before} loaded",)
+        raise
+    batches.write()
+    report.loaded = batches.written
+
+
+# -- dumps -----------------------------------------------------------------------------------------
+
+
+def _load_dump(stream: BinaryIO, head: str, open_sink: Callable[[], Sink], report: _Report) -> None:
+    """Raises InvalidArgument for a bad line, and NeedsOptions if that is the first one."""
+    slices = read_rows(stream)
+    try:
+        # A whole JSON file may be on one line, which read_rows() would read to its end.
+        if "\n" not in head.strip() and (names := first_fields(head)) and names[0] not in FIELDS:
+            raise InvalidArgument(f"line 1: unknown field {listed(names[:1])}")
+        first = list(islice(slices, 1))
+    except InvalidArgument as error:
+        options = json_options(head) if is_json(head) else csv_options(head)
+        raise NeedsOptions(f"{error}; nothing was loaded. {_DUMP}", options) from None
+    report.loaded, report.expired = _write_dump(chain(first, slices), open_sink())
+
+
+def _write_dump(slices: Iterable[tuple[int, list[Row]]], sink: Sink) -> tuple[int, int]:
+    """Write the rows; return how many were written and how many had expired."""
+    now_ms = sink.now_ms()
+    batches = Batches(sink)
+    expired = last_line = 0
+    try:
+        for first, rows in slices:
+            if _are_all_fine(rows, sink, now_ms):  # HOT: the usual case, without a call for each
+                if batches.extend(rows):
+                    last_line = first + len(rows) - 1 - batches.waiting
+            else:
+                for number, row in enumerate(rows, first):
+                    if len(row[1]) > sink.max_key_bytes or len(row[2]) > longest(sink, row[4]):
+                        raise InvalidArgument(f"line {number}: the key or the value is too long")
+                    if 0 < row[3] <= now_ms:
+                        expired += 1
+                    elif batches.add(row):
+                        last_line = number - 1
+    except InvalidArgument as error:
+        before = f"lines 1 to {last_line} were loaded" if last_line else "nothing was loaded"
+        raise InvalidArgument(f"{error}; {before}") from None
+    batches.write()
+    return batches.written, expired
+
+
+def _are_all_fine(rows: list[Row], sink: Sink, now_ms: int) -> bool:
+    """Whether the rows are of one keyspace, and none has expired or may be too long."""
+    are_plain, longest_key, size_bytes = survey(rows)
+    if longest_key > sink.max_key_bytes:
+        return False
+    if size_bytes > min(sink.max_value_bytes, sink.max_collection_bytes):
+        return False
+    return are_plain or all(row[0] == rows[0][0] and not 0 < row[3] <= now_ms for row in rows)

@@ -1,0 +1,169 @@
+"""CSV and TSV, as spreadsheets save them: each row becomes a JSON object whose values are text.
+
+The name of the key's column finds both the header and the delimiter. The header is the widest of
+the first rows that has this name in a cell, with any of the usual delimiters. So a title above it,
+or Excel's line "sep=;", needs no rule of its own.
+
+Not here: encodings (text_stream.py), and duplicates (records.py).
+Threading: one thread.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Final, NamedTuple, TextIO
+
+from marram.errors import InvalidArgument
+from marram.storage.interchange.records import (
+    NeedsOptions,
+    Record,
+    Report,
+    likely_key,
+    listed,
+    not_utf8,
+)
+
+MAX_CHARACTERS: Final = 16 << 20
+"""The longest cell, and the longest line. It bounds what a quote that is never closed can cost."""
+
+_DELIMITERS: Final = ",;\t|"
+_TOTALS: Final = frozenset(("total", "totals", "total:", "grand total", "summe", "gesamt"))
+_SEARCHED_ROWS: Final = 50
+_to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+
+
+class _Row(NamedTuple):
+    """One of the first rows, as it reads with a delimiter. line: where it ends."""
+
+    names: list[str]
+    delimiter: str
+    is_spaced: bool  # a blank follows each delimiter
+    line: int
+    has_title: bool  # there is text above it
+
+    @property
+    def width(self) -> int:
+        return sum(map(bool, self.names))
+
+
+def csv_options(head: str) -> list[str]:
+    """Return the options of `marram load` for a table that begins so; [] if it is none."""
+    rows = _first_rows(head)
+    if not rows:
+        return []
+    names = [name for name in _likely_header(rows).names if name]
+    return ["--key", likely_key(names) or names[0]]
+
+
+def csv_records(text: TextIO, head: str, key: str, report: Report) -> Iterator[Record]:
+    """Yield the rows below the header. head: the beginning of `text`. Raises InvalidArgument."""
+    header, key = _header(head, key)
+    if header.has_title:
+        report.note(f"the header is on line {header.line}; the text above it is not loaded")
+    names = [name or f"column {at}" for at, name in enumerate(header.names, 1)]
+    unnamed = [name for name, given in zip(names, header.names, strict=True) if not given]
+    width, key_at = len(names), header.names.index(key)
+    for line, cells in _rows(text, header):
+        if len(cells) != width:
+            if any(map(str.strip, cells[width:])) or (len(cells) == 1 and cells[0].strip()):
+                report.skip(line, f"the header has {width} cells, and this row {len(cells)}")
+                continue
+            cells += [""] * (width - len(cells))  # noqa: PLW2901 - empty cells at the end
+        found = cells[key_at].strip()
+        if not found:
+            if any(map(str.strip, cells)):
+                report.skip(line, f"the column {key!r} is empty")
+        elif found != key or list(map(str.strip, cells[:width])) != header.names:
+            if found.lower() in _TOTALS:
+                report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
+            record = dict(zip(names, cells, strict=False))
+            for name in unnamed:
+                if not record[name]:
+                    del record[name]
+            yield line, found, _to_json(record)
+
+
+def _header(head: str, key: str) -> tuple[_Row, str]:
+    """Return the header, and its spelling of `key`, which may differ in case."""
+    rows = _first_rows(head)
+    spellings = [name for row in rows for name in row.names if name.lower() == key.lower()]
+    key = spellings[0] if spellings and key not in spellings else key
+    found = [row for row in rows if key in row.names]
+    if not rows:
+        raise InvalidArgument("the file has no header, a row with the names of the columns")
+    header = max(found, key=lambda row: row.width) if found else _likely_header(rows)
+    try:
+        "".join(header.names).encode()
+    except UnicodeEncodeError:
+        raise not_utf8(header.line) from None
+    if not found:
+        raise NeedsOptions(
+            f"there is no column {key!r}; line {header.line} has {listed(header.names)}",
+            csv_options(head),
+        )
+    ((name, count),) = Counter(filter(None, header.names)).most_common(1)
+    if count > 1:
+        raise InvalidArgument(
+            f"line {header.line}: {count} columns are named {listed([name])}; rename all but one"
+        )
+    return header, key
+
+
+def _likely_header(rows: list[_Row]) -> _Row:
+    """Return the first row that is as wide as most, with the delimiter that most rows agree on."""
+    shapes = Counter((len(row.names), row.delimiter) for row in rows if row.width > 1)
+    width, delimiter = max(shapes, key=lambda each: (shapes[each], each[0]), default=(0, ""))
+    fitting = (row for row in rows if row.delimiter == delimiter and len(row.names) >= width)
+    return next(fitting, rows[0])
+
+
+def _first_rows(head: str) -> list[_Row]:
+    """Return the first rows that are not empty, as they read with each delimiter."""
+    rows: list[_Row] = []
+    for delimiter in _DELIMITERS:
+        lines = io.StringIO(head, newline="")
+        reader, has_title = csv.reader(lines, delimiter=delimiter, skipinitialspace=True), False
+        with suppress(csv.Error):  # it may be the wrong delimiter
+            for cells in islice(reader, _SEARCHED_ROWS):
+                names = [cell.strip() for cell in cells]
+                while names and not names[-1]:
+                    names.pop()
+                if names and not names[0].startswith("sep="):
+                    last = head[: lines.tell()].splitlines()[-1]
+                    is_spaced = last.count(f"{delimiter} ") >= len(names) - 1 > 0
+                    rows.append(_Row(names, delimiter, is_spaced, reader.line_num, has_title))
+                    has_title = True
+    return rows
+
+
+def _rows(text: TextIO, header: _Row) -> Iterator[tuple[int, list[str]]]:
+    """Yield the rows below the header, each with the line on which it begins."""
+    lines = islice(_lines(text), header.line, None)
+    reader = csv.reader(
+        lines, delimiter=header.delimiter, skipinitialspace=header.is_spaced, strict=True
+    )
+    line, usual_limit = header.line + 1, csv.field_size_limit(MAX_CHARACTERS)
+    try:
+        for cells in reader:
+            yield line, cells
+            line = header.line + reader.line_num + 1
+    except csv.Error as error:
+        raise InvalidArgument(
+            f"line {line}: not CSV ({error}). A cell that begins with a quote must end with one, "
+            'and a quote within it is doubled, as in "a ""b"" c"'
+        ) from None
+    finally:
+        csv.field_size_limit(usual_limit)
+
+
+def _lines(text: TextIO) -> Iterator[str]:
+    for number, line in enumerate(iter(lambda: text.readline(MAX_CHARACTERS + 1), ""), 1):
+        if len(line) > MAX_CHARACTERS:
+            raise InvalidArgument(f"line {number}: longer than {MAX_CHARACTERS} characters")
+        yield line

@@ -1,0 +1,304 @@
+"""Records in JSON, read one at a time: from an array, from JSON Lines, or from within one object.
+
+Python's json module parses each record; _Scanner only steps through the array or the object around
+them. So memory depends on the largest record, and not on the file. A record is stored as it was
+written, without line breaks and indentation, so that its numbers keep their digits.
+
+Where the records are is decided from a sample, the first value of the file's beginning.
+
+Not here: dumps (dump.py), encodings (text_stream.py), and duplicates (records.py).
+Threading: one thread.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, NoReturn, TextIO
+
+from marram.errors import InvalidArgument
+from marram.storage.interchange.records import NeedsOptions, Record, Report, likely_key, listed
+
+MAX_CHARACTERS: Final = 512 << 20
+"""The longest record."""
+
+_PIECE: Final = 64 << 10
+_TOKEN: Final = 16  # characters; a number, a word or an escape that is cut off is no longer
+_SAMPLE_DEPTH: Final = 5
+_MANY: Final = 100  # so many records without the key show a wrong name; so many members, a table
+# With a comment or a fence before it, it is still meant as JSON, and is refused as that.
+_BEGINNING: Final = re.compile(r'\s*((//.*|/\*.*|```.*)\n\s*)?(\{|\[\s*([\[\]{"]|-?\d+\s*,))')
+_SPACE: Final = re.compile(r"[ \t\n]*")
+_INDENTATION: Final = re.compile(r"\n[ \t\n]*")  # no string has a line break that is not escaped
+
+
+def is_json(head: str) -> bool:
+    """Whether a text that begins so is JSON, and not a table."""
+    return _BEGINNING.match(head) is not None
+
+
+def first_fields(head: str) -> list[str]:
+    """Return the names in the first object, as far as `head` has them."""
+    first, _ = _sample(head)
+    return list(first) if isinstance(first, dict) else []
+
+
+def json_options(head: str) -> list[str]:
+    """Return the options of `marram load` for JSON that begins so; [] if it has no records."""
+    first, is_alone = _sample(head)
+    if isinstance(first, list):
+        return _key_option(first[0]) if first else []
+    if not isinstance(first, dict) or not first:
+        return []
+    if not is_alone or likely_key(_texts(first)):
+        return _key_option(first)
+    lists = _lists(first)
+    if lists and not (len(first) > 1 and _is_of_objects(first)):
+        path, record = next(iter(lists.items()))
+        return [*_key_option(record), "--in", path] if _key_option(record) else []
+    return ["--by-name"]
+
+
+def json_records(
+    text: TextIO, head: str, key: str | None, within: str | None, report: Report
+) -> Iterator[Record]:
+    """Yield the records. Raises InvalidArgument.
+
+    head: the beginning of `text`. key: the field that is the key; None for the members' names.
+    within: the path of the array or object that has the records, such as "data.users"; None to
+    find them.
+    """
+    scanner = _Scanner(text)
+    if within is None:
+        within = "" if key is None else _place_of_records(head, key, report)
+    count, is_found = 0, False
+    for name in _steps(scanner, within, report):
+        line = scanner.line()
+        record, written = scanner.value()
+        count += 1
+        if key is None and name is None:
+            raise NeedsOptions(f"line {line}: an array's items have no names", json_options(head))
+        found = name if key is None else record.get(key) if isinstance(record, dict) else None
+        if found and isinstance(found, str):
+            is_found = True
+            yield line, found, _INDENTATION.sub("", written)
+        else:
+            problem = "the name is empty" if key is None else f"no text or number in {key!r}"
+            report.skip(line, problem)
+            if count == _MANY and not is_found:
+                break
+    if count and not is_found and key is not None:
+        fields = f"; line {line} has {listed(record)}" if isinstance(record, dict) else ""
+        options = _key_option(record)
+        raise NeedsOptions(
+            f"the records have no field {key!r} with text or a number{fields}",
+            [*options, "--in", within] if options and within else json_options(head),
+        )
+    if within and not count:
+        raise NeedsOptions(f"there are no records in {within!r}", json_options(head))
+
+
+def _steps(scanner: _Scanner, within: str | None, report: Report) -> Iterator[str | None]:
+    """Stop before each record, and yield its name, if it has one."""
+    while first := scanner.peek():
+        if within is not None:
+            yield from _steps_within(scanner, "", within, report)
+        elif first == "[":
+            yield from scanner.items()
+        else:
+            yield None
+
+
+def _steps_within(scanner: _Scanner, at: str, path: str, report: Report) -> Iterator[str | None]:
+    first = scanner.peek()
+    if first not in ("[", "{"):
+        scanner.value()
+    elif at == path:
+        yield from scanner.items()
+    elif first == "{" and (not at or path.startswith(f"{at}.")):
+        for name in scanner.items():
+            yield from _steps_within(scanner, f"{at}.{name}" if at else f"{name}", path, report)
+    elif sum(isinstance(scanner.value()[0], dict) for _ in scanner.items()) and at:
+        report.note(f"the objects in {listed([at])} are not loaded; --in chooses them")
+
+
+# -- finding the records ---------------------------------------------------------------------------
+
+
+def _place_of_records(head: str, key: str, report: Report) -> str | None:
+    """Return the path of the records in the file's one object; None if they are not in one."""
+    first, is_alone = _sample(head)
+    if not isinstance(first, dict) or not is_alone or key in _texts(first):
+        return None
+    if _is_of_objects(first) and any(key in _texts(each) for each in first.values()):
+        return ""
+    lists = _lists(first)
+    paths = [path for path, record in lists.items() if key in record]
+    if len(paths) > 1:
+        raise NeedsOptions(
+            f"there are records in {listed(paths)}: choose one", ["--key", key, "--in", paths[0]]
+        )
+    if paths:
+        report.note(f"the records are taken from {listed(paths)}")
+        return paths[0]
+    return "" if len(first) >= _MANY else next(iter(lists), None)
+
+
+def _sample(head: str) -> tuple[object, bool]:
+    """Return the first value, as far as `head` has it, and whether it seems to be the only one."""
+    scanner = _Scanner(io.StringIO(head, newline=None))
+    with suppress(InvalidArgument):
+        return scanner.value()[0], not scanner.peek()
+    return _begun(scanner, _SAMPLE_DEPTH), True
+
+
+def _begun(scanner: _Scanner, depth: int) -> object:
+    """Return the beginning of a value that is cut off or broken."""
+    first, found = scanner.peek(), {}
+    if not depth or first not in ("[", "{"):
+        return None
+    with suppress(InvalidArgument):
+        for at, name in enumerate(scanner.items()):
+            try:
+                found[name or str(at)] = scanner.value()[0]
+            except InvalidArgument:
+                found[name or str(at)] = _begun(scanner, depth - 1)
+                break
+    return found if first == "{" else list(found.values())
+
+
+def _lists(value: dict[str, object], depth: int = _SAMPLE_DEPTH) -> dict[str, dict[str, object]]:
+    """Return the paths of the arrays of objects within an object, each with its first object."""
+    found = {}
+    for name, member in value.items():
+        if isinstance(member, list) and member and isinstance(member[0], dict):
+            found[name] = member[0]
+        elif isinstance(member, dict) and depth:
+            found |= {f"{name}.{path}": each for path, each in _lists(member, depth - 1).items()}
+    return found
+
+
+def _is_of_objects(value: dict[str, object]) -> bool:
+    return all(each is None or isinstance(each, dict) for each in value.values())
+
+
+def _texts(record: object) -> list[str]:
+    """Return the fields that could be a key."""
+    fields = record.items() if isinstance(record, dict) else ()
+    return [name for name, value in fields if isinstance(value, str)]
+
+
+def _key_option(record: object) -> list[str]:
+    names = _texts(record)
+    return ["--key", likely_key(names) or names[0]] if names else []
+
+
+# -- stepping through the text ---------------------------------------------------------------------
+
+
+def _refuse_constant(word: str) -> NoReturn:
+    raise ValueError(f"{word} is not JSON; write null")
+
+
+# Numbers stay text: as a key, 1.10 is not 1.1.
+_DECODER: Final = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=_refuse_constant)
+
+
+class _Scanner:
+    """A position in a JSON text whose lines end with "\\n". Methods raise InvalidArgument."""
+
+    def __init__(self, source: TextIO) -> None:
+        self._source = source
+        self._text = ""
+        self._at = 0
+        self._line = 1
+        self._counted = 0  # the index in _text that _line belongs to
+
+    def line(self) -> int:
+        """Return the line of the next token."""
+        self.peek()
+        return self._count_lines()
+
+    def peek(self) -> str:
+        """Skip white space, and return the next character; "" at the end."""
+        while (first := self._text[self._at : self._at + 1]) in " \t\n":
+            if first:
+                self._at = next(_SPACE.finditer(self._text, self._at)).end()
+            elif not self._read_more():
+                break
+        return first
+
+    def items(self) -> Iterator[str | None]:
+        """Enter an array or object. Before each value, which the caller reads, yield its name."""
+        is_object = self._take("[{") == "{"
+        end = "}" if is_object else "]"
+        if self.peek() == end:
+            self._take(end)
+            return
+        while True:
+            name = None
+            if is_object:
+                if self.peek() != '"':
+                    self.fail("expected a name in double quotes")
+                name = str(self.value()[0])
+                self._take(":")
+            yield name
+            if self._take("," + end) == end:
+                return
+
+    def value(self) -> tuple[object, str]:
+        """Read the next value; return it, and its text."""
+        self.peek()
+        while True:
+            try:
+                value, end = _DECODER.raw_decode(self._text, self._at)
+                if len(self._text) - end > _TOKEN or not self._read_more():
+                    start, self._at = self._at, end
+                    return value, self._text[start:end]
+            except json.JSONDecodeError as error:
+                is_cut = len(self._text) - error.pos <= _TOKEN or "Unterminated" in error.msg
+                if not (is_cut and self._read_more()):
+                    self.fail(error.msg.removesuffix(" at").lower(), error.pos)
+            except ValueError as error:
+                raise InvalidArgument(f"line {self.line()}: {error}") from None
+            except RecursionError:
+                raise InvalidArgument(
+                    f"line {self.line()}: the JSON is nested too deeply for Python's recursion "
+                    f"limit, {sys.getrecursionlimit()}"
+                ) from None
+
+    def fail(self, problem: str, at: int | None = None) -> NoReturn:
+        """Raise the error for the text at an index of the buffer; by default for the next token."""
+        at = self._at if at is None else at
+        line = self._count_lines() + self._text.count("\n", self._at, at)
+        found = self._text[at : at + 20].partition("\n")[0]
+        where = repr(found) if self._text[at:].strip() else "the end of the file"
+        raise InvalidArgument(f"line {line}: not JSON: {problem} at {where}")
+
+    def _take(self, allowed: str) -> str:
+        found = self.peek()
+        if not found or found not in allowed:
+            self.fail(f"expected {' or '.join(map(repr, allowed))}")
+        self._at += 1
+        return found
+
+    def _count_lines(self) -> int:
+        self._line += self._text.count("\n", self._counted, self._at)
+        self._counted = self._at
+        return self._line
+
+    def _read_more(self) -> bool:
+        """Double what is left of the buffer, so that parsing a long value again stays linear."""
+        left = len(self._text) - self._at
+        if left > MAX_CHARACTERS:
+            line = self._count_lines()
+            raise InvalidArgument(f"line {line}: a record has over {MAX_CHARACTERS} characters")
+        more = self._source.read(max(_PIECE, left))
+        if more:
+            self._count_lines()
+            self._text, self._at, self._counted = self._text[self._at :] + more, 0, 0
+        return bool(more)

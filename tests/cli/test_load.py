@@ -1,0 +1,216 @@
+"""load: the records of CSV and JSON files, in the forms in which people have them."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import os
+import shlex
+import sys
+import tracemalloc
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import marram
+from marram.cli.load import _Report
+from marram.errors import InvalidArgument
+from marram.storage.interchange import json_records as json_reader
+from marram.storage.interchange.csv_records import csv_records
+from marram.storage.interchange.json_records import json_records
+from marram.storage.interchange.records import unique_slices
+from marram.storage.interchange.text_stream import HEAD_BYTES, PIECE_BYTES
+from tests.cli.running import Cli
+from tests.server.serving import serving
+
+ADA, BOB = {"id": "007", "name": "Müller, A."}, {"id": "8", "name": 'B "b"\r\nb'}
+USERS = {"007": ADA, "8": BOB}
+TABLE = 'id,name\n007,"Müller, A."\n8,"B ""b""\r\nb"\n'
+GERMAN = 'id;name\r\n007;Müller, A.\r\n8;"B ""b""\r\nb"'
+ARRAY = json.dumps([ADA, BOB], indent=2, ensure_ascii=False)
+
+
+@pytest.fixture
+def cli(monkeypatch: Any, capfdbinary: Any, tmp_path: Path) -> Cli:
+    monkeypatch.chdir(tmp_path)
+    return Cli(monkeypatch, capfdbinary)
+
+
+def stored(directory: str = "data", prefix: str = "") -> dict[str, Any]:
+    with marram.open(directory, create=False) as db:
+        return dict(db.typed(str, "json", prefix).scan())
+
+
+@pytest.mark.slow
+def test_every_form_of_a_file_gives_the_same_records(cli):
+    texts = [
+        TABLE, GERMAN, GERMAN.replace(";", "\t"), GERMAN.replace(";", "|"), f"sep=;\n{GERMAN}",
+        f"Users, by id, 2026;\n;\n{GERMAN}\n;\n\n", TABLE.replace('"\n', '",,\n\n') + "id,name",
+        'id, name\n007, "Müller, A."\n8, "B ""b""\r\nb"',
+        ';id;name\r;007;Müller, A.\r;8;"B ""b""\r\nb"',
+        ARRAY, ARRAY.replace("\n", "\r\n"), f"{json.dumps(ADA)}\n\n{json.dumps(BOB)}",
+        json.dumps(ADA, indent=1) + json.dumps(BOB, indent=1), json.dumps({"a": ADA, "b": BOB}),
+        f'{{"meta": {{"id": 1}}, "data": {{"tags": [1], "users": {ARRAY}}}, "total": 2}}',
+    ]  # fmt: skip
+    files = [text.encode() for text in texts]
+    for encoding in ("utf-8-sig", "utf-16", "utf-16-be", "cp1252"):
+        files += [GERMAN.encode(encoding), gzip.compress(ARRAY.encode(encoding))]
+    for number, data in enumerate(files):
+        done = cli("load", "--key", "id", "--prefix", "u:", "--dir", number, stdin=data)
+        assert (done.text, stored(str(number), "u:")) == ("OK (2 records)\n", USERS), data
+
+
+def test_json_is_stored_with_its_digits(cli):
+    cli.ok("load", "--key", "id", stdin=b'[{"id": 1.10,\n  "n": [12345678901234567890, 1e400]}]')
+    assert cli.ok("get", "1.10") == '{"id": 1.10,"n": [12345678901234567890, 1e400]}'
+
+
+def test_what_was_assumed_about_a_file_is_said(cli):
+    notes = {
+        GERMAN.encode("cp1252"): "read as Windows-1252, as in 'Müller'",
+        b"ID,n\n1,2\nTotal,2": "line 3 looks like a row of totals",
+        f"Title\n{TABLE}".encode(): "the header is on line 2",
+        f'{{"a": {ARRAY}, "b": [{{}}]}}'.encode(): "the objects in 'b' are not loaded",
+    }
+    for data, note in notes.items():
+        assert note in cli("load", "--key", "id", stdin=data).err.decode()
+
+
+@pytest.mark.parametrize("padding", [PIECE_BYTES - 11, 2 * HEAD_BYTES])
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-8"])
+def test_the_first_accent_may_come_late_or_at_the_end_of_a_piece(cli, padding, encoding):
+    name = "x" * padding + "é"
+    assert cli("load", "--key", "id", stdin=f"id,name\n1,{name}\n".encode(encoding)).code == 0
+    assert stored()["1"]["name"] == name
+
+
+@pytest.mark.parametrize(
+    ("name", "encoding"), [("Иван", "cp1251"), ("Michała", "cp1250"), ("Müller", "mac-roman")]
+)
+def test_another_encoding_is_refused_until_it_is_named(cli, name, encoding):
+    data = f"id,name\n1,a\n2,{name}\n".encode(encoding)
+    assert "line 3: not UTF-8" in cli("load", "--key", "id", stdin=data).error
+    cli.ok("load", "--key", "id", "--encoding", encoding, stdin=data)
+    assert stored()["2"]["name"] == name
+
+
+@pytest.mark.slow
+def test_a_refusal_shows_a_command_that_works_and_leaves_no_store(cli):
+    cases = [
+        (TABLE, "", USERS), (f"Users, all, 2026\n{GERMAN}", "", USERS), (TABLE, "--key no", USERS),
+        (TABLE, "--by-name", USERS), (ARRAY, "", USERS), (ARRAY, "--key no", USERS),
+        (ARRAY, "--by-name", USERS), (json.dumps(USERS), "", USERS),
+        (f"{json.dumps(ADA)}\n{json.dumps(BOB)}", "", USERS),
+        ('{"user:1": "Ada"}', "", {"user:1": "Ada"}), ('{"a": 1}', "--key id", {"a": 1}),
+        ('{"key": "a", "value": {}}', "", {"a": {"key": "a", "value": {}}}),
+        *((f'{{"a": {ARRAY}, "b": [{{"id": 1}}]}}', given, USERS)
+          for given in ("", "--key id", "--key no", "--key id --in c")),
+    ]  # fmt: skip
+    for number, (text, given, expected) in enumerate(cases):
+        Path("my file").write_bytes(text.encode())
+        error = cli("load", "my file", "--dir", f"{number}/d", *given.split()).err.decode()
+        assert not Path(str(number)).exists()
+        assert cli(*shlex.split(error.partition("Try: marram ")[2])).code == 0, (text, error)
+        assert stored(f"{number}/d") == expected
+
+
+def test_a_file_that_cannot_be_read_is_refused_with_the_cause_and_leaves_no_store(cli):
+    causes = {
+        b"PK\x03\x04": "save it as CSV", b"REDIS0011": "marram import", b"\0" * 9: "not text",
+        b"": "no header", b"id,a,a\n1,2,3": "2 columns are named 'a'",
+        b'id,a\n1,x\n2,"y\n3,z': "line 3: not CSV", gzip.compress(TABLE.encode())[:-9]: "cut short",
+        b'[{"id": 1},\n{"id": 2,}]': "line 2: not JSON", b'[{"id": 1}': "the end of the file",
+        b'{"id": 1, "n": NaN}': "NaN is not JSON", b"// note\n[{}]": "line 1: not JSON",
+        b"[" * 200_000: "nested too deeply",
+        "id\né".encode() + b"\xe9": "line 2: not UTF-8", b"id,a\n,1": "1 record skipped",
+        b"id\n" + b"k" * 70_000: "too long",
+    }  # fmt: skip
+    for data, cause in causes.items():
+        done = cli("load", "--key", "id", stdin=data)
+        assert (done.code, cause in done.err.decode(), os.listdir()) == (1, True, []), done
+    long = json.dumps({"key": "k" * 70_000, "value": ""}).encode()
+    for last in (b"{}", long):
+        assert "line 2" in cli("load", stdin=b'{"key": "a", "value": ""}\n' + last).error
+        assert os.listdir() == []
+
+
+def test_records_without_a_key_of_their_own_are_reported_and_the_others_loaded(cli):
+    rows = "".join(f"{number},x\n" for number in range(2, 2002))
+    done = cli("load", "--key", "id", stdin=f'id,a\n1,"a\nb"\n{rows}1,c\n,d\n0,e,f\nEnd\n'.encode())
+    assert done.err.decode().splitlines() == [
+        "line 2004: the key '1' is on line 2 already",
+        "line 2005: the column 'id' is empty",
+        "line 2006: the header has 2 cells, and this row 3",
+        "line 2007: the header has 2 cells, and this row 1",
+        "Error: 4 records skipped, and 2001 loaded",
+    ]
+    assert (done.code, stored()["1"]["a"]) == (1, "a\nb")
+    done = cli("load", "--key", "id", "--json", stdin=b'[{"id": null},\n{"id": 5},\n{"id": "5"}]')
+    report = json.loads(done.out)
+    assert (report["records"], [each["line"] for each in report["examples"]]) == (1, [1, 3])
+
+
+def test_a_late_error_says_how_much_was_loaded(cli):
+    lines = b"".join(b'{"id": %d}\n' % number for number in range(2500))
+    error = cli("load", "--key", "id", stdin=lines + b"oops").error
+    assert error.startswith("Error: line 2501: not JSON")
+    assert error.endswith(f"; {len(stored())} records were loaded")
+
+
+def test_records_go_to_a_keyspace_of_a_server(cli, tmp_path):
+    with serving(tmp_path) as running:
+        place = ("--connect", ":".join(map(str, running.address())), "-n", 3)
+        cli.ok("load", *place, "--key", "id", stdin=TABLE.encode())
+        assert json.loads(cli.ok("get", *place, "007")) == ADA
+
+
+def test_a_dump_may_be_gzipped_marked_or_in_a_named_pipe(cli):
+    line = '{"key": "a", "value": "\\"é\\""}\r\n'
+    forms = [line.encode("utf-8-sig"), line.encode("utf-16"), gzip.compress(line.encode())]
+    for number, data in enumerate(forms):
+        reading, writing = os.pipe()
+        os.write(writing, data)
+        os.close(writing)
+        cli.ok("load", "--dir", number, f"/dev/fd/{reading}")
+        os.close(reading)
+        assert stored(str(number)) == {"a": "é"}
+
+
+def test_json_may_be_cut_into_pieces_anywhere(monkeypatch):
+    values = {"a": -1.5e-10, "b": '\\"' * 20 + "😀", "c": [True, None, {"d": 10**30}], "e": 12}
+    text = json.dumps(values, indent=1)
+    for piece in range(1, len(text)):
+        monkeypatch.setattr(json_reader, "_PIECE", piece)
+        records = list(json_records(io.StringIO(text), text, None, None, _Report()))
+        assert {key: json.loads(value) for _, key, value in records} == values
+        assert [line for line, _, _ in records] == [2, 3, 4, 11]
+        with pytest.raises(InvalidArgument, match="not JSON"):
+            list(json_records(io.StringIO(text[:piece]), text, None, None, _Report()))
+
+
+def test_a_large_file_is_refused_without_reading_it_all(cli):
+    records = ", ".join(f'{{"id": {number}}}' for number in range(100_000))
+    for text in (f"[{records}]", f'{{"users": [{records}]}}', f"[{{oops}}, {records}]"):
+        for given in ([], ["--key", "no"]):
+            assert cli("load", *given, stdin=text.encode()).code == 1
+            assert len(sys.stdin.buffer.read()) > len(text) / 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["[%s]", '{"users": [%s]}', "csv"])
+def test_reading_takes_memory_for_a_slice_and_not_for_the_file(form):
+    count, value = 20_000, "v" * 1000
+    if form == "csv":
+        text = "id,v\n" + "".join(f"{number},{value}\n" for number in range(count))
+        records = csv_records(io.StringIO(text), text[:5000], "id", _Report())
+    else:
+        text = form % ",".join(f'{{"id":{number},"v":"{value}"}}' for number in range(count))
+        records = json_records(io.StringIO(text), text[:5000], "id", None, _Report())
+    tracemalloc.start()
+    try:
+        assert sum(map(len, unique_slices(records, _Report()))) == count
+        assert tracemalloc.get_traced_memory()[1] < len(text) / 4
+    finally:
+        tracemalloc.stop()
