@@ -235,6 +235,7 @@ def test_help_and_version_need_no_extra():
     assert (code, bare()) == (0, (2, text))
     assert all(part in text for part in ("\n  serve  ", "\n  load *  ", '"marram[cli]"'))
     assert bare("version") == (0, process("version").text)
+    assert bare("version", "--help")[0] == 0
     assert bare("lod") == (2, process("lod").err.decode())
     code, text = bare("load")
     assert (code, 'needs the extra "cli"' in text) == (1, True)

@@ -11,6 +11,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
 from marram.server.config import load
 from marram.server.node.passwords import derive_secret
+from marram.server.tls import Files, Tls
 from marram.storage.bucket.bucket import read_key
 from tests.server.serving import serving
 
@@ -72,3 +73,10 @@ def test_a_file_in_the_working_directory_comes_before_one_beside_the_configurati
     assert (config.password, config.dir) == ("beside", "data")
     Path("secret").write_text("here")
     assert load({}, {}, "etc/m.toml").password == "here"
+
+
+def test_a_tls_file_that_is_not_pem_is_named(tmp_path):
+    file = tmp_path / "cert.pem"
+    file.write_text("-----BEGIN CERTIFICATE-----\n", encoding="utf-16")
+    with pytest.raises(InvalidArgument, match=r"cert\.pem is not PEM.*UTF-16"):
+        Tls(Files(str(file), str(file)))

@@ -75,6 +75,9 @@ def _run(arguments: list[str]) -> int:
     if arguments in (["version"], ["version", "--json"]):
         print(commands.version_line(as_json="--json" in arguments))
         return 0
+    if arguments in (["version", "-h"], ["version", "--help"]):
+        print(f"Usage: marram version [--json]\n\n{commands.COMMANDS['version'].summary}")
+        return 0
     if arguments[0] not in commands.COMMANDS and not arguments[0].startswith("-"):
         problem = commands.no_such_command(arguments[0])
         print(f"Error: {problem} (see 'marram --help')", file=sys.stderr)

@@ -44,6 +44,7 @@ _TLS_RECORD: Final = b"\x16\x03"  # how every ClientHello begins
 _PLAIN_BYTES: Final = 4096  # how much of a plain request is looked at
 _HTTP_REQUEST: Final = re.compile(rb"[A-Z]+ \S+ HTTP/1")
 _RESP_REQUEST: Final = re.compile(rb"\*\d|[A-Za-z]{3}")
+_PEM: Final = re.compile(rb"-----BEGIN [^\r\n]+\r*\n")
 _NEEDS_TLS: Final = "this port needs TLS: use marrams://, rediss://, https:// or redis-cli --tls"
 
 
@@ -61,7 +62,7 @@ class Files(NamedTuple):
     ca: str = ""
 
     def read(self) -> tuple[bytes, ...]:
-        """Return the current contents of the files. Raises OSError."""
+        """Return the current contents of the files. Raises OSError, InvalidArgument."""
         return tuple(_read(path) for path in self)
 
 
@@ -211,7 +212,13 @@ def _read(path: str) -> bytes:
     if not path:
         return b""
     with open(path, "rb") as file:
-        return file.read()
+        data = file.read()
+    if not _PEM.search(data):  # OpenSSL would say no more than "PEM lib"
+        raise InvalidArgument(
+            f"TLS: {path} is not PEM: it needs a line that starts with -----BEGIN, and must be "
+            "saved as ASCII or UTF-8, not as UTF-16"
+        )
+    return data
 
 
 def _reason(error: OSError) -> str:
