@@ -14,7 +14,6 @@ import pytest
 from marram.errors import OutcomeUnknown
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
-from marram.foundation.env.posix import PosixFile
 from marram.foundation.options import Options
 from marram.server.commit import SHORT_NS, Committer, PendingReplies
 from marram.storage.store.store import Store
@@ -234,7 +233,7 @@ def test_with_a_bound_groups_are_written_and_waiters_wait_for_it(tmp_path: Path)
                 durable.set()
 
         committer.audience = SimpleNamespace(
-            is_there=True, begin_group=lambda: True, advanced=on_advance
+            is_there=True, send_ahead=lambda: None, advanced=on_advance
         )
         store.group_commit.set_bound(0)
         for _ in range(2):
@@ -275,43 +274,21 @@ def test_replies_that_are_given_up_fail_and_the_others_wait_on(tmp_path: Path) -
     on_a_store(tmp_path, scenario)
 
 
-def test_a_group_that_the_audience_delays_is_written_after_the_next_advance(tmp_path: Path) -> None:
-    async def scenario(store: Store, committer: Committer) -> None:
-        answers = [True, False]
-        committer.audience = SimpleNamespace(
-            is_there=True, begin_group=answers.pop, advanced=lambda: None
-        )
-        for _ in range(2):
-            position = write(store)
-            committer.write()
-        assert (answers, store.positions.durable) == ([True], 0)
-        committer.advance()
-        await committer.wait(position)
-        assert store.positions.group_count == 1
-
-    on_a_store(tmp_path, scenario)
-
-
-@pytest.mark.parametrize(("value_bytes", "is_on_loop"), [(100, True), (100_000, False)])
-def test_a_stream_is_synced_on_the_loop_only_in_small_groups(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, value_bytes: int, is_on_loop: bool
-) -> None:
+def test_the_loop_never_syncs_while_commits_wait_for_other_nodes(tmp_path: Path) -> None:
     threads: list[str] = []
+    env = MemoryEnv(threads=True)
+
+    def note(operation: str, path: str) -> None:
+        if operation == "sync_data":
+            threads.append(threading.current_thread().name)
 
     async def scenario(store: Store, committer: Committer) -> None:
-        sync_data = PosixFile.sync_data
-
-        def noted(file: PosixFile) -> None:
-            threads.append(threading.current_thread().name)
-            sync_data(file)
-
-        monkeypatch.setattr(PosixFile, "sync_data", noted)
-        for _ in range(12):
-            store.group_commit.figures.recent_sync_ns = 0
-            position = store.write(Batch(None, [put(0, b"k", bytes(value_bytes))]))
-            committer.note_stream()
-            committer.wake()
+        store.group_commit.set_bound(0)
+        env.on_call = note
+        for _ in range(20):  # one client alone, for which the loop would otherwise sync
+            position = write(store)
+            store.group_commit.set_bound(position)
             await committer.wait(position)
-        assert ("marram-commit" not in threads[-1]) == is_on_loop
+        assert len(threads) >= 20 and all("marram-commit" in name for name in threads)
 
-    on_a_store(tmp_path, scenario)
+    on_a_store(tmp_path, scenario, env)

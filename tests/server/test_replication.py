@@ -20,7 +20,7 @@ from marram.cluster.replication.codec import encode_hello
 from marram.cluster.replication.messages import Hello
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.cluster import upstream_connection as upstream_module
 from tests.cli.redis_process import redis_process
 from tests.ports import free_port
@@ -705,3 +705,33 @@ def test_a_write_that_waits_keeps_its_level_on_every_protocol(
         finally:
             may_rename.set()
             env.open_gate()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stalled", [(0,), (1, 2)], ids=["the leader's", "the followers'"])
+def test_a_stalled_disk_causes_no_election(servers: Servers, stalled: tuple[int, ...]) -> None:
+    envs = [GatedEnv() for _ in range(3)]
+    leader = servers.start("a", env=envs[0], cluster="new")
+    contact = "{}:{}".format(*leader.address("frame"))
+    nodes = [leader, *(servers.start(str(n), env=envs[n], cluster=contact) for n in (1, 2))]
+    memberships = [node.server.node.replication.membership for node in nodes]
+    until(lambda: leader.call(lambda _: len(memberships[0].roster.members.voters) == 3))
+    until(lambda: leader.call(lambda _: not memberships[0].roster.members.old))
+    election = memberships[0].election
+    with leader.connect() as client:
+        for _ in range(20):  # a server without replicas now syncs this client's writes on its loop
+            client.ask(b"SET", b"k", b"v")
+        epoch, heartbeat = election.epoch, election.confirmed
+        try:
+            for number in stalled:
+                envs[number].close_gate()
+            client.command(b"SET", b"k", b"w")
+            assert all(envs[number].waiting.acquire(timeout=DEADLINE_S) for number in stalled)
+            timeout_s = leader.server.node.settings.replication.election_timeout_ms / 1000
+            threading.Event().wait(2.5 * timeout_s)  # the stall outlasts every election timeout
+            assert election.confirmed > heartbeat + 2 and client.nothing_came()
+        finally:
+            for env in envs:
+                env.open_gate()
+        assert client.reply() == OK
+    assert [each.epoch for each in memberships] == [epoch] * 3

@@ -30,7 +30,6 @@ cdef class Committer:
     cdef public bint in_turn
     cdef public bint is_armed
     cdef bint _writing
-    cdef bint _is_delayed
     cdef Waiter _log_waiter
     cdef public object client
     cdef public bint is_alone

@@ -15,7 +15,7 @@ reply to a read that saw the batch. This chain of calls commits a write and rele
 If replicas must have the write first, a durable group is not committed yet, and step 4 waits for:
 
     a  Audience.advanced()       sends the group to the replicas (cluster/push.py); a shard's leader
-                                 has done that before its sync, in Audience.begin_group()
+                                 has done that before its sync, in Audience.send_ahead()
     b  acked()                   passes a replica's ack from cluster/replica_connection.py through
                                  cluster/role.py and cluster/ack_levels.py to replication/acks.py,
                                  which computes how far enough replicas have got
@@ -29,9 +29,11 @@ Which thread syncs: batches that arrive while a group is being written share the
 on the loop avoids two thread switches, and all requests that arrive meanwhile form one large group.
 But it blocks all clients. So the loop syncs only if all active clients wait for the sync anyway.
 That is so if only one client is active. It is also so if all clients only write, provided that
-recent syncs took less than SHORT_NS and no write waits for replicas. Otherwise the sync thread
-does it. That thread also writes every group over _LARGE_GROUP_BYTES, whether or not it is synced.
-At a replica, the primary counts as one of several clients that only write.
+recent syncs took less than SHORT_NS. Otherwise the sync thread does it. That thread also writes
+every group over _LARGE_GROUP_BYTES, whether or not it is synced.
+
+The loop never syncs on a replica, nor while commits wait for other nodes. It has to exchange acks
+and heartbeats meanwhile: otherwise a stalled disk would make a shard elect another leader.
 
 ReadIndex: a shard's leader may have been deposed without knowing it. So a reply that reveals data
 is also held until a majority has answered a heartbeat that was sent after the read. Heartbeats are
@@ -71,8 +73,6 @@ _STREAK_GROUPS: Final = 8
 """After so many groups in a row, one client counts as alone, or all clients as only writing."""
 _LARGE_GROUP_BYTES: Final = knob("server.commit.large_group_bytes", 4 << 20)
 """Writing a larger group would block the loop for milliseconds, even without a sync."""
-_STREAM_BYTES: Final = knob("server.commit.stream_bytes", 64 << 10)
-"""A replica with a larger group is catching up, or its primary is very busy."""
 SHORT_NS: Final = 2_000_000
 """The longest sync for which the loop may block if several clients are active."""
 
@@ -106,8 +106,8 @@ class Audience(Protocol):
 
     is_there: bool
 
-    def begin_group(self) -> bool:
-        """The open group is due. Return False to delay it until Committer.advance() is called."""
+    def send_ahead(self) -> None:
+        """The open group is about to be written."""
         ...
 
     def advanced(self) -> None:
@@ -118,9 +118,8 @@ class Audience(Protocol):
 class _NoAudience:
     is_there = False
 
-    def begin_group(self) -> bool:
-        """Delay nothing."""
-        return True
+    def send_ahead(self) -> None:
+        """Do nothing."""
 
     def advanced(self) -> None:
         """Do nothing."""
@@ -130,10 +129,10 @@ class Committer:
     """Decides when a server's commit groups are written, and releases the pending replies."""
 
     __slots__ = (
-        "_alone_streak", "_is_delayed", "_jobs", "_log_waiter", "_loop", "_store", "_task",
-        "_waiting", "_writers_streak", "_writing", "audience", "client", "confirmed",
-        "group_commit", "has_answered", "in_turn", "is_alone", "is_armed", "leased_until_ns",
-        "next_heartbeat", "positions", "request_heartbeat", "socket_batch",
+        "_alone_streak", "_jobs", "_log_waiter", "_loop", "_store", "_task", "_waiting",
+        "_writers_streak", "_writing", "audience", "client", "confirmed", "group_commit",
+        "has_answered", "in_turn", "is_alone", "is_armed", "leased_until_ns", "next_heartbeat",
+        "positions", "request_heartbeat", "socket_batch",
     )  # fmt: skip
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
@@ -154,7 +153,6 @@ class Committer:
         self.in_turn: bool = False  # a listener is running commands, and calls write() afterwards
         self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
         self._writing = False  # the sync thread has a job
-        self._is_delayed = False  # the audience has delayed the open group
         self._log_waiter = Waiter(0, True)
         # What write() needs to choose the thread that syncs. Connections set the public ones.
         self.client: object = None  # the client that ran commands last
@@ -170,12 +168,6 @@ class Committer:
         if client is not self.client:
             self.client = client
             self.is_alone = False
-
-    def note_stream(self) -> None:
-        """Record that a primary's batches have arrived. If they are many, more are on their way."""
-        self.is_alone = False
-        if self.positions.open.size_bytes > _STREAM_BYTES:
-            self.has_answered = True  # so the loop receives those while the sync thread syncs
 
     def may_delay(self) -> bool:
         """Whether write() should wait for more requests: several clients write, and none reads."""
@@ -195,14 +187,13 @@ class Committer:
     def write(self) -> None:
         """Write the batches so far as one group, on this thread or on the sync thread."""
         self.is_armed = False
-        if self._writing or self._is_delayed:
-            return  # _written() or advance() starts the next group
+        if self._writing:
+            return  # _written() starts the next group
         positions, group_commit = self.positions, self.group_commit
         # Another thread may have written it: a checkpoint waits for positions, too.
         is_written = positions.last == positions.durable or group_commit.failure is not None
-        if not is_written and self.audience.is_there and not self.audience.begin_group():
-            self._is_delayed = True
-            return
+        if not is_written and self.audience.is_there:
+            self.audience.send_ahead()
         may_sync = self._may_sync()
         if not is_written and (
             positions.open.size_bytes > _LARGE_GROUP_BYTES
@@ -228,14 +219,8 @@ class Committer:
         return self.next_heartbeat
 
     def advance(self) -> None:
-        """Release replies after other nodes' answers have moved `committed` or `confirmed`.
-
-        A group that the audience has delayed is due again.
-        """
+        """Release replies after other nodes' answers have moved `committed` or `confirmed`."""
         self._release()
-        if self._is_delayed:
-            self._is_delayed = False
-            self._arm()
 
     def give_up(self, first: int, last: int) -> None:
         """Fail the replies that wait for a position of [first, last]: their outcome is unknown."""
@@ -285,15 +270,15 @@ class Committer:
         self._alone_streak = self._alone_streak + 1 if self.is_alone else 0
         self._writers_streak = 0 if self.has_answered else self._writers_streak + 1
         self.is_alone, self.has_answered = True, False
+        if self.positions.bound is not None:  # other nodes decide what is committed
+            return False
         return self._alone_streak >= _STREAK_GROUPS or (
             self._writers_streak >= _STREAK_GROUPS
             and self.group_commit.figures.recent_sync_ns < SHORT_NS
-            # On a leader, a sync would delay the replicas' acks. A replica waits for none.
-            and (self.positions.committed == self.positions.durable or bool(self._store.read_only))
         )
 
     def _arm(self) -> None:
-        if not (self.is_armed or self._writing or self._is_delayed):
+        if not (self.is_armed or self._writing):
             self.is_armed = True
             if not self.in_turn:
                 self._loop.call_soon(self.write)

@@ -275,7 +275,8 @@ class Net:
                 continue
             store = world.store
             is_due = store.last != store.positions.durable and world not in self.unsynced
-            if is_due and store.failure is None and world.node.replication.begin_group():
+            if is_due and store.failure is None:
+                world.node.replication.send_ahead()
                 assert store.group_commit.flush()
                 done = True
             if done:

@@ -31,7 +31,7 @@ def write_unsynced(net: Net, world: World) -> int:
     """SET k, and let all happen that does not need this node's sync. Returns the position."""
     net.unsynced.add(world)
     world.client()("SET", "k", "v")
-    assert world.node.replication.begin_group()
+    world.node.replication.send_ahead()
     net.run()
     return world.store.last
 
@@ -102,66 +102,37 @@ def test_a_follower_that_reconnects_keeps_what_the_leader_has_not_synced_yet(net
     assert not follower.node.replication.diverged_files
 
 
-def test_a_follower_that_commits_did_not_need_gets_its_batches_with_the_next_round(
-    net: Net,
-) -> None:
-    leader, quick, slow = shard(net)
-    before = leave_behind(net, leader, slow)
-    syncs = slow.store.positions.group_count
-    for _ in range(5):
-        position = write(net, leader)
-        assert leader.store.committed == quick.store.last == position
-    assert slow.store.last < before
-    net.advance(PUSH_MS)
-    assert slow.store.history.newest() == leader.store.history.newest()
-    assert slow.store.positions.group_count == syncs + 1
-
-
-def test_if_the_needed_follower_stalls_the_other_takes_its_place_within_a_round(net: Net) -> None:
+def test_every_follower_shows_each_write_at_once_though_it_was_slow_before(net: Net) -> None:
     leader, quick, slow = shard(net)
     leave_behind(net, leader, slow)
-    net.cut(leader, quick)
-    position = write(net, leader)
-    assert leader.store.committed < position
-    net.advance(PUSH_MS)
-    assert leader.store.committed == position
+    for _ in range(5):
+        position = write(net, leader)
+        assert [each.store.committed for each in (leader, quick, slow)] == [position] * 3
+
+
+@pytest.mark.parametrize("stalled", [0, 1])
+def test_a_follower_that_stalls_delays_no_commit(net: Net, stalled: int) -> None:
+    leader, *followers = shard(net)
+    leave_behind(net, leader, followers[1])
+    net.cut(leader, followers[stalled])
     assert write(net, leader) == leader.store.committed
 
 
-def test_a_write_that_asks_for_all_followers_does_not_wait_for_a_round(net: Net) -> None:
-    leader, _, slow = shard(net)
-    leave_behind(net, leader, slow)
-    client = leader.client()
-    client("ACKS", 2)
-    client("SET", "k", "v")
-    net.run()
-    assert leader.store.committed == slow.store.last == client.reply_position
+def test_with_min_acks_also_the_replicas_beyond_them_get_each_write_at_once(net: Net) -> None:
+    primary, *replicas = net.world("a", min_acks=1), net.world("b", of="a"), net.world("c", of="a")
+    net.advance(500)
+    leave_behind(net, primary, replicas[1])
+    position = write(net, primary)
+    assert [each.store.committed for each in replicas] == [position] * 2
 
 
-def write_to_slow_followers(net: Net, leader: World, wait_ms: int) -> None:
-    """Two writes, on a disk that syncs in 2 ms. Commits have recently taken wait_ms longer."""
-    net.delay_ms = lambda: wait_ms // 2
-    for _ in range(20):
-        leader.store.group_commit.figures.recent_sync_ns = 2_000_000
-        write(net, leader)
-        net.advance(wait_ms + 50)
-    net.delay_ms = lambda: 1000
-    for _ in range(2):
-        leader.store.group_commit.figures.recent_sync_ns = 2_000_000
-        write(net, leader)
-
-
-def test_on_a_fast_network_a_group_waits_for_the_last_commit_but_not_for_long(net: Net) -> None:
-    leader, *_ = shard(net)
-    write_to_slow_followers(net, leader, 0)
-    positions = leader.store.positions
-    assert positions.durable == positions.last - 1
-    net.advance(50)
-    assert positions.committed + 2 == positions.durable == positions.last
-
-
-def test_on_a_slow_network_several_groups_are_in_flight(net: Net) -> None:
-    leader, *_ = shard(net)
-    write_to_slow_followers(net, leader, 20)
-    positions = leader.store.positions
-    assert positions.committed + 2 == positions.durable == positions.last
+def test_writes_that_wait_for_no_replica_are_sent_together_after_a_pause(net: Net) -> None:
+    primary, replica = net.world("a"), net.world("b", of="a")
+    net.advance(550)
+    first = write(net, primary)
+    syncs = replica.store.positions.group_count
+    for _ in range(5):
+        position = write(net, primary)
+    assert replica.store.committed == first
+    net.advance(PUSH_MS)
+    assert (replica.store.committed, replica.store.positions.group_count) == (position, syncs + 1)

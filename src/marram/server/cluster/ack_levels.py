@@ -56,9 +56,9 @@ class AckLevels:
         self._timer_ns = 0
 
     @property
-    def has_waits(self) -> bool:
-        """Whether a client waits for a number of replicas that it has asked for itself."""
-        return bool(self._callbacks)
+    def is_urgent(self) -> bool:
+        """Whether any write or client waits for the replicas' acknowledgements."""
+        return self.rules.is_bounded or bool(self._callbacks)
 
     @property
     def replicas(self) -> int:
@@ -230,8 +230,8 @@ class Waits:
 
         end = self._replication.levels.wait(position, wanted, level, timeout_ms, on_done)
         if not deferred.done:
-            # Send the replicas what is durable now, without waiting for the next round.
-            self._replication.pusher.round()
+            # Send the replicas what is durable now, without waiting for the end of a pause.
+            self._replication.pusher.push()
 
         def cancel(with_error: bool) -> None:
             if with_error:

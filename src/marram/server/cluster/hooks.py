@@ -80,7 +80,7 @@ class ServerHooks(Protocol):
         ...
 
     def committed(self) -> None:
-        """`committed` or `confirmed` may have moved: release replies, and end a commit delay."""
+        """`committed` or `confirmed` may have moved: release the replies that wait for them."""
         ...
 
     def give_up(self, first: int, last: int) -> None:

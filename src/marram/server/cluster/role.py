@@ -612,9 +612,10 @@ class Replication:
 
     # -- positions ---------------------------------------------------------------------------------
 
-    def begin_group(self) -> bool:
-        """The open commit group is due to be written. Returns False if it is to wait."""
-        return self.membership is None or not self.membership.leads or self.pusher.begin_group()
+    def send_ahead(self) -> None:
+        """The open commit group is about to be written: a shard's leader sends it meanwhile."""
+        if self.membership is not None and self.membership.leads:
+            self.pusher.send_ahead()
 
     def advanced(self) -> None:
         """More may be durable or committed: notify change feeds and links."""
@@ -634,17 +635,16 @@ class Replication:
             self._noted = (number, end)
 
     def _committed_moved(self) -> None:
-        self.pusher.note_committed()
         self.hooks.committed()
         self.node.feeds.advanced()
-        # Reads on replicas wait for the new `committed` too. The next batches often carry it first.
-        if self.replica_connections:
-            self.pusher.round_soon()
+        # Reads on replicas wait for the new `committed` too. If more batches follow, they carry it.
+        if self.replica_connections and self._store.committed == self._store.last:
+            self.pusher.advanced()
 
     def tick(self) -> None:
         """Drive the links, the timeouts and the election. Called every 100 ms."""
         now_ns = self.node.env.monotonic_ns()
-        self.pusher.round()
+        self.pusher.push()
         for link in list(self.replica_connections):
             link.tick(now_ns)
         if self.upstream_connection is not None:

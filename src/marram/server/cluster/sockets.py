@@ -276,7 +276,6 @@ class EventLoopHooks:
 
     def appended(self) -> None:
         """Have the committer write the new batches to the log."""
-        self._committer.note_stream()
         self._committer.wake()
 
     def committed(self) -> None:
