@@ -10,13 +10,10 @@ from marram.cli.shell.completion import MAX_KEYS, SeenKeys, hint, is_known, sugg
 from marram.cli.shell.grammar import Grammar, grammar_of, syntax_text
 from marram.cli.shell.parse import split
 from marram.cli.shell.vocabulary import OWN, Topic, did_you_mean, find, is_secret, topics
-from marram.commands.grammar import KEY, KEYS, VALUE, block, one_of, optional, repeated, word
+from marram.commands.grammar import syntax
 from marram.commands.spec import Arg
 from marram.server.commands.table import TABLE
 from tests.each import for_each
-
-EX = Arg("seconds", "integer", "EX")
-LIMIT = optional(Arg("limit", "block", "LIMIT", parts=(Arg("offset"), Arg("count"))))
 
 
 def after(args: tuple[Arg, ...], line: str) -> tuple[list[str], bool]:
@@ -25,36 +22,36 @@ def after(args: tuple[Arg, ...], line: str) -> tuple[list[str], bool]:
 
 
 @pytest.mark.parametrize(
-    ("args", "line", "names", "complete"),
+    ("usage", "line", "names", "complete"),
     [
-        ((), "", [], True),
-        ((), "x", [], False),
-        ((KEY, VALUE), "", ["key"], False),
-        ((KEY, VALUE), "k", ["value"], False),
-        ((KEY, VALUE), "k v", [], True),
-        ((KEY, VALUE), "k v x", [], False),
-        ((KEYS,), "a", ["key"], True),
-        ((KEYS,), "a b c", ["key"], True),
-        ((KEY, optional(EX)), "k", ["EX"], True),
-        ((KEY, optional(EX)), "k ex", ["seconds"], False),
-        ((KEY, optional(EX)), "k EX 5", [], True),
-        ((KEY, optional(word("NX")), optional(EX)), "k EX 5 ", ["NX", "EX"], True),
-        ((KEY, optional(word("NX")), optional(EX)), "k EX 5 NX", ["NX", "EX"], True),
-        ((one_of("what", word("A"), word("B")),), "", ["A", "B"], False),
-        ((one_of("what", word("A"), EX),), "EX", ["seconds"], False),
-        ((one_of("what", EX, Arg("free")),), "EX", ["seconds"], False),
-        ((one_of("what", EX, Arg("free")),), "other", [], True),
-        ((optional(one_of("what", word("A"), EX)),), "a", [], True),
-        ((KEY, LIMIT), "k LIMIT", ["offset"], False),
-        ((KEY, LIMIT), "k LIMIT 1", ["count"], False),
-        ((KEY, LIMIT), "k LIMIT 1 2", [], True),
-        ((repeated(block("pair", KEY, VALUE)),), "a", ["value"], False),
-        ((repeated(block("pair", KEY, VALUE)),), "a 1", ["key"], True),
-        ((optional(KEYS), optional(word("END"))), "a END", ["key", "END"], True),
+        ("", "", [], True),
+        ("", "x", [], False),
+        ("key value", "", ["key"], False),
+        ("key value", "k", ["value"], False),
+        ("key value", "k v", [], True),
+        ("key value", "k v x", [], False),
+        ("key...", "a", ["key"], True),
+        ("key...", "a b c", ["key"], True),
+        ("key [EX seconds]", "k", ["EX"], True),
+        ("key [EX seconds]", "k ex", ["seconds"], False),
+        ("key [EX seconds]", "k EX 5", [], True),
+        ("key [NX] [EX seconds]", "k EX 5 ", ["NX", "EX"], True),
+        ("key [NX] [EX seconds]", "k EX 5 NX", ["NX", "EX"], True),
+        ("(A|B)", "", ["A", "B"], False),
+        ("(A|EX seconds)", "EX", ["seconds"], False),
+        ("(EX seconds|free)", "EX", ["seconds"], False),
+        ("(EX seconds|free)", "other", [], True),
+        ("[A|EX seconds]", "a", [], True),
+        ("key [LIMIT offset count]", "k LIMIT", ["offset"], False),
+        ("key [LIMIT offset count]", "k LIMIT 1", ["count"], False),
+        ("key [LIMIT offset count]", "k LIMIT 1 2", [], True),
+        ("(key value)...", "a", ["value"], False),
+        ("(key value)...", "a 1", ["key"], True),
+        ("[key...] [END]", "a END", ["key", "END"], True),
     ],
 )
-def test_what_may_come_next(args, line, names, complete):
-    found, whole = after(args, line)
+def test_what_may_come_next(usage, line, names, complete):
+    found, whole = after(syntax(usage), line)
     assert set(found) == set(names)
     assert whole is complete
 

@@ -11,7 +11,7 @@ Not here: sessions, sockets, the log, the clock, and the commands that control t
 What all commands share:
 
     spec.py            the row (Command), what a handler is, parsing integers and deadlines
-    grammar.py         describing a command's arguments
+    grammar.py         how a row is written, and the usage text of its arguments
     containers.py      commands with subcommands, and their HELP
     context.py         what a control handler can use of the node
     call.py            an API method as commands to send, and how to read their replies

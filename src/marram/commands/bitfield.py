@@ -11,18 +11,16 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final, NamedTuple
 
 from marram.commands.bitmaps import BAD_OFFSET, check_offset
-from marram.commands.grammar import KEY, block, one_of, optional, repeated, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
-    Command,
     CommandError,
     Reply,
-    flags,
     integer,
 )
 from marram.commands.values import check_size, string_entry
@@ -214,22 +212,6 @@ def _fitted(wanted: int, field: _Field, overflow: bytes) -> int | None:
 
 # -- rows ------------------------------------------------------------------------------------------
 
-_ENCODING: Final = Arg("encoding")
-_OFFSET: Final = Arg("offset", "integer")
-_GET: Final = Arg("get-block", "block", "GET", parts=(_ENCODING, _OFFSET))
-_SET: Final = Arg("set-block", "block", "SET", parts=(_ENCODING, _OFFSET, Arg("value", "integer")))
-_INCRBY: Final = Arg(
-    "incrby-block", "block", "INCRBY", parts=(_ENCODING, _OFFSET, Arg("increment", "integer"))
-)
-_OVERFLOW: Final = Arg(
-    "overflow-block",
-    "oneof",
-    "OVERFLOW",
-    optional=True,
-    parts=(word("WRAP"), word("SAT"), word("FAIL")),
-)
-_WRITE: Final = block("write", _OVERFLOW, one_of("write-operation", _SET, _INCRBY))
-
 
 def _access(args: Args) -> list[str]:
     """BITFIELD writes its key only with SET or INCRBY."""
@@ -237,32 +219,19 @@ def _access(args: Args) -> list[str]:
     return ["RW access update" if writes else "RO access"]
 
 
+_GET: Final = "GET (get-block: encoding offset)"
+_SET: Final = "SET (set-block: encoding offset value:integer)"
+_INCRBY: Final = "INCRBY (incrby-block: encoding offset increment:integer)"
+_OVERFLOW: Final = "OVERFLOW (overflow-block: WRAP|SAT|FAIL)"
+_row: Final = partial(row, "bitmap")
+
 ROWS: Final = (
-    Command(
-        "bitfield",
-        bitfield,
-        -2,
-        flags("write denyoom"),
-        "bitmap",
-        "Reads, stores and adds to integers of any width within a string.",
-        keys=(1, 1, 1),
-        since="3.2.0",
-        complexity="O(1) for each operation",
-        args=(KEY, optional(repeated(one_of("operation", _GET, _WRITE)))),
-        access="RW access update variable_flags",
-        events="setbit",
-        find_access=_access,
-    ),
-    Command(
-        "bitfield_ro",
-        bitfield_ro,
-        -2,
-        flags("readonly fast"),
-        "bitmap",
-        "Reads integers of any width within a string.",
-        keys=(1, 1, 1),
-        since="6.0.0",
-        complexity="O(1) for each operation",
-        args=(KEY, optional(repeated(_GET))),
-    ),
-)
+    _row("bitfield", bitfield, -2, "write denyoom",
+         f"key [(operation: {_GET}|(write: [{_OVERFLOW}] (write-operation: {_SET}|{_INCRBY})))...]",
+         "Reads, stores and adds to integers of any width within a string.", since="3.2.0",
+         complexity="O(1) for each operation", access="RW access update variable_flags",
+         find_access=_access, events="setbit"),
+    _row("bitfield_ro", bitfield_ro, -2, "readonly fast", f"key [{_GET}...]",
+         "Reads integers of any width within a string.", since="6.0.0",
+         complexity="O(1) for each operation"),
+)  # fmt: skip

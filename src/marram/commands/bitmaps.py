@@ -10,19 +10,16 @@ Threading: pure handlers (spec.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import reduce
+from functools import partial, reduce
 from operator import and_, or_, xor
 from typing import Final
 
-from marram.commands.grammar import END, KEY, KEYS, START, block, one_of, optional, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
-    Command,
     CommandError,
     Reply,
-    flags,
     integer,
 )
 from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
@@ -204,80 +201,25 @@ def _combined(
 
 # -- rows ------------------------------------------------------------------------------------------
 
-_ONE: Final = (1, 1, 1)
-_UNIT: Final = optional(one_of("unit", word("BYTE"), word("BIT")))
-_OFFSET: Final = Arg("offset", "integer")
-_BIT: Final = Arg("bit", "integer")
+
+_row: Final = partial(row, "bitmap")
 
 ROWS: Final = (
-    Command(
-        "setbit",
-        setbit,
-        4,
-        flags("write denyoom"),
-        "bitmap",
-        "Sets or clears one bit of a string, growing it with zeros where needed.",
-        keys=_ONE,
-        since="2.2.0",
-        complexity="O(N) for a string of N bytes; the log gets one byte",
-        args=(KEY, _OFFSET, Arg("value", "integer")),
-        access="RW access update",
-        events="setbit",
-    ),
-    Command(
-        "getbit",
-        getbit,
-        3,
-        flags("readonly fast"),
-        "bitmap",
-        "Gives one bit of a string.",
-        keys=_ONE,
-        since="2.2.0",
-        args=(KEY, _OFFSET),
-    ),
-    Command(
-        "bitcount",
-        bitcount,
-        -2,
-        flags("readonly"),
-        "bitmap",
-        "Counts the ones in a string, or in part of it.",
-        keys=_ONE,
-        since="2.6.0",
-        complexity="O(N) for N bytes looked at",
-        args=(KEY, optional(block("range", START, END, _UNIT))),
-    ),
-    Command(
-        "bitpos",
-        bitpos,
-        -3,
-        flags("readonly"),
-        "bitmap",
-        "Finds the first one, or the first zero, in a string.",
-        keys=_ONE,
-        since="2.8.7",
-        complexity="O(N) for N bytes looked at",
-        args=(
-            KEY,
-            _BIT,
-            optional(block("range", START, optional(block("end-unit-block", END, _UNIT)))),
-        ),
-    ),
-    Command(
-        "bitop",
-        bitop,
-        -4,
-        flags("write denyoom"),
-        "bitmap",
-        "Combines strings bit by bit and stores the result.",
-        keys=(2, -1, 1),
-        since="2.6.0",
-        complexity="O(N) for N bytes of all sources",
-        args=(
-            one_of("operation", word("AND"), word("OR"), word("XOR"), word("NOT")),
-            Arg("destkey", "key"),
-            KEYS,
-        ),
-        access="OW update, RO access",
-    ),
-)
+    _row("setbit", setbit, 4, "write denyoom", "key offset value:integer",
+         "Sets or clears one bit of a string, growing it with zeros where needed.", since="2.2.0",
+         complexity="O(N) for a string of N bytes; the log gets one byte",
+         access="RW access update", events="setbit"),
+    _row("getbit", getbit, 3, "readonly fast", "key offset", "Gives one bit of a string.",
+         since="2.2.0"),
+    _row("bitcount", bitcount, -2, "readonly", "key [range: start end:integer [unit: BYTE|BIT]]",
+         "Counts the ones in a string, or in part of it.", since="2.6.0",
+         complexity="O(N) for N bytes looked at"),
+    _row("bitpos", bitpos, -3, "readonly",
+         "key bit:integer [range: start [end-unit-block: end:integer [unit: BYTE|BIT]]]",
+         "Finds the first one, or the first zero, in a string.", since="2.8.7",
+         complexity="O(N) for N bytes looked at"),
+    _row("bitop", bitop, -4, "write denyoom", "(operation: AND|OR|XOR|NOT) destkey key...",
+         "Combines strings bit by bit and stores the result.", since="2.6.0",
+         complexity="O(N) for N bytes of all sources", keys=(2, -1, 1),
+         access="OW update, RO access"),
+)  # fmt: skip

@@ -6,21 +6,19 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
+from functools import partial
 from struct import Struct
 from typing import Any, Final
 
 from marram.commands.counters import incrby
-from marram.commands.grammar import KEY, VALUE, block, one_of, optional, repeated, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
-    Command,
     CommandError,
     Reply,
     Support,
     counted,
-    flags,
     integer,
     wall_deadline,
 )
@@ -207,68 +205,22 @@ def _access(args: Args) -> list[str]:
     return ["RO access"] * len(parsed.checks) + (writes or ["OW update"])
 
 
-_CHECK: Final = block(
-    "check",
-    KEY,
-    one_of(
-        "condition",
-        Arg("comparison-value", token="IFEQ"),
-        Arg("comparison-value", token="IFNE"),
-        word("IFXX"),
-        word("IFNX"),
-    ),
+_CHECK: Final = "(check: key (condition: IFEQ comparison-value|IFNE comparison-value|IFXX|IFNX))"
+_WRITE: Final = (
+    "(write: PUT (put: key value deadline-ms:unix-time)|DEL key|ADD (add: key increment:integer))"
 )
-_WRITE: Final = one_of(
-    "write",
-    Arg("put", "block", "PUT", parts=(KEY, VALUE, Arg("deadline-ms", "unix-time"))),
-    Arg("key", "key", "DEL"),
-    Arg("add", "block", "ADD", parts=(KEY, Arg("increment", "integer"))),
-)
+_row: Final = partial(row, "marram", support=Support.OWN)
 
 ROWS: Final = (
-    Command(
-        "commitif",
-        commitif,
-        -3,
-        flags("write denyoom movablekeys"),
-        "marram",
-        "Checks several keys and, if all are as expected, writes a batch.",
-        since="0.1.0",
-        complexity="O(N) for N checks and writes",
-        args=(
-            Arg("num-checks", "integer"),
-            optional(repeated(_CHECK)),
-            Arg("num-writes", "integer"),
-            optional(repeated(_WRITE)),
-            optional(word("WITHVALUES")),
-            optional(Arg("milliseconds", "integer", "TIMEOUT")),
-        ),
-        support=Support.OWN,
-        find_keys=_keys,
-        access="RW access update",
-        find_access=_access,
-    ),
-    Command(
-        "incrat",
-        incrat,
-        -8,
-        flags("write denyoom"),
-        "marram",
-        "Adds to a binary integer inside a string, if other bytes of it are as expected.",
-        keys=(1, 1, 1),
-        since="0.3.0",
-        complexity="O(N) for a string of N bytes",
-        args=(
-            KEY,
-            Arg("offset", "integer"),
-            Arg("increment", "integer"),
-            Arg("check-offset", "integer"),
-            Arg("check"),
-            Arg("set-offset", "integer"),
-            Arg("set"),
-            optional(Arg("milliseconds", "integer", "TIMEOUT")),
-        ),
-        support=Support.OWN,
-        access="RW access update",
-    ),
-)
+    _row("commitif", commitif, -3, "write denyoom movablekeys",
+         f"num-checks:integer [{_CHECK}...] num-writes:integer [{_WRITE}...] [WITHVALUES] "
+         "[TIMEOUT milliseconds]",
+         "Checks several keys and, if all are as expected, writes a batch.", since="0.1.0",
+         complexity="O(N) for N checks and writes", find_keys=_keys, access="RW access update",
+         find_access=_access),
+    _row("incrat", incrat, -8, "write denyoom",
+         "key offset increment:integer check-offset:integer check set-offset:integer set "
+         "[TIMEOUT milliseconds]",
+         "Adds to a binary integer inside a string, if other bytes of it are as expected.",
+         since="0.3.0", complexity="O(N) for a string of N bytes", access="RW access update"),
+)  # fmt: skip

@@ -15,27 +15,11 @@ from functools import partial
 from textwrap import wrap
 from typing import Any, Final
 
-from marram.commands.spec import Arg, Args, Command, CommandError, Reply, flags
+from marram.commands.grammar import row
+from marram.commands.spec import Arg, Args, Command, CommandError, Reply
 from marram.foundation.protocol.replies import Simple
 
 _HELP_COLUMNS: Final = 76
-
-
-def subcommand(
-    name: str,
-    run: Callable[[Any, Args], Reply],
-    arity: int,
-    words: str,
-    group: str,
-    summary: str,
-    **facts: Any,
-) -> Command:
-    """Build the row of a subcommand with a control handler.
-
-    name: "client|list". arity: counts both names. words: its flags. facts: any further fields of
-    Command.
-    """
-    return Command(name, run, arity, flags(words), group, summary, control=True, **facts)
 
 
 def container(
@@ -56,31 +40,16 @@ def container(
     Command, and it holds for all subcommands too. facts: any further fields of Command.
     """
     lines = help_lines(name, rows, bare_summary=summary if bare is not None else "")
-    help_row = subcommand(
-        f"{name}|help",
-        partial(_help, tuple(Simple(line) for line in lines)),
-        2,
-        "loading stale",
-        group,
-        f"Says what {name.upper()} can do.",
-        since="5.0.0" if since < "5.0.0" else since,
-    )
-    return Command(
-        name,
-        bare if bare is not None else _unreachable,
-        -1 if bare is not None else -2,
-        flags(words),
-        group,
-        summary,
-        since=since,
-        complexity="Depends on subcommand.",
-        control=True,
-        subcommands=tuple(
-            replace(row, uses_data=True) if uses_data else row for row in (*rows, help_row)
-        ),
-        uses_data=uses_data,
+    help_row = row(
+        group, f"{name}|help", partial(_help, tuple(map(Simple, lines))), 2, "loading stale", "",
+        f"Says what {name.upper()} can do.", since=max(since, "5.0.0"), control=True,
+    )  # fmt: skip
+    rows = tuple(replace(each, uses_data=True) if uses_data else each for each in (*rows, help_row))
+    return row(
+        group, name, bare or _unreachable, -1 if bare else -2, words, "", summary, since=since,
+        complexity="Depends on subcommand.", control=True, subcommands=rows, uses_data=uses_data,
         **facts,
-    )
+    )  # fmt: skip
 
 
 def unfitting(args: Args) -> CommandError:
@@ -97,10 +66,10 @@ def help_lines(name: str, rows: tuple[Command, ...], bare_summary: str = "") -> 
     lines = [f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     if bare_summary:
         lines += ["(no subcommand)", *_indented(bare_summary)]
-    for row in rows:
-        word = row.name.partition("|")[2].upper()
-        lines.append(" ".join([word, *map(usage, row.args)]))
-        lines += _indented(row.summary)
+    for each in rows:
+        word = each.name.partition("|")[2].upper()
+        lines.append(" ".join([word, *map(usage, each.args)]))
+        lines += _indented(each.summary)
     return [*lines, "HELP", *_indented("Prints this help.")]
 
 

@@ -9,18 +9,16 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from marram.commands import numbers
-from marram.commands.grammar import KEY
+from marram.commands.grammar import row
 from marram.commands.spec import (
     NOT_A_FLOAT,
-    Arg,
     Args,
-    Command,
     CommandError,
     Reply,
-    flags,
     integer,
 )
 from marram.commands.values import string_entry
@@ -100,69 +98,19 @@ def _number(text: bytes) -> numbers.Number | None:
 
 # -- rows ------------------------------------------------------------------------------------------
 
-_FLAGS: Final = flags("write denyoom fast")
-_ONE: Final = (1, 1, 1)
+
+_row: Final = partial(row, "string")
 
 ROWS: Final = (
-    Command(
-        "incr",
-        incr,
-        2,
-        _FLAGS,
-        "string",
-        "Adds one to a counter.",
-        keys=_ONE,
-        args=(KEY,),
-        access="RW access update",
-        events="incrby",
-    ),
-    Command(
-        "decr",
-        decr,
-        2,
-        _FLAGS,
-        "string",
-        "Subtracts one from a counter.",
-        keys=_ONE,
-        args=(KEY,),
-        access="RW access update",
-        events="incrby",
-    ),
-    Command(
-        "incrby",
-        incrby,
-        3,
-        _FLAGS,
-        "string",
-        "Adds an integer to a counter.",
-        keys=_ONE,
-        args=(KEY, Arg("increment", "integer")),
-        access="RW access update",
-        events="incrby",
-    ),
-    Command(
-        "decrby",
-        decrby,
-        3,
-        _FLAGS,
-        "string",
-        "Subtracts an integer from a counter.",
-        keys=_ONE,
-        args=(KEY, Arg("decrement", "integer")),
-        access="RW access update",
-        events="incrby",
-    ),
-    Command(
-        "incrbyfloat",
-        incrbyfloat,
-        3,
-        _FLAGS,
-        "string",
-        "Adds a decimal fraction to a number.",
-        keys=_ONE,
-        since="2.6.0",
-        args=(KEY, Arg("increment", "double")),
-        access="RW access update",
-        events="incrbyfloat",
-    ),
-)
+    _row("incr", incr, 2, "denyoom fast write", "key", "Adds one to a counter.",
+         access="RW access update", events="incrby"),
+    _row("decr", decr, 2, "denyoom fast write", "key", "Subtracts one from a counter.",
+         access="RW access update", events="incrby"),
+    _row("incrby", incrby, 3, "denyoom fast write", "key increment:integer",
+         "Adds an integer to a counter.", access="RW access update", events="incrby"),
+    _row("decrby", decrby, 3, "denyoom fast write", "key decrement:integer",
+         "Subtracts an integer from a counter.", access="RW access update", events="incrby"),
+    _row("incrbyfloat", incrbyfloat, 3, "denyoom fast write", "key increment",
+         "Adds a decimal fraction to a number.", since="2.6.0", access="RW access update",
+         events="incrbyfloat"),
+)  # fmt: skip

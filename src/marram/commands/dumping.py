@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands.context import BlockingContext
-from marram.commands.elements import row
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
     Args,
@@ -120,5 +120,6 @@ ROWS: Final[tuple[Command, ...]] = (
     _row("restore", restore, -4, "denyoom write",
          "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
          "Stores a value from DUMP, marram's or Redis's.", access="OW update",
-         events=Events(key_added="restore"), categories="keyspace dangerous", control=True),
+         events=Events(key_added="restore"), categories="keyspace dangerous", control=True,
+         complexity="O(N)"),
 )  # fmt: skip

@@ -14,14 +14,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from marram.commands.glob import Glob
-from marram.commands.grammar import syntax
 from marram.commands.spec import (
     SYNTAX,
     Args,
-    Command,
     CommandError,
-    Reply,
-    flags,
     integer,
     parse_cursor,
 )
@@ -231,31 +227,6 @@ def are_few_integers(members: Sequence[bytes], most: int = _INTEGERS_MAX) -> boo
 
 
 # -- rows ------------------------------------------------------------------------------------------
-
-
-def row(
-    group: str,
-    name: str,
-    run: Callable[..., Reply],
-    arity: int,
-    words: str,
-    usage: str,
-    summary: str,
-    *,
-    complexity: str = "O(N)",
-    keys: tuple[int, int, int] = _ONE,
-    **facts: Any,
-) -> Command:
-    """Build a data command's row in short form; by default it has one key, its first argument.
-
-    words: its flags. usage: its arguments, as grammar.syntax() reads them. facts: any further
-    fields of Command. The complexity is O(1) if the flags include fast, unless another is given.
-    """
-    return Command(
-        name, run, arity, flags(words), group, summary, keys=keys,
-        complexity="O(1)" if "fast" in words.split() and complexity == "O(N)" else complexity,
-        args=syntax(usage), **facts,
-    )  # fmt: skip
 
 
 def flat(pairs: Iterable[tuple[bytes, Any]]) -> list[Any]:

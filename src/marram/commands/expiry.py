@@ -9,17 +9,14 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-from marram.commands.grammar import KEY, one_of, optional, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
-    Arg,
     Args,
-    Command,
     CommandError,
     Reply,
-    flags,
     integer,
     invalid_time,
 )
@@ -139,104 +136,31 @@ def pexpiretime(view: View, args: Args) -> int:
 
 # -- rows ------------------------------------------------------------------------------------------
 
-_ONE: Final = (1, 1, 1)
-_EXPIRE_CONDITION: Final = optional(
-    one_of("condition", word("NX"), word("XX"), word("GT"), word("LT"))
-)
 
-
-def _expiring(
-    name: str, run: Callable[[View, Args], Reply], time: Arg, since: str, summary: str
-) -> Command:
-    """The row of one of the four EXPIREs."""
-    return Command(
-        name,
-        run,
-        -3,
-        flags("write fast"),
-        "generic",
-        summary,
-        keys=_ONE,
-        since=since,
-        args=(KEY, time, _EXPIRE_CONDITION),
-        access="RW update",
-        note="The options are those of 7.0; a time that has passed removes the key.",
-    )
-
-
-def _asking(
-    name: str, run: Callable[[View, Args], Reply], since: str, summary: str, tips: str = ""
-) -> Command:
-    """The row of a command that reads one key's deadline."""
-    return Command(
-        name,
-        run,
-        2,
-        flags("readonly fast"),
-        "generic",
-        summary,
-        keys=_ONE,
-        since=since,
-        args=(KEY,),
-        tips=tips,
-    )
-
+_row: Final = partial(row, "generic")
+_expiring: Final = partial(
+    _row, access="RW update",
+    note="The options are those of 7.0; a time that has passed removes the key.",
+)  # fmt: skip
+_IF: Final = "[condition: NX|XX|GT|LT]"
 
 ROWS: Final = (
-    _expiring(
-        "expire",
-        expire_in_s,
-        Arg("seconds", "integer"),
-        "1.0.0",
-        "Sets a key's time to live, in seconds.",
-    ),
-    _expiring(
-        "pexpire",
-        expire_in_ms,
-        Arg("milliseconds", "integer"),
-        "2.6.0",
-        "Sets a key's time to live, in milliseconds.",
-    ),
-    _expiring(
-        "expireat",
-        expire_at_s,
-        Arg("unix-time-seconds", "unix-time"),
-        "1.2.0",
-        "Sets a key's expiry time, as Unix time in seconds.",
-    ),
-    _expiring(
-        "pexpireat",
-        expire_at_ms,
-        Arg("unix-time-milliseconds", "unix-time"),
-        "2.6.0",
-        "Sets a key's expiry time, as Unix time in milliseconds.",
-    ),
-    _asking(
-        "ttl",
-        ttl,
-        "1.0.0",
-        "Gives a key's time to live, in seconds.",
-        tips="nondeterministic_output",
-    ),
-    _asking(
-        "pttl",
-        pttl,
-        "2.6.0",
-        "Gives a key's time to live, in milliseconds.",
-        tips="nondeterministic_output",
-    ),
-    _asking("expiretime", expiretime, "7.0.0", "Gives a key's expiry time, in seconds."),
-    _asking("pexpiretime", pexpiretime, "7.0.0", "Gives a key's expiry time, in milliseconds."),
-    Command(
-        "persist",
-        persist,
-        2,
-        flags("write fast"),
-        "generic",
-        "Drops a key's deadline.",
-        keys=_ONE,
-        since="2.2.0",
-        args=(KEY,),
-        access="RW update",
-    ),
-)
+    _expiring("expire", expire_in_s, -3, "fast write", f"key seconds {_IF}",
+              "Sets a key's time to live, in seconds."),
+    _expiring("pexpire", expire_in_ms, -3, "fast write", f"key milliseconds {_IF}",
+              "Sets a key's time to live, in milliseconds.", since="2.6.0"),
+    _expiring("expireat", expire_at_s, -3, "fast write", f"key unix-time-seconds {_IF}",
+              "Sets a key's expiry time, as Unix time in seconds.", since="1.2.0"),
+    _expiring("pexpireat", expire_at_ms, -3, "fast write", f"key unix-time-milliseconds {_IF}",
+              "Sets a key's expiry time, as Unix time in milliseconds.", since="2.6.0"),
+    _row("ttl", ttl, 2, "fast readonly", "key", "Gives a key's time to live, in seconds.",
+         tips="nondeterministic_output"),
+    _row("pttl", pttl, 2, "fast readonly", "key", "Gives a key's time to live, in milliseconds.",
+         since="2.6.0", tips="nondeterministic_output"),
+    _row("expiretime", expiretime, 2, "fast readonly", "key",
+         "Gives a key's expiry time, in seconds.", since="7.0.0"),
+    _row("pexpiretime", pexpiretime, 2, "fast readonly", "key",
+         "Gives a key's expiry time, in milliseconds.", since="7.0.0"),
+    _row("persist", persist, 2, "write fast", "key", "Drops a key's deadline.", since="2.2.0",
+         access="RW update"),
+)  # fmt: skip

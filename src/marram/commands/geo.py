@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from marram.commands.elements import row, store
+from marram.commands.elements import store
 from marram.commands.geohash import (
     LATITUDE_MAX,
     LONGITUDE_MAX,
@@ -25,6 +25,7 @@ from marram.commands.geohash import (
     ranges,
     text_of,
 )
+from marram.commands.grammar import row
 from marram.commands.numbers import of_float, to_text, whole
 from marram.commands.scores import score_of
 from marram.commands.sorted_sets import items_of, zadd

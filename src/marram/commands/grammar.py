@@ -1,78 +1,77 @@
-"""Helpers to describe a command's arguments (spec.Arg), and the arguments that many rows share.
+"""How a command's row is written: row(), and the usage text that describes its arguments.
 
-A row either builds its arguments from these pieces, or writes them as text for syntax(). The
-description is documentation for COMMAND DOCS, HELP and the shell; handlers do their own parsing.
+A usage text reads like Redis's documentation:
 
+    key value [condition: NX|XX] [EX seconds] (score member)... [DB db:integer]
+
+    [...]          what is optional
+    (...)          a group
+    a|b            a choice
+    ...            once or more
+    CAPITALS       a keyword. The names that follow it, or a labelled group, are its arguments
+    label:         names the group that it opens, which otherwise has the name of its first part
+    name:type      an argument's type, where it does not follow from the name (_TYPES)
+
+It is documentation for COMMAND DOCS, HELP and the shell; handlers do their own parsing.
+
+Not here: what a row's fields mean (spec.py); commands with subcommands (containers.py).
 Threading: immutable values.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from marram.commands.spec import Arg, flags
+from marram.commands.spec import Arg, Command, Reply
 
-KEY: Final = Arg("key", "key")
-KEYS: Final = Arg("key", "key", multiple=True)
-VALUE: Final = Arg("value")
-
-START: Final = Arg("start", "integer")
-END: Final = Arg("end", "integer")
-
-
-def word(token: str) -> Arg:
-    """A literal word, e.g. NX."""
-    return Arg(token.lower(), "pure-token", token)
-
-
-def one_of(name: str, *parts: Arg) -> Arg:
-    """Exactly one of the parts."""
-    return Arg(name, "oneof", parts=parts)
-
-
-def block(name: str, *parts: Arg) -> Arg:
-    """All of the parts, in order."""
-    return Arg(name, "block", parts=parts)
-
-
-def optional(arg: Arg) -> Arg:
-    """A copy of the argument that may be left out."""
-    return replace(arg, optional=True)
-
-
-def repeated(arg: Arg) -> Arg:
-    """A copy of the argument that may be given more than once."""
-    return replace(arg, multiple=True)
-
-
-_SECONDS: Final = Arg("seconds", "integer", "EX")
-_MILLISECONDS: Final = Arg("milliseconds", "integer", "PX")
-_SECONDS_AT: Final = Arg("unix-time-seconds", "unix-time", "EXAT")
-_MILLISECONDS_AT: Final = Arg("unix-time-milliseconds", "unix-time", "PXAT")
-EXPIRY: Final = (_SECONDS, _MILLISECONDS, _SECONDS_AT, _MILLISECONDS_AT)
+EXPIRY: Final = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
 """The four ways to name a deadline in an option."""
 
-
 _WORD: Final = re.compile(r"\.\.\.|[][()|]|[^][()|\s.]+")
-_INTEGERS: Final = flags(
-    "numkeys numfields count index start stop rank len offset cursor limit num-matches"
-    " element-count seconds milliseconds"
-)
-_TYPES: Final = {
-    "key": "key", "source": "key", "destination": "key", "destkey": "key", "sourcekey": "key",
-    "pattern": "pattern", "unix-time-seconds": "unix-time", "unix-time-milliseconds": "unix-time",
-}  # fmt: skip
-_DOUBLES: Final = flags("increment score timeout weight longitude latitude radius width height")
+_NAMES: Final = {
+    "key": "key source destination destkey sourcekey",
+    "integer": "numkeys numfields count index start stop rank len offset cursor limit num-matches "
+    "element-count seconds milliseconds",
+    "double": "increment score timeout weight longitude latitude radius width height",
+    "unix-time": "unix-time-seconds unix-time-milliseconds",
+    "pattern": "pattern",
+    "string": "",
+}
+_TYPES: Final = {name: type_ for type_, names in _NAMES.items() for name in names.split()}
+"""The type of an argument by its name. All others are strings."""
+
+
+def row(
+    group: str,
+    name: str,
+    run: Callable[..., Reply],
+    arity: int,
+    words: str,
+    usage: str,
+    summary: str,
+    **facts: Any,
+) -> Command:
+    """Build a command's row.
+
+    name: "client|list" for a subcommand, whose arity counts both names. words: its flags.
+    facts: any further fields of Command. Two of them have other defaults here:
+
+    keys: the first argument if that is a key, or all arguments if it is "key...".
+    complexity: O(1) for a command that is fast or has a control handler, and otherwise O(N).
+    """
+    flags, args = frozenset(words.split()), syntax(usage)
+    if args and args[0].type == "key" and not (args[0].optional or args[0].token):
+        first = 2 if "|" in name else 1
+        facts.setdefault("keys", (first, -1 if args[0].multiple else first, 1))
+    facts.setdefault("complexity", "O(1)" if "fast" in flags or facts.get("control") else "O(N)")
+    return Command(name, run, arity, flags, group, summary, args=args, **facts)
 
 
 def syntax(text: str) -> tuple[Arg, ...]:
-    """Parse a usage text such as "key [NX|XX] [COUNT count] (score member)...".
-
-    [] marks what is optional, () groups, | separates choices, and "..." means once or more. Words
-    in capitals are keywords. An argument's type follows from its name.
-    """
+    """Parse a usage text."""
     words = _WORD.findall(text)
     words.reverse()
     found = _sequence(words)
@@ -80,37 +79,54 @@ def syntax(text: str) -> tuple[Arg, ...]:
     return tuple(found)
 
 
+# In all of these, `words` is a stack, with the next word last.
+
+
 def _sequence(words: list[str]) -> list[Arg]:
-    """Parse arguments up to a closing bracket or a bar. `words` is a stack, the next one last."""
+    """Parse arguments up to a closing bracket or a bar."""
     found: list[Arg] = []
     while words and words[-1] not in ("]", ")", "|"):
-        name = words.pop()
-        if name in ("[", "("):
-            arg = _bracket(words)
-            arg = optional(arg) if name == "[" else arg
-        elif name.isupper():
-            arg = word(name)
-            names = []
-            while words and (words[-1].islower() or words[-1] == "..."):
-                names.append(words.pop())
-            rest = _sequence(names[::-1])
-            if len(rest) == 1:
-                arg = replace(rest[0], token=name)
-            elif rest:
-                arg = replace(block(name.lower(), *rest), token=name)
+        word = words.pop()
+        if word in ("[", "("):
+            arg = _group(words)
+            arg = replace(arg, optional=True) if word == "[" else arg
+        elif word.isupper():
+            arg = _keyword(word, words)
         else:
-            type_ = "integer" if name in _INTEGERS else "double" if name in _DOUBLES else "string"
-            arg = Arg(name, _TYPES.get(name, type_))
+            name, _, type_ = word.partition(":")
+            arg = Arg(name, type_) if type_ in _NAMES else Arg(word, _TYPES.get(word, "string"))
         if words and words[-1] == "...":
             words.pop()
-            arg = repeated(arg)
+            arg = replace(arg, multiple=True)
         found.append(arg)
     return found
 
 
-def _bracket(words: list[str]) -> Arg:
+def _keyword(token: str, words: list[str]) -> Arg:
+    """Parse the arguments that belong to a keyword."""
+    if len(words) > 1 and words[-1] == "(" and words[-2].endswith(":"):
+        words.pop()
+        return replace(_group(words), token=token)
+    names = []
+    while words and (words[-1].islower() or words[-1] == "..."):
+        names.append(words.pop())
+    if not names:
+        return Arg(token.lower(), "pure-token", token)
+    return replace(_block(_sequence(names[::-1]), token.lower()), token=token)
+
+
+def _group(words: list[str]) -> Arg:
+    """Parse what is in brackets, and the closing one."""
+    label = words.pop()[:-1] if words[-1].endswith(":") else ""
     choices = [_sequence(words)]
     while words.pop() == "|":
         choices.append(_sequence(words))
-    parts = [args[0] if len(args) == 1 else block(args[0].name, *args) for args in choices]
-    return parts[0] if len(parts) == 1 else one_of(parts[0].name, *parts)
+    if len(choices) == 1:
+        return Arg(label, "block", parts=tuple(choices[0])) if label else _block(choices[0])
+    parts = tuple(_block(args) for args in choices)
+    return Arg(label or parts[0].name, "oneof", parts=parts)
+
+
+def _block(args: list[Arg], name: str = "") -> Arg:
+    """Several arguments as one."""
+    return args[0] if len(args) == 1 else Arg(name or args[0].name, "block", parts=tuple(args))

@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from marram.commands.elements import add, row, take
+from marram.commands.elements import add, take
+from marram.commands.grammar import EXPIRY, row
 from marram.commands.spec import (
     UNITS,
     Args,
@@ -253,7 +254,6 @@ def _hsetex_options(view: View, args: Args) -> tuple[bytes, bool, int, Args]:
 _row: Final = partial(row, "hash", since="7.4.0", events=Events(added="hset", removed="hdel"))
 _FIELDS: Final = "FIELDS numfields field..."
 _IF: Final = f"[NX|XX|GT|LT] {_FIELDS}"
-_TIMES: Final = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
 _IN_S, _IN_MS, _AT_S, _AT_MS = (UNITS[name] for name in (b"EX", b"PX", b"EXAT", b"PXAT"))
 
 ROWS: Final[tuple[Command, ...]] = (
@@ -282,10 +282,10 @@ ROWS: Final[tuple[Command, ...]] = (
     _row("hgetdel", hgetdel, -5, "fast write", f"key {_FIELDS}",
          "Gives the values of some fields, and removes these.", since="8.0.0",
          access="RW access update"),
-    _row("hgetex", hgetex, -5, "fast write", f"key [{_TIMES}|PERSIST] {_FIELDS}",
+    _row("hgetex", hgetex, -5, "fast write", f"key [{EXPIRY}|PERSIST] {_FIELDS}",
          "Gives the values of some fields, and may change their deadlines.", since="8.0.0",
          access="RW access update"),
     _row("hsetex", hsetex, -6, "denyoom fast write",
-         f"key [FNX|FXX] [{_TIMES}|KEEPTTL] FIELDS numfields (field value)...",
+         f"key [FNX|FXX] [{EXPIRY}|KEEPTTL] FIELDS numfields (field value)...",
          "Sets fields of a hash, and their deadline.", since="8.0.0", access="RW access update"),
 )  # fmt: skip

@@ -15,11 +15,11 @@ from marram.commands.elements import (
     by_presence,
     flat,
     random_count,
-    row,
     sample,
     scanned,
     taking,
 )
+from marram.commands.grammar import row
 from marram.commands.spec import (
     NOT_A_FLOAT,
     SYNTAX,

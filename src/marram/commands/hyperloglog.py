@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.elements import row
+from marram.commands.grammar import row
 from marram.commands.registers import (
     EMPTY,
     ESTIMATE_AT,

@@ -9,25 +9,21 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from marram.commands.containers import container
 from marram.commands.elements import encoding
 from marram.commands.glob import Glob
-from marram.commands.grammar import KEY, KEYS, one_of, optional, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
     NO_SUCH_KEY,
     SYNTAX,
-    Arg,
     Args,
-    Command,
     CommandError,
     Events,
     Reply,
     Support,
-    flags,
     integer,
 )
 from marram.foundation.coding.batch import (
@@ -292,202 +288,65 @@ def object_refcount(view: View, args: Args) -> Reply:
 
 # -- rows ------------------------------------------------------------------------------------------
 
-_ONE: Final = (1, 1, 1)
-_TWO: Final = (1, 2, 1)
-_ALL: Final = (1, -1, 1)
-_READ: Final = flags("readonly fast")
-_WRITE: Final = flags("write fast")
 _PER_KEY: Final = "O(N) for N keys"
-_FLUSH: Final = (optional(one_of("flush-type", word("ASYNC"), word("SYNC"))),)
-_DB: Final = Arg("db", "integer")
-_NEW_KEY: Final = Arg("newkey", "key")
 _RENAMED: Final = Events(key_added="rename_to", key_removed="rename_from")
 
 
-def _of_object(
-    name: str,
-    run: Callable[[View, Args], Reply],
-    summary: str,
-    note: str = "",
-    support: Support = Support.FULL,
-) -> Command:
-    """The row of a subcommand of OBJECT."""
-    return Command(
-        f"object|{name}",
-        run,
-        3,
-        flags("readonly"),
-        "generic",
-        summary,
-        keys=(2, 2, 1),
-        since="2.2.3",
-        args=(KEY,),
-        support=support,
-        note=note,
-        access="RO",
-        keymiss=False,
-        tips="nondeterministic_output",
-    )
-
+_row: Final = partial(row, "generic")
 
 _OBJECT: Final = (
-    _of_object(
-        "encoding",
-        object_encoding,
-        "Gives the encoding that Redis would use for a value.",
-        "Computed from the value alone: a number made by APPEND is int here, raw in Redis.",
-        Support.PARTIAL,
-    ),
-    _of_object(
-        "freq",
-        object_freq,
-        "Gives how often a key is used: a logarithmic counter, 0 to 255.",
-    ),
-    _of_object(
-        "idletime",
-        object_idletime,
-        "Gives how long a key was not used, seconds.",
-        "Tracked while an lru policy is set, or from the first OBJECT IDLETIME on; a key not used "
-        "since then counts as used at that time. Not kept over restarts.",
-        Support.PARTIAL,
-    ),
-    _of_object("refcount", object_refcount, "Gives a value's reference count, which is always 1."),
-)
+    _row("object|encoding", object_encoding, 3, "readonly", "key",
+         "Gives the encoding that Redis would use for a value.", since="2.2.3", complexity="O(1)",
+         support=Support.PARTIAL,
+         note="Computed from the value alone: a number made by APPEND is int here, raw in Redis.",
+         access="RO", keymiss=False, tips="nondeterministic_output"),
+    _row("object|freq", object_freq, 3, "readonly", "key",
+         "Gives how often a key is used: a logarithmic counter, 0 to 255.", since="2.2.3",
+         complexity="O(1)", access="RO", keymiss=False, tips="nondeterministic_output"),
+    _row("object|idletime", object_idletime, 3, "readonly", "key",
+         "Gives how long a key was not used, seconds.", since="2.2.3", complexity="O(1)",
+         support=Support.PARTIAL,
+         note="Tracked while an lru policy is set, or from the first OBJECT IDLETIME on; a key "
+         "not used since then counts as used at that time. Not kept over restarts.", access="RO",
+         keymiss=False, tips="nondeterministic_output"),
+    _row("object|refcount", object_refcount, 3, "readonly", "key",
+         "Gives a value's reference count, which is always 1.", since="2.2.3", complexity="O(1)",
+         access="RO", keymiss=False, tips="nondeterministic_output"),
+)  # fmt: skip
 
 ROWS: Final = (
-    Command(
-        "del",
-        delete_keys,
-        -2,
-        flags("write"),
-        "generic",
-        "Removes keys.",
-        keys=_ALL,
-        complexity=_PER_KEY,
-        args=(KEYS,),
-        access="RM delete",
-        tips="request_policy:multi_shard response_policy:agg_sum",
-    ),
-    Command(
-        "unlink",
-        delete_keys,
-        -2,
-        _WRITE,
-        "generic",
-        "Removes keys; the same as DEL.",
-        keys=_ALL,
-        since="4.0.0",
-        complexity=_PER_KEY,
-        args=(KEYS,),
-        access="RM delete",
-        tips="request_policy:multi_shard response_policy:agg_sum",
-    ),
-    Command(
-        "exists",
-        exists,
-        -2,
-        _READ,
-        "generic",
-        "Counts how many of the keys exist.",
-        keys=_ALL,
-        complexity=_PER_KEY,
-        args=(KEYS,),
-        access="RO",
-        tips="request_policy:multi_shard response_policy:agg_sum",
-    ),
-    Command(
-        "touch",
-        touch,
-        -2,
-        _READ,
-        "generic",
-        "Marks keys as used; gives how many exist.",
-        keys=_ALL,
-        since="3.2.1",
-        complexity=_PER_KEY,
-        args=(KEYS,),
-        access="RO",
-        tips="request_policy:multi_shard response_policy:agg_sum",
-    ),
-    Command(
-        "type",
-        type_,
-        2,
-        _READ,
-        "generic",
-        "Names the type of the value at a key.",
-        keys=_ONE,
-        args=(KEY,),
-        access="RO",
-    ),
-    Command(
-        "keys",
-        keys,
-        2,
-        flags("readonly"),
-        "generic",
-        "Lists the keys that match a pattern, in key order.",
-        complexity="O(N) for N keys that start as the pattern does",
-        args=(Arg("pattern", "pattern"),),
-        categories="keyspace dangerous",
-        tips="nondeterministic_output_order request_policy:all_shards",
-    ),
-    Command(
-        "rename",
-        rename,
-        3,
-        flags("write"),
-        "generic",
-        "Renames a key, overwriting the destination.",
-        keys=_TWO,
-        args=(KEY, _NEW_KEY),
-        access="RW access delete, OW update",
-        events=_RENAMED,
-    ),
-    Command(
-        "renamenx",
-        renamenx,
-        3,
-        _WRITE,
-        "generic",
-        "Renames a key, if the destination does not exist.",
-        keys=_TWO,
-        args=(KEY, _NEW_KEY),
-        access="RW access delete, OW insert",
-        events=_RENAMED,
-    ),
-    Command(
-        "copy",
-        copy,
-        -3,
-        flags("write denyoom"),
-        "generic",
-        "Copies a key with its deadline.",
-        keys=_TWO,
-        since="6.2.0",
-        args=(
-            Arg("source", "key"),
-            Arg("destination", "key"),
-            optional(Arg("destination-db", "integer", "DB")),
-            optional(word("REPLACE")),
-        ),
-        access="RO access, OW update",
-        events=Events(key_added="copy_to"),
-        run_in_cluster=partial(copy, in_cluster=True),
-    ),
-    Command(
-        "move",
-        move,
-        3,
-        _WRITE,
-        "generic",
-        "Moves a key to another keyspace, if it does not exist there.",
-        keys=_ONE,
-        args=(KEY, _DB),
-        access="RW access update",
-        events=Events(key_added="move_to", key_removed="move_from"),
-        run_in_cluster=_one_keyspace,
-    ),
+    _row("del", delete_keys, -2, "write", "key...", "Removes keys.", complexity=_PER_KEY,
+         access="RM delete", tips="request_policy:multi_shard response_policy:agg_sum"),
+    _row("unlink", delete_keys, -2, "fast write", "key...", "Removes keys; the same as DEL.",
+         since="4.0.0", complexity=_PER_KEY, access="RM delete",
+         tips="request_policy:multi_shard response_policy:agg_sum"),
+    _row("exists", exists, -2, "fast readonly", "key...", "Counts how many of the keys exist.",
+         complexity=_PER_KEY, access="RO",
+         tips="request_policy:multi_shard response_policy:agg_sum"),
+    _row("touch", touch, -2, "fast readonly", "key...", "Marks keys as used; gives how many exist.",
+         since="3.2.1", complexity=_PER_KEY, access="RO",
+         tips="request_policy:multi_shard response_policy:agg_sum"),
+    _row("type", type_, 2, "fast readonly", "key", "Names the type of the value at a key.",
+         access="RO"),
+    _row("keys", keys, 2, "readonly", "pattern",
+         "Lists the keys that match a pattern, in key order.",
+         complexity="O(N) for N keys that start as the pattern does",
+         categories="keyspace dangerous",
+         tips="nondeterministic_output_order request_policy:all_shards"),
+    _row("rename", rename, 3, "write", "key newkey:key",
+         "Renames a key, overwriting the destination.", complexity="O(1)", keys=(1, 2, 1),
+         access="RW access delete, OW update", events=_RENAMED),
+    _row("renamenx", renamenx, 3, "fast write", "key newkey:key",
+         "Renames a key, if the destination does not exist.", keys=(1, 2, 1),
+         access="RW access delete, OW insert", events=_RENAMED),
+    _row("copy", copy, -3, "write denyoom",
+         "source destination [DB destination-db:integer] [REPLACE]",
+         "Copies a key with its deadline.", since="6.2.0", complexity="O(1)", keys=(1, 2, 1),
+         access="RO access, OW update", events=Events(key_added="copy_to"),
+         run_in_cluster=partial(copy, in_cluster=True)),
+    _row("move", move, 3, "fast write", "key db:integer",
+         "Moves a key to another keyspace, if it does not exist there.", access="RW access update",
+         events=Events(key_added="move_to", key_removed="move_from"), run_in_cluster=_one_keyspace),
     container(
         "object",
         "generic",
@@ -495,38 +354,13 @@ ROWS: Final = (
         _OBJECT,
         since="2.2.3",
     ),
-    Command(
-        "flushdb",
-        flushdb,
-        -1,
-        flags("write"),
-        "server",
-        "Removes all keys of a keyspace.",
-        args=_FLUSH,
-        categories="keyspace dangerous",
-        tips="request_policy:all_shards response_policy:all_succeeded",
-    ),
-    Command(
-        "flushall",
-        flushall,
-        -1,
-        flags("write"),
-        "server",
-        "Removes all keys of all keyspaces.",
-        args=_FLUSH,
-        categories="keyspace dangerous",
-        tips="request_policy:all_shards response_policy:all_succeeded",
-    ),
-    Command(
-        "swapdb",
-        swapdb,
-        3,
-        _WRITE,
-        "server",
-        "Exchanges the contents of two keyspaces.",
-        since="4.0.0",
-        args=(Arg("index1", "integer"), Arg("index2", "integer")),
-        run_in_cluster=_one_keyspace,
-        categories="keyspace dangerous",
-    ),
-)
+    row("server", "flushdb", flushdb, -1, "write", "[flush-type: ASYNC|SYNC]",
+        "Removes all keys of a keyspace.", complexity="O(1)", categories="keyspace dangerous",
+        tips="request_policy:all_shards response_policy:all_succeeded"),
+    row("server", "flushall", flushall, -1, "write", "[flush-type: ASYNC|SYNC]",
+        "Removes all keys of all keyspaces.", complexity="O(1)", categories="keyspace dangerous",
+        tips="request_policy:all_shards response_policy:all_succeeded"),
+    row("server", "swapdb", swapdb, 3, "fast write", "index1:integer index2:integer",
+        "Exchanges the contents of two keyspaces.", since="4.0.0", categories="keyspace dangerous",
+        run_in_cluster=_one_keyspace),
+)  # fmt: skip

@@ -20,15 +20,12 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from marram.commands.grammar import optional, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
-    Command,
     CommandError,
     Reply,
-    flags,
     integer,
 )
 from marram.commands.values import MAX_STRING_BYTES
@@ -203,23 +200,8 @@ def _runs(places: list[tuple[int, int]]) -> list[Match]:
 
 
 ROWS: Final = (
-    Command(
-        "lcs",
-        lcs,
-        -3,
-        flags("readonly"),
-        "string",
-        "Finds the longest common subsequence of two strings.",
-        keys=(1, 2, 1),
-        since="7.0.0",
-        complexity="O(N*M/64) for strings of N and M bytes",
-        args=(
-            Arg("key1", "key"),
-            Arg("key2", "key"),
-            optional(word("LEN")),
-            optional(word("IDX")),
-            optional(Arg("min-match-len", "integer", "MINMATCHLEN")),
-            optional(word("WITHMATCHLEN")),
-        ),
-    ),
-)
+    row("string", "lcs", lcs, -3, "readonly",
+        "key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:integer] [WITHMATCHLEN]",
+        "Finds the longest common subsequence of two strings.", since="7.0.0",
+        complexity="O(N*M/64) for strings of N and M bytes", keys=(1, 2, 1)),
+)  # fmt: skip

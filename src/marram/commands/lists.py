@@ -17,11 +17,11 @@ from marram.commands.elements import (
     add,
     adding,
     counted_keys,
-    row,
     span,
     take,
     taking,
 )
+from marram.commands.grammar import row
 from marram.commands.spec import (
     NO_SUCH_KEY,
     SYNTAX,
@@ -381,7 +381,6 @@ def _brpoplpush(context: BlockingContext, args: Args) -> Reply:
 
 _row: Final = partial(row, "list")
 _TWO: Final = (1, 2, 1)
-_NONE: Final = (0, 0, 0)
 
 
 def _end_letter(side: bytes) -> str:
@@ -436,24 +435,24 @@ ROWS: Final[tuple[Command, ...]] = (
          "Moves the last element to the head of another list.", since="1.2.0", keys=_TWO,
          access="RW access delete, RW insert", events=Events(added="lpush", removed="rpop")),
     _row("lmpop", lmpop, -4, "movablekeys write", "numkeys key... (LEFT|RIGHT) [COUNT count]",
-         "Pops elements from the first list that exists.", since="7.0.0", keys=_NONE,
+         "Pops elements from the first list that exists.", since="7.0.0",
          find_keys=counted_keys, access="RW access delete", events=_mpop_events),
     _row("blpop", partial(_blpop, side=b"LEFT"), -3, "blocking write", "key... timeout",
          "LPOP on the first list that exists; may block.", since="2.0.0", keys=(1, -2, 1),
-         control=True, access="RW access delete", events="lpop"),
+         control=True, access="RW access delete", events="lpop", complexity="O(N)"),
     _row("brpop", partial(_blpop, side=b"RIGHT"), -3, "blocking write", "key... timeout",
          "RPOP on the first list that exists; may block.", since="2.0.0", keys=(1, -2, 1),
-         control=True, access="RW access delete", events="rpop"),
+         control=True, access="RW access delete", events="rpop", complexity="O(N)"),
     _row("blmove", _blmove, 6, "blocking denyoom write",
          "source destination (LEFT|RIGHT) (LEFT|RIGHT) timeout", "LMOVE; waits for an element.",
          since="6.2.0", keys=_TWO, control=True, access="RW access delete, RW insert",
-         events=_move_events),
+         events=_move_events, complexity="O(N)"),
     _row("brpoplpush", _brpoplpush, 4, "blocking denyoom write",
          "source destination timeout", "RPOPLPUSH; waits for an element.", since="2.2.0",
          keys=_TWO, control=True, access="RW access delete, RW insert",
-         events=Events(added="lpush", removed="rpop")),
+         events=Events(added="lpush", removed="rpop"), complexity="O(N)"),
     _row("blmpop", _blmpop, -5, "blocking movablekeys write",
          "timeout numkeys key... (LEFT|RIGHT) [COUNT count]", "LMPOP; waits for a list.",
-         since="7.0.0", keys=_NONE, control=True, find_keys=partial(counted_keys, at=2),
-         access="RW access delete", events=partial(_mpop_events, at=2)),
+         since="7.0.0", control=True, find_keys=partial(counted_keys, at=2),
+         access="RW access delete", events=partial(_mpop_events, at=2), complexity="O(N)"),
 )  # fmt: skip

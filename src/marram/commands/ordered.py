@@ -12,26 +12,18 @@ Threading: pure handlers (spec.py).
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final, NamedTuple
 
-from marram.commands.grammar import (
-    EXPIRY,
-    KEY,
-    one_of,
-    optional,
-    word,
-)
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
     UNITS,
-    Arg,
     Args,
-    Command,
     CommandError,
     Reply,
     Support,
     deadline,
-    flags,
     following,
     integer,
 )
@@ -150,45 +142,18 @@ def cas(view: View, args: Args) -> Reply:
 
 # -- rows ------------------------------------------------------------------------------------------
 
-_SINCE: Final = "0.1.0"
+
+_row: Final = partial(row, "marram", since="0.1.0", support=Support.OWN)
 
 ROWS: Final = (
-    Command(
-        "scanrange",
-        scanrange,
-        -3,
-        flags("readonly"),
-        "marram",
-        "Gives keys and values of a range, in key order.",
-        since=_SINCE,
-        complexity="O(log(N)+M) for N keys stored and M returned",
-        args=(
-            Arg("start"),
-            Arg("stop"),
-            optional(Arg("limit", "integer", "LIMIT")),
-            optional(word("REV")),
-            optional(word("KEYS")),
-        ),
-        find_ranges=lambda args: [(args[1], args[2] or None)],
-        support=Support.OWN,
-        note='"" as a bound means none. Only an empty answer is the end of the range.',
-    ),
-    Command(
-        "cas",
-        cas,
-        -4,
-        flags("write denyoom fast"),
-        "marram",
-        "Replaces a string if it is the one expected.",
-        keys=(1, 1, 1),
-        since=_SINCE,
-        args=(
-            KEY,
-            Arg("expected"),
-            Arg("new"),
-            optional(one_of("expiration", *EXPIRY, word("KEEPTTL"))),
-        ),
-        support=Support.OWN,
-        access="RW access update",
-    ),
-)
+    _row("scanrange", scanrange, -3, "readonly",
+         "start:string stop:string [LIMIT limit] [REV] [KEYS]",
+         "Gives keys and values of a range, in key order.",
+         complexity="O(log(N)+M) for N keys stored and M returned",
+         note="\"\" as a bound means none. Only an empty answer is the end of the range.",
+         find_ranges=lambda args: [(args[1], args[2] or None)]),
+    _row("cas", cas, -4, "write denyoom fast",
+         "key expected new [expiration: EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT "
+         "unix-time-milliseconds|KEEPTTL]", "Replaces a string if it is the one expected.",
+         access="RW access update"),
+)  # fmt: skip

@@ -18,16 +18,13 @@ from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol
 
 from marram.commands.glob import Glob
-from marram.commands.grammar import optional
+from marram.commands.grammar import row
 from marram.commands.keys import prefix_stop
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
-    Command,
     CommandError,
     Reply,
-    flags,
     integer,
     parse_cursor,
 )
@@ -176,23 +173,9 @@ def _parse_options(args: Args) -> _Options:
 
 
 ROWS: Final = (
-    Command(
-        "scan",
-        scan,
-        -2,
-        flags("readonly"),
-        "generic",
-        "Lists the keys of a keyspace a few at a time, in key order.",
-        since="2.8.0",
+    row("generic", "scan", scan, -2, "readonly", "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+        "Lists the keys of a keyspace a few at a time, in key order.", since="2.8.0",
         complexity="O(N) for N keys examined, at most COUNT",
-        args=(
-            Arg("cursor", "integer"),
-            optional(Arg("pattern", "pattern", "MATCH")),
-            optional(Arg("count", "integer", "COUNT")),
-            optional(Arg("type", "string", "TYPE")),
-        ),
-        control=True,
         note=f"One call examines at most {_MAX_COUNT} keys, whatever COUNT says.",
-        tips="nondeterministic_output request_policy:special",
-    ),
-)
+        tips="nondeterministic_output request_policy:special", control=True),
+)  # fmt: skip

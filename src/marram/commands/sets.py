@@ -18,13 +18,13 @@ from marram.commands.elements import (
     counted_keys,
     may_be_integer,
     random_count,
-    row,
     sample,
     scanned,
     store,
     take,
     taking,
 )
+from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Reply, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, REMOVE, SET, Set
@@ -231,11 +231,11 @@ ROWS: Final[tuple[Command, ...]] = (
          "Moves a member to another set.", keys=(1, 2, 1), access="RW access delete, RW insert",
          events=Events(added="sadd", removed="srem")),
     _row("sunion", partial(_combined, combine=_union), -2, "readonly", "key...",
-         "Gives the union of sets.", keys=_MANY, tips="nondeterministic_output_order"),
+         "Gives the union of sets.", tips="nondeterministic_output_order"),
     _row("sinter", partial(_combined, combine=_intersection), -2, "readonly", "key...",
-         "Gives the intersection of sets.", keys=_MANY, tips="nondeterministic_output_order"),
+         "Gives the intersection of sets.", tips="nondeterministic_output_order"),
     _row("sdiff", partial(_combined, combine=_difference), -2, "readonly", "key...",
-         "Gives the difference of sets.", keys=_MANY, tips="nondeterministic_output_order"),
+         "Gives the difference of sets.", tips="nondeterministic_output_order"),
     _row("sunionstore", partial(_stored, combine=_union), -3, "denyoom write",
          "destination key...", "Stores the union of sets.", keys=_MANY,
          access="OW update, RO access", events=Events(added="sunionstore")),

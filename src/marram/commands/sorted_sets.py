@@ -20,13 +20,13 @@ from marram.commands.elements import (
     counted_keys,
     flat,
     random_count,
-    row,
     sample,
     scanned,
     span,
     store,
     taking,
 )
+from marram.commands.grammar import row
 from marram.commands.lists import mpop_options
 from marram.commands.scores import (
     Range,
@@ -545,7 +545,6 @@ def zscan(view: View, args: Args) -> Reply:
 # -- rows ------------------------------------------------------------------------------------------
 
 _row: Final = partial(row, "sorted-set")
-_NONE: Final = (0, 0, 0)
 _ALL_OPTIONS: Final = (b"BYSCORE", b"BYLEX", b"REV", b"LIMIT", b"WITHSCORES")
 _SCORE_OPTIONS: Final = (b"LIMIT", b"WITHSCORES")
 _JOIN: Final = "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM|MIN|MAX)]"
@@ -630,7 +629,7 @@ ROWS: Final[tuple[Command, ...]] = (
     _row("zpopmax", zpopmax, -2, "fast write", "key [count]",
          "Pops the members with the highest scores.", since="5.0.0", access="RW access delete"),
     _row("zmpop", zmpop, -4, "movablekeys write", "numkeys key... (MIN|MAX) [COUNT count]",
-         "Pops members from the first sorted set that exists.", since="7.0.0", keys=_NONE,
+         "Pops members from the first sorted set that exists.", since="7.0.0",
          find_keys=counted_keys, access="RW access delete", events=_mpop_events),
     _row("bzpopmin", partial(_bzpop, side=b"MIN"), -3, "blocking fast write",
          "key... timeout", "ZPOPMIN on the first key that exists; may block.", since="5.0.0",
@@ -640,14 +639,14 @@ ROWS: Final[tuple[Command, ...]] = (
          keys=(1, -2, 1), control=True, access="RW access delete", events="zpopmax"),
     _row("bzmpop", _bzmpop, -5, "blocking movablekeys write",
          "timeout numkeys key... (MIN|MAX) [COUNT count]", "ZMPOP; waits for a sorted set.",
-         since="7.0.0", keys=_NONE, control=True, find_keys=partial(counted_keys, at=2),
-         access="RW access delete", events=partial(_mpop_events, at=2)),
+         since="7.0.0", control=True, find_keys=partial(counted_keys, at=2),
+         access="RW access delete", events=partial(_mpop_events, at=2), complexity="O(N)"),
     _row("zunion", _join_shown, -3, "movablekeys readonly", f"{_JOIN} [WITHSCORES]",
-         "Gives the union.", since="6.2.0", keys=_NONE, find_keys=counted_keys),
+         "Gives the union.", since="6.2.0", find_keys=counted_keys),
     _row("zinter", _join_shown, -3, "movablekeys readonly", f"{_JOIN} [WITHSCORES]",
-         "Gives the intersection.", since="6.2.0", keys=_NONE, find_keys=counted_keys),
+         "Gives the intersection.", since="6.2.0", find_keys=counted_keys),
     _row("zdiff", _join_shown, -3, "movablekeys readonly", "numkeys key... [WITHSCORES]",
-         "Gives the difference.", since="6.2.0", keys=_NONE, find_keys=counted_keys),
+         "Gives the difference.", since="6.2.0", find_keys=counted_keys),
     _row("zunionstore", _join_stored, -4, "denyoom movablekeys write", f"destination {_JOIN}",
          "Stores the union.", since="2.0.0", find_keys=_destination_and_keys,
          access="OW update, RO access", events=Events(added="zunionstore")),
@@ -658,7 +657,7 @@ ROWS: Final[tuple[Command, ...]] = (
          "Stores the difference.", since="6.2.0", find_keys=_destination_and_keys,
          access="OW update, RO access", events=Events(added="zdiffstore")),
     _row("zintercard", zintercard, -3, "movablekeys readonly", "numkeys key... [LIMIT limit]",
-         "Counts the intersection.", since="7.0.0", keys=_NONE, find_keys=counted_keys),
+         "Counts the intersection.", since="7.0.0", find_keys=counted_keys),
     _row("zrandmember", zrandmember, -2, "readonly", "key [count [WITHSCORES]]",
          "Gives members at random.", since="6.2.0", tips="nondeterministic_output"),
     _row("zscan", zscan, -3, "readonly", "key cursor [MATCH pattern] [COUNT count]",

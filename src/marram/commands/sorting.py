@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from marram.commands.elements import row, store
+from marram.commands.elements import store
+from marram.commands.grammar import row
 from marram.commands.scores import score_of
 from marram.commands.spec import (
     SYNTAX,

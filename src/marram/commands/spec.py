@@ -254,11 +254,6 @@ def with_access(indexes: list[int], parts: list[str]) -> list[tuple[int, str]]:
     return [(index, parts[min(at, len(parts) - 1)]) for at, index in enumerate(indexes)]
 
 
-def flags(words: str) -> frozenset[str]:
-    """The flag set of a row from words: flags("write denyoom fast")."""
-    return frozenset(words.split())
-
-
 # -- errors that many commands use, in Redis's words ----------------------------------------------
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Any, Final
 
 from marram.commands import stream_info
-from marram.commands.containers import container, subcommand
+from marram.commands.containers import container
 from marram.commands.context import BlockingContext
-from marram.commands.grammar import syntax
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
     Args,
@@ -171,14 +171,13 @@ def _xinfo_consumers(view: View, args: Args) -> Reply:
 def _sub(
     name: str, run: Any, arity: int, words: str, usage: str, summary: str, **facts: Any
 ) -> Command:
-    return subcommand(
-        name, _on_view(run), arity, words, "stream", summary, keys=(2, 2, 1),
-        since="6.2.0" if name.endswith("createconsumer") else "5.0.0", args=syntax(usage), **facts,
-    )  # fmt: skip
+    since = "6.2.0" if name.endswith("createconsumer") else "5.0.0"
+    return row("stream", name, _on_view(run), arity, words, usage, summary, since=since,
+               control=True, **facts)  # fmt: skip
 
 
 def _on_view(run: Any) -> Any:
-    """Wrap a pure handler as a control handler, which subcommand() expects."""
+    """Wrap a pure handler as a control handler."""
 
     def handler(context: BlockingContext, args: Args) -> Reply:
         reply = run(context.view, args)

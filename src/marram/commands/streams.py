@@ -16,7 +16,8 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from marram.commands.context import Awaited, MustWait
-from marram.commands.elements import adding, row
+from marram.commands.elements import adding
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
     Args,
@@ -618,7 +619,6 @@ def xautoclaim(view: View, args: Args) -> Reply:
 # -- rows ------------------------------------------------------------------------------------------
 
 _row: Final = partial(row, "stream", since="5.0.0")
-_NONE: Final = (0, 0, 0)
 _TRIM: Final = "(MAXLEN|MINID) [=|~] threshold [LIMIT count]"
 _NEW_CONSUMER: Final = Events(added="xgroup-createconsumer")  # reading and claiming have no event
 
@@ -646,11 +646,11 @@ ROWS: Final[tuple[Command, ...]] = (
          "Sets the last id.", access="RW update"),
     _row("xread", xread, -4, "blocking movablekeys readonly",
          "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
-         "Gives the entries after an id of each stream; may wait for one.", keys=_NONE,
+         "Gives the entries after an id of each stream; may wait for one.",
          find_keys=_streams_keys, key_specs=_streams_specs(1)),
     _row("xreadgroup", xreadgroup, -7, "blocking movablekeys write",
          "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
-         "Delivers a group's new or pending entries to a consumer.", keys=_NONE,
+         "Delivers a group's new or pending entries to a consumer.",
          find_keys=_streams_keys, access="RO access", events=_NEW_CONSUMER,
          key_specs=_streams_specs(4)),
     _row("xack", xack, -4, "fast write", "key group id...", "Acknowledges entries.",

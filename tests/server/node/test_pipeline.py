@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from marram.commands.spec import Command, flags
+from marram.commands.spec import Command
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.protocol.replies import NO_REPLY, NULL_ARRAY, OK, QUEUED, ErrorReply
@@ -395,7 +395,7 @@ def test_calls_refusals_and_failures_are_counted_apart(world: World, client: Cli
 def test_data_handlers_whose_keys_are_known_take_the_fast_path() -> None:
     def row(words: str = "readonly", **changes: Any) -> Row:
         shape = {"complexity": "O(1)", "keys": (1, 1, 1), "control": False, **changes}
-        return Row(Command("x", broken, 2, flags(words), "string", "X.", **shape))
+        return Row(Command("x", broken, 2, frozenset(words.split()), "string", "X.", **shape))
 
     assert row().fast_path
     assert not row(control=True).fast_path

@@ -17,7 +17,7 @@ from difflib import get_close_matches
 from functools import cache
 from typing import NamedTuple
 
-from marram.commands.grammar import KEY, KEYS, VALUE, optional, word
+from marram.commands.grammar import syntax
 from marram.commands.spec import Arg, Command
 from marram.errors import InvalidArgument
 from marram.foundation.coding.prefix import after_prefix
@@ -39,30 +39,22 @@ class Topic:
     subtopics: tuple[Topic, ...] = ()
 
 
-_NUMBER = "integer"
-
 OWN: tuple[Topic, ...] = (
     Topic(
         "PUT",
-        (KEY, VALUE, Arg("seconds", _NUMBER, "TTL", optional=True)),
+        syntax("key value [TTL seconds]"),
         "Sets a key to a value; SET has more options.",
         "shell",
     ),
-    Topic("DELETE", (KEYS,), "Deletes keys; missing keys are ignored.", "shell"),
+    Topic("DELETE", syntax("key..."), "Deletes keys; missing keys are ignored.", "shell"),
     Topic(
         "SCAN",
-        (
-            optional(Arg("prefix", "key")),
-            optional(Arg("key", "key", "START")),
-            optional(Arg("key", "key", "STOP")),
-            optional(Arg("count", _NUMBER, "LIMIT")),
-            optional(word("REVERSE")),
-        ),
+        syntax("[prefix:key] [START key] [STOP key] [LIMIT count] [REVERSE]"),
         "Shows keys and values in key order. A number first makes it Redis's SCAN.",
         "shell",
     ),
     Topic("STATS", (), "Shows the store's statistics.", "shell"),
-    Topic("HELP", (Arg("command", optional=True, multiple=True),), "Shows this help.", "shell"),
+    Topic("HELP", syntax("[command...]"), "Shows this help.", "shell"),
     Topic("QUIT", (), "Leaves the shell; EXIT and Ctrl-D do, too.", "shell"),
 )
 

@@ -7,10 +7,10 @@ Threading: control handlers, which run on the node's thread.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
-from marram.commands.containers import container, subcommand
+from marram.commands.containers import container
+from marram.commands.grammar import row
 from marram.commands.spec import Args, Command, Reply, Support
 from marram.server.node.context import Context
 
@@ -19,15 +19,13 @@ def _module_list(context: Context, args: Args) -> Reply:
     return []
 
 
-_row: Final = partial(subcommand, support=Support.PARTIAL)
-
 ROWS: Final[tuple[Command, ...]] = (
     container(
         "module", "server", "Modules: there are none.",
         (
-            _row("module|list", _module_list, 2, "admin noscript", "server",
-                 "Gives an empty list: there are no modules.", since="4.0.0",
-                 tips="nondeterministic_output_order"),
+            row("server", "module|list", _module_list, 2, "admin noscript", "",
+                "Gives an empty list: there are no modules.", since="4.0.0",
+                support=Support.PARTIAL, tips="nondeterministic_output_order", control=True),
         ),
         since="4.0.0", support=Support.PARTIAL, note="There are no modules.",
     ),

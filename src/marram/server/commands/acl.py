@@ -9,9 +9,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from marram.commands.containers import container, subcommand, unfitting
-from marram.commands.grammar import one_of, optional, word
-from marram.commands.spec import Arg, Args, Command, CommandError, Reply, Support, integer
+from marram.commands.containers import container, unfitting
+from marram.commands.grammar import row
+from marram.commands.spec import Args, Command, CommandError, Reply, Support, integer
 from marram.foundation.protocol.replies import OK
 from marram.server.commands.introspection import CATEGORIES, categories
 from marram.server.node.context import Context
@@ -176,40 +176,36 @@ def _save(context: Context, args: Args) -> Reply:
 
 # -- the table -------------------------------------------------------------------------------------
 
-_row: Final = partial(subcommand, group="server", since="6.0.0")
 _ADMIN: Final = "admin noscript loading stale"
 _OPEN: Final = "noscript loading stale"
-_NAME: Final = Arg("username")
+
+_row: Final = partial(row, "server", since="6.0.0", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
         "acl", "server", "Users, and what they may do.",
         (
-            _row("acl|cat", _cat, -2, _OPEN, complexity="O(N) for N commands",
-                 summary="Names the categories, or the commands in one.",
-                 args=(Arg("category", optional=True),)),
-            _row("acl|deluser", _deluser, -3, _ADMIN, args=(Arg("username", multiple=True),),
-                 summary="Removes users, and ends their connections."),
-            _row("acl|dryrun", _dryrun, -4, _ADMIN, since="7.0.0",
-                 summary="Says whether a user may run a command, without running it.",
-                 args=(_NAME, Arg("command"), Arg("arg", optional=True, multiple=True))),
-            _row("acl|genpass", _genpass, -2, _OPEN, args=(Arg("bits", "integer", optional=True),),
-                 summary="Generates a random password."),
-            _row("acl|getuser", _getuser, 3, _ADMIN, args=(_NAME,),
-                 summary="Describes a user.", support=Support.PARTIAL,
+            _row("acl|cat", _cat, -2, _OPEN, "[category]",
+                 "Names the categories, or the commands in one.", complexity="O(N) for N commands"),
+            _row("acl|deluser", _deluser, -3, _ADMIN, "username...",
+                 "Removes users, and ends their connections."),
+            _row("acl|dryrun", _dryrun, -4, _ADMIN, "username command [arg...]",
+                 "Says whether a user may run a command, without running it.", since="7.0.0"),
+            _row("acl|genpass", _genpass, -2, _OPEN, "[bits:integer]",
+                 "Generates a random password."),
+            _row("acl|getuser", _getuser, 3, _ADMIN, "username", "Describes a user.",
+                 support=Support.PARTIAL,
                  note="The commands are the rules as they were given, as Redis 7.2 has them."),
-            _row("acl|list", _list, 2, _ADMIN, summary="Lists the users and their rules.",
+            _row("acl|list", _list, 2, _ADMIN, "", "Lists the users and their rules.",
                  support=Support.PARTIAL, note="As GETUSER."),
-            _row("acl|load", _load, 2, _ADMIN, summary="Reloads the users file."),
-            _row("acl|log", _log, -2, _ADMIN,
-                 summary="Lists recently denied commands and logins.",
-                 args=(optional(one_of("operation", Arg("count", "integer"), word("RESET"))),)),
-            _row("acl|save", _save, 2, _ADMIN, summary="Writes the users file."),
-            _row("acl|setuser", _setuser, -3, _ADMIN,
-                 summary="Creates or changes a user; durable and replicated.",
-                 args=(_NAME, Arg("rule", optional=True, multiple=True))),
-            _row("acl|users", _users, 2, _ADMIN, summary="Names the users."),
-            _row("acl|whoami", _whoami, 2, _OPEN, summary="Gives the user's name."),
+            _row("acl|load", _load, 2, _ADMIN, "", "Reloads the users file."),
+            _row("acl|log", _log, -2, _ADMIN, "[operation: count|RESET]",
+                 "Lists recently denied commands and logins."),
+            _row("acl|save", _save, 2, _ADMIN, "", "Writes the users file."),
+            _row("acl|setuser", _setuser, -3, _ADMIN, "username [rule...]",
+                 "Creates or changes a user; durable and replicated."),
+            _row("acl|users", _users, 2, _ADMIN, "", "Names the users."),
+            _row("acl|whoami", _whoami, 2, _OPEN, "", "Gives the user's name."),
         ),
         since="6.0.0",
     ),

@@ -17,17 +17,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.commands.grammar import optional, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
     Command,
     CommandError,
     KeyRange,
     Reply,
     Support,
-    flags,
     integer,
 )
 from marram.foundation.coding.event import Scope, read_feed_position
@@ -102,19 +100,9 @@ def _ranges(args: Args) -> list[KeyRange]:
 # -- the table -------------------------------------------------------------------------------------
 
 ROWS: Final[tuple[Command, ...]] = (
-    Command(
-        "changes", _changes, -2, flags("readonly noscript blocking no_multi"), "marram",
-        "Gives the changes after a position, in order, each change once.",
-        since="0.3.0", complexity="O(N) for N changes since", control=True, support=Support.OWN,
-        find_ranges=_ranges,
-        args=(
-            Arg("position"),
-            Arg("prefix", "string", "PREFIX", True),
-            Arg("slots", "string", "SLOTS", True),
-            Arg("count", "integer", "COUNT", True),
-            Arg("milliseconds", "integer", "BLOCK", True),
-            optional(word("SNAPSHOT")),
-            optional(word("MOVES")),
-        ),
-    ),
+    row("marram", "changes", _changes, -2, "readonly noscript blocking no_multi",
+        "position [PREFIX prefix] [SLOTS slots] [COUNT count] [BLOCK milliseconds] [SNAPSHOT] "
+        "[MOVES]", "Gives the changes after a position, in order, each change once.", since="0.3.0",
+        complexity="O(N) for N changes since", support=Support.OWN, find_ranges=_ranges,
+        control=True),
 )  # fmt: skip

@@ -13,11 +13,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from marram.commands.containers import container, subcommand, unfitting
-from marram.commands.grammar import one_of, optional, repeated, word
+from marram.commands.containers import container, unfitting
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
     Command,
     CommandError,
@@ -266,80 +265,52 @@ def _shown(text: bytes) -> str:
 
 _OWN: Final = "noscript loading stale"
 _ADMIN: Final = "admin noscript loading stale"
-_ON_OFF: Final = one_of("enabled", word("ON"), word("OFF"))
-_TYPE: Final = Arg(
-    "client-type",
-    "oneof",
-    "TYPE",
-    parts=tuple(map(word, ("NORMAL", "MASTER", "REPLICA", "PUBSUB"))),
-)
-_IDS: Final = Arg("client-id", "integer", "ID", multiple=True)
-_ADDRESS: Final = Arg("ip:port")
-_FILTERS: Final = one_of(
-    "filter",
-    _ADDRESS,
-    repeated(
-        one_of(
-            "new-format",
-            Arg("client-id", "integer", "ID"),
-            _TYPE,
-            Arg("username", token="USER"),
-            Arg("ip:port", token="ADDR"),
-            Arg("ip:port", token="LADDR"),
-            Arg("maxage", "integer", "MAXAGE"),
-            Arg("skipme", "oneof", "SKIPME", parts=(word("YES"), word("NO"))),
-        )
-    ),
-)
-_row: Final = partial(subcommand, group="connection")
 _N: Final = "O(N) for N clients"
+
+_TYPE: Final = "TYPE (client-type: NORMAL|MASTER|REPLICA|PUBSUB)"
+_FILTERS: Final = (
+    f"(new-format: ID client-id:integer|{_TYPE}|USER username|ADDR ip:port|LADDR ip:port"
+    "|MAXAGE maxage:integer|SKIPME (skipme: YES|NO))..."
+)
+_row: Final = partial(row, "connection", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
         "client", "connection", "Inspects and controls the connected clients.",
         (
-            _row("client|id", _id, 2, _OWN,
-                 summary="Gives the connection's number.", since="5.0.0"),
-            _row("client|info", _info, 2, _OWN,
-                 summary="Describes this connection.", since="6.2.0",
+            _row("client|id", _id, 2, _OWN, "", "Gives the connection's number.", since="5.0.0"),
+            _row("client|info", _info, 2, _OWN, "", "Describes this connection.", since="6.2.0",
                  tips="nondeterministic_output"),
-            _row("client|list", _list, -2, _ADMIN,
-                 summary="Describes all connections, or those of a type, or some.", since="2.4.0",
-                 complexity=_N,
-                 args=(optional(one_of("which", _TYPE, _IDS)),), tips="nondeterministic_output"),
-            _row("client|kill", _kill, -3, _ADMIN,
-                 summary="Disconnects clients.", since="2.4.0", complexity=_N, args=(_FILTERS,)),
-            _row("client|getname", _getname, 2, _OWN,
-                 summary="Gives the connection's name.", since="2.6.9"),
-            _row("client|setname", _setname, 3, _OWN,
-                 summary="Names the connection.", since="2.6.9", args=(Arg("connection-name"),)),
-            _row("client|setinfo", _setinfo, 4, _OWN,
-                 summary="Notes the client library's name or version.", since="7.2.0",
-                 args=(one_of("attr", Arg("libname", token="LIB-NAME"),
-                              Arg("libver", token="LIB-VER")),)),
-            _row("client|reply", _reply, 3, f"{_OWN} no_multi",
-                 summary="Turns replies off, on, or off for the next command.", since="3.2.0",
-                 args=(one_of("on-off-skip", word("ON"), word("OFF"), word("SKIP")),)),
-            _row("client|pause", _pause, -3, _ADMIN,
-                 summary="Holds commands back for some milliseconds.", since="3.0.0",
-                 args=(Arg("timeout", "integer"),
-                       optional(one_of("mode", word("WRITE"), word("ALL"))))),
-            _row("client|unpause", _unpause, 2, _ADMIN,
-                 summary="Ends a pause.", since="6.2.0", complexity=_N),
+            _row("client|list", _list, -2, _ADMIN, f"[which: {_TYPE}|ID client-id:integer...]",
+                 "Describes all connections, or those of a type, or some.",
+                 since="2.4.0", complexity=_N, tips="nondeterministic_output"),
+            _row("client|kill", _kill, -3, _ADMIN, f"(filter: ip:port|{_FILTERS})",
+                 "Disconnects clients.",
+                 since="2.4.0", complexity=_N),
+            _row("client|getname", _getname, 2, _OWN, "", "Gives the connection's name.",
+                 since="2.6.9"),
+            _row("client|setname", _setname, 3, _OWN, "connection-name", "Names the connection.",
+                 since="2.6.9"),
+            _row("client|setinfo", _setinfo, 4, _OWN, "(attr: LIB-NAME libname|LIB-VER libver)",
+                 "Notes the client library's name or version.", since="7.2.0"),
+            _row("client|reply", _reply, 3, f"{_OWN} no_multi", "(on-off-skip: ON|OFF|SKIP)",
+                 "Turns replies off, on, or off for the next command.", since="3.2.0"),
+            _row("client|pause", _pause, -3, _ADMIN, "timeout:integer [mode: WRITE|ALL]",
+                 "Holds commands back for some milliseconds.", since="3.0.0"),
+            _row("client|unpause", _unpause, 2, _ADMIN, "", "Ends a pause.", since="6.2.0",
+                 complexity=_N),
             _row("client|unblock", _unblock, -3, _ADMIN,
-                 summary="Ends another client's waiting command.", since="5.0.0",
-                 args=(Arg("client-id", "integer"),
-                       optional(one_of("unblock-type", word("TIMEOUT"), word("ERROR"))))),
-            _row("client|no-evict", _no_evict, 3, _ADMIN,
-                 summary="Accepted; marram evicts no clients.", since="7.0.0", args=(_ON_OFF,)),
-            _row("client|no-touch", _no_touch, 3, _OWN,
-                 summary="Accepted; its reads still count as uses of a key.",
-                 since="7.2.0", args=(_ON_OFF,)),
+                 "client-id:integer [unblock-type: TIMEOUT|ERROR]",
+                 "Ends another client's waiting command.", since="5.0.0"),
+            _row("client|no-evict", _no_evict, 3, _ADMIN, "(enabled: ON|OFF)",
+                 "Accepted; marram evicts no clients.", since="7.0.0"),
+            _row("client|no-touch", _no_touch, 3, _OWN, "(enabled: ON|OFF)",
+                 "Accepted; its reads still count as uses of a key.", since="7.2.0"),
             *tracking.ROWS,
-            _row("client|maint_notifications", _maint_notifications, -3, _OWN, is_for_all=True,
-                 summary="Turns notices about maintenance off; none are ever sent.", since="8.2.0",
-                 support=Support.PARTIAL, note="OFF only.",
-                 args=(_ON_OFF, Arg("option", optional=True, multiple=True))),
+            _row("client|maint_notifications", _maint_notifications, -3, _OWN,
+                 "(enabled: ON|OFF) [option...]",
+                 "Turns notices about maintenance off; none are ever sent.", since="8.2.0",
+                 support=Support.PARTIAL, note="OFF only.", is_for_all=True),
         ),
         since="2.4.0",
     ),

@@ -10,20 +10,18 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.commands.containers import container, subcommand
+from marram.commands.containers import container
+from marram.commands.grammar import row
 from marram.commands.spec import (
-    Arg,
     Args,
     Command,
     CommandError,
     Reply,
     Support,
-    flags,
     integer,
 )
 from marram.foundation.coding.slots import SLOTS, Slots, slot_of
@@ -394,10 +392,6 @@ def _ckquorum(context: Context, args: Args) -> Reply:
 
 # -- the table -------------------------------------------------------------------------------------
 
-_row: Final = subcommand
-_NODE: Final = Arg("node-id")
-_SLOT: Final = Arg("slot", "integer")
-_OWN: Final = Support.OWN
 _NO_MOVES: Final = "Refused: marram manages a cluster's nodes and slots itself."
 _REFUSED: Final = {
     "admin noscript stale": {"reset": -2},
@@ -410,74 +404,65 @@ _REFUSED: Final = {
 """The refused subcommands with their arities, grouped by their flags."""
 
 
-def _arguments(arity: int) -> tuple[Arg, ...]:
-    needed = (Arg("argument"),) * (abs(arity) - 2)
-    return needed if arity > 0 else (*needed, Arg("argument", optional=True, multiple=True))
+def _usage(arity: int) -> str:
+    return "argument " * (abs(arity) - 2) + ("" if arity > 0 else "[argument...]")
 
 
-def _item(
-    name: str,
-    run: Callable[[Context, Args], Reply],
-    arity: int,
-    summary: str,
-    words: str = "stale",
-    since: str = "3.0.0",
-    **about: Any,
-) -> Command:
-    """Return the row of one subcommand of CLUSTER."""
-    return _row(f"cluster|{name}", run, arity, words, "cluster", summary, since=since, **about)
-
+_row: Final = partial(row, "cluster", since="3.0.0", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
         "cluster", "cluster", "The cluster that this server is a node of.",
         (
-            _item("info", _info, 2, "Gives the cluster's state and the current epoch.",
-                  tips="nondeterministic_output"),
-            _item("myid", _myid, 2, "Gives this node's id."),
-            _item("myshardid", _myshardid, 2, "Gives the id of this node's shard.", since="7.2.0",
-                  tips="nondeterministic_output"),
-            _item("slots", _slots, 2, "Says which node serves which slots.",
-                  tips="nondeterministic_output"),
-            _item("shards", _shards, 2, "The same, with more about each node.",
-                  tips="nondeterministic_output"),
-            _item("nodes", _nodes, 2, "Describes the nodes, a line each.",
-                  tips="nondeterministic_output"),
-            _item("replicas", _replicas, 3, "Describes the followers of a leader.", args=(_NODE,),
-                  words="admin stale", tips="nondeterministic_output"),
-            _item("slaves", _replicas, 3, "The older name of REPLICAS.", args=(_NODE,),
-                  words="admin stale", tips="nondeterministic_output"),
-            _item("keyslot", _keyslot, 3, "Gives the slot of a key.", args=(Arg("key", "string"),)),
-            _item("countkeysinslot", _countkeysinslot, 3, "Counts the keys of a slot.",
-                  complexity="O(N) for N keys", args=(_SLOT,)),
-            _item("getkeysinslot", _getkeysinslot, 4, "Gives keys of a slot.",
-                  complexity="O(N) for N keys", args=(_SLOT, Arg("count", "integer")),
-                  tips="nondeterministic_output"),
-            _item("links", _links, 2, "Lists the nodes that this one is connected to.",
-                  tips="nondeterministic_output"),
-            _item("count-failure-reports", _failures, 3, "Gives 0: nodes vote instead.",
-                  args=(_NODE,), words="admin stale", tips="nondeterministic_output"),
-            _item("status", _status, 2, "Describes the shard and its problems, as JSON.",
-                  support=_OWN),
-            _item("remove", _remove, 3, "Removes a node from the shard, by a prefix of its id.",
-                  support=_OWN, args=(_NODE,)),
-            _item("replace", _replace, 4, "Removes a node, and gives its vote to a new one.",
-                  support=_OWN, args=(Arg("old-node-id"), Arg("new-node-id"))),
-            _item("handover", _handover, -2, "Transfers leadership to another node.",
-                  support=_OWN, args=(Arg("node-id", optional=True),)),
-            _item("share", _share, 2, "Gives the shard's slots, if this node is its leader.",
-                  support=_OWN),
-            _item("feed", _feed, 2, "Gives what a change feed must know of the shards.",
-                  support=_OWN, categories="read"),
-            _item("take", _take, 3, "Moves slots to this shard; NOTHING cancels that.",
-                  support=_OWN, args=(Arg("slots", "string"),)),
-            _item("give", _give, 4, "Internal: gives slots to the shard that copied them.",
-                  support=_OWN, args=(Arg("slots", "string"), Arg("group-id", "string"))),
-            _item("hear", _hear, 4, "Internal: passes on another shard's slot map.",
-                  support=_OWN, args=(Arg("group-id", "string"), Arg("slot-map", "string"))),
+            _row("cluster|info", _info, 2, "stale", "",
+                 "Gives the cluster's state and the current epoch.",
+                 tips="nondeterministic_output"),
+            _row("cluster|myid", _myid, 2, "stale", "", "Gives this node's id."),
+            _row("cluster|myshardid", _myshardid, 2, "stale", "",
+                 "Gives the id of this node's shard.", since="7.2.0",
+                 tips="nondeterministic_output"),
+            _row("cluster|slots", _slots, 2, "stale", "", "Says which node serves which slots.",
+                 tips="nondeterministic_output"),
+            _row("cluster|shards", _shards, 2, "stale", "", "The same, with more about each node.",
+                 tips="nondeterministic_output"),
+            _row("cluster|nodes", _nodes, 2, "stale", "", "Describes the nodes, a line each.",
+                 tips="nondeterministic_output"),
+            _row("cluster|replicas", _replicas, 3, "admin stale", "node-id",
+                 "Describes the followers of a leader.", tips="nondeterministic_output"),
+            _row("cluster|slaves", _replicas, 3, "admin stale", "node-id",
+                 "The older name of REPLICAS.", tips="nondeterministic_output"),
+            _row("cluster|keyslot", _keyslot, 3, "stale", "key:string", "Gives the slot of a key."),
+            _row("cluster|countkeysinslot", _countkeysinslot, 3, "stale", "slot:integer",
+                 "Counts the keys of a slot.", complexity="O(N) for N keys"),
+            _row("cluster|getkeysinslot", _getkeysinslot, 4, "stale", "slot:integer count",
+                 "Gives keys of a slot.", complexity="O(N) for N keys",
+                 tips="nondeterministic_output"),
+            _row("cluster|links", _links, 2, "stale", "",
+                 "Lists the nodes that this one is connected to.", tips="nondeterministic_output"),
+            _row("cluster|count-failure-reports", _failures, 3, "admin stale", "node-id",
+                 "Gives 0: nodes vote instead.", tips="nondeterministic_output"),
+            _row("cluster|status", _status, 2, "stale", "",
+                 "Describes the shard and its problems, as JSON.", support=Support.OWN),
+            _row("cluster|remove", _remove, 3, "stale", "node-id",
+                 "Removes a node from the shard, by a prefix of its id.", support=Support.OWN),
+            _row("cluster|replace", _replace, 4, "stale", "old-node-id new-node-id",
+                 "Removes a node, and gives its vote to a new one.", support=Support.OWN),
+            _row("cluster|handover", _handover, -2, "stale", "[node-id]",
+                 "Transfers leadership to another node.", support=Support.OWN),
+            _row("cluster|share", _share, 2, "stale", "",
+                 "Gives the shard's slots, if this node is its leader.", support=Support.OWN),
+            _row("cluster|feed", _feed, 2, "stale", "",
+                 "Gives what a change feed must know of the shards.", support=Support.OWN,
+                 categories="read"),
+            _row("cluster|take", _take, 3, "stale", "slots",
+                 "Moves slots to this shard; NOTHING cancels that.", support=Support.OWN),
+            _row("cluster|give", _give, 4, "stale", "slots group-id",
+                 "Internal: gives slots to the shard that copied them.", support=Support.OWN),
+            _row("cluster|hear", _hear, 4, "stale", "group-id slot-map",
+                 "Internal: passes on another shard's slot map.", support=Support.OWN),
             *(
-                _row(f"cluster|{name}", _refused, arity, words, "cluster", _NO_MOVES,
-                     since="3.0.0", args=_arguments(arity), support=Support.PARTIAL, note=_NO_MOVES,
+                _row(f"cluster|{name}", _refused, arity, words, _usage(arity), _NO_MOVES,
+                     support=Support.PARTIAL, note=_NO_MOVES,
                      tips="nondeterministic_output" if name == "bumpepoch" else "")
                 for words, names in _REFUSED.items()
                 for name, arity in names.items()
@@ -485,34 +470,32 @@ ROWS: Final[tuple[Command, ...]] = (
         ),
         since="3.0.0",
     ),
-    *(
-        Command(name, run, 1, flags(words), "cluster", summary, since="3.0.0", control=True,
-                categories="connection")
-        for name, run, words, summary in (
-            ("readonly", partial(_readonly, True), "loading stale fast",
-             "Lets this connection read what a follower has, which may be stale."),
-            ("readwrite", partial(_readonly, False), "loading stale fast", "Ends READONLY."),
-            ("asking", _asking, "fast", "Accepted: no slot moves in a way that needs it."),
-        )
-    ),
+    _row("readonly", partial(_readonly, True), 1, "loading stale fast", "",
+         "Lets this connection read what a follower has, which may be stale.",
+         categories="connection"),
+    _row("readwrite", partial(_readonly, False), 1, "loading stale fast", "", "Ends READONLY.",
+         categories="connection"),
+    _row("asking", _asking, 1, "fast", "", "Accepted: no slot moves in a way that needs it.",
+         categories="connection"),
     container(
         "sentinel", "cluster", "What clients of Redis Sentinel ask, answered by every node.",
         (
-            _row("sentinel|masters", _masters, 2, "stale", "cluster", "Describes the leader."),
-            _row("sentinel|master", _master, 3, "stale", "cluster", "The same, by any name.",
-                 args=(Arg("name"),)),
-            _row("sentinel|replicas", _slaves, 3, "stale", "cluster",
+            _row("sentinel|masters", _masters, 2, "stale", "", "Describes the leader.",
+                 since="1.0.0"),
+            _row("sentinel|master", _master, 3, "stale", "name", "The same, by any name.",
+                 since="1.0.0"),
+            _row("sentinel|replicas", _slaves, 3, "stale", "name",
                  "Describes the followers, at the leader's address: reads go there.",
-                 args=(Arg("name"),)),
-            _row("sentinel|slaves", _slaves, 3, "stale", "cluster", "The older name of REPLICAS.",
-                 args=(Arg("name"),)),
-            _row("sentinel|sentinels", _sentinels, 3, "stale", "cluster", "Lists the other nodes.",
-                 args=(Arg("name"),)),
-            _row("sentinel|get-master-addr-by-name", _address, 3, "stale", "cluster",
-                 "Gives the leader's address.", args=(Arg("name"),)),
-            _row("sentinel|ckquorum", _ckquorum, 3, "stale", "cluster", "Checks for a leader.",
-                 args=(Arg("name"),)),
-            _row("sentinel|myid", _myid, 2, "stale", "cluster", "Gives this node's id."),
+                 since="1.0.0"),
+            _row("sentinel|slaves", _slaves, 3, "stale", "name", "The older name of REPLICAS.",
+                 since="1.0.0"),
+            _row("sentinel|sentinels", _sentinels, 3, "stale", "name", "Lists the other nodes.",
+                 since="1.0.0"),
+            _row("sentinel|get-master-addr-by-name", _address, 3, "stale", "name",
+                 "Gives the leader's address.", since="1.0.0"),
+            _row("sentinel|ckquorum", _ckquorum, 3, "stale", "name", "Checks for a leader.",
+                 since="1.0.0"),
+            _row("sentinel|myid", _myid, 2, "stale", "", "Gives this node's id.", since="1.0.0"),
         ),
         since="2.8.4", support=Support.PARTIAL,
         note="There is one master, whatever its name; a shard elects its leader without sentinels.",

@@ -9,17 +9,16 @@ Threading: control handlers, which run on the node's thread.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
-from marram.commands.grammar import block, optional
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
     Command,
     CommandError,
     Reply,
-    flags,
     integer,
 )
 from marram.foundation.protocol.replies import OK, PONG, RESET
@@ -129,55 +128,26 @@ def select(context: Context, args: Args) -> Reply:
 
 # -- the table -------------------------------------------------------------------------------------
 
-_LOGIN = flags("noscript loading stale fast no_auth no_multi allow_busy")
-_ANYTIME = flags("noscript loading stale fast no_auth allow_busy")
+
+_row: Final = partial(row, "connection", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
-    Command(
-        "hello", hello, -1, _LOGIN, "connection",
-        "Chooses the protocol version, and may log in and name the connection on the way.",
-        since="6.0.0", control=True,
-        args=(
-            optional(
-                block(
-                    "arguments",
-                    Arg("protover", "integer"),
-                    optional(block("auth", Arg("username", token="AUTH"), Arg("password"))),
-                    Arg("clientname", token="SETNAME", optional=True),
-                )
-            ),
-        ),
-    ),
-    Command(
-        "auth", auth, -2, _LOGIN, "connection",
-        "Logs in, as default where no name is given.",
-        control=True, args=(Arg("username", optional=True), Arg("password")),
-    ),
-    Command(
-        "ping", ping, -1, flags("fast"), "connection",
-        "Answers PONG, or the message.",
-        control=True, args=(Arg("message", optional=True),), while_subscribed=True,
-        tips="request_policy:all_shards response_policy:all_succeeded",
-    ),
-    Command(
-        "echo", echo, 2, flags("loading stale fast"), "connection",
-        "Answers the message.",
-        control=True, args=(Arg("message"),),
-    ),
-    Command(
-        "quit", quit_, -1, _ANYTIME, "connection",
-        "Answers OK and disconnects.", control=True, skips_queue=True, while_subscribed=True,
-    ),
-    Command(
-        "reset", reset, 1, _ANYTIME, "connection",
-        "Ends transaction, subscriptions and login, and goes back to RESP2 and database 0.",
-        since="6.2.0", control=True, skips_queue=True, while_subscribed=True,
-    ),
-    Command(
-        "select", select, 2, flags("loading stale fast"), "connection",
-        "Changes the database the connection works in.",
-        control=True, args=(Arg("index", "integer"),),
-    ),
+    _row("hello", hello, -1, "allow_busy fast loading no_auth no_multi noscript stale",
+         "[arguments: protover:integer [auth: (AUTH username) password] [SETNAME clientname]]",
+         "Chooses the protocol version, and may log in and name the connection on the way.",
+         since="6.0.0"),
+    _row("auth", auth, -2, "allow_busy fast loading no_auth no_multi noscript stale",
+         "[username] password", "Logs in, as default where no name is given."),
+    _row("ping", ping, -1, "fast", "[message]", "Answers PONG, or the message.",
+         tips="request_policy:all_shards response_policy:all_succeeded", while_subscribed=True),
+    _row("echo", echo, 2, "loading stale fast", "message", "Answers the message."),
+    _row("quit", quit_, -1, "allow_busy fast loading no_auth noscript stale", "",
+         "Answers OK and disconnects.", skips_queue=True, while_subscribed=True),
+    _row("reset", reset, 1, "allow_busy fast loading no_auth noscript stale", "",
+         "Ends transaction, subscriptions and login, and goes back to RESP2 and database 0.",
+         since="6.2.0", skips_queue=True, while_subscribed=True),
+    _row("select", select, 2, "loading stale fast", "index",
+         "Changes the database the connection works in."),
     *clients.ROWS,
     *introspection.ROWS,
 )  # fmt: skip

@@ -10,9 +10,10 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
-from marram.commands.grammar import syntax
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
     Args,
@@ -21,7 +22,6 @@ from marram.commands.spec import (
     KeySpec,
     Reply,
     Support,
-    flags,
     integer,
 )
 from marram.foundation.protocol.replies import NO_REPLY, OK, Simple
@@ -136,38 +136,27 @@ def _moved_keys(args: Args) -> list[int]:
 
 # -- the table -------------------------------------------------------------------------------------
 
-_SYNCS: Final = flags("admin noscript no_async_loading no_multi")
 _NOTE: Final = "Sends an RDB file, but no replication stream."
 _MIGRATE_SPECS: Final = (  # one key, or those after KEYS
     KeySpec("RW access delete", 3),
     KeySpec("RW access delete incomplete", -2, "KEYS", last=-1),
 )
 
+_row: Final = partial(row, "server", support=Support.PARTIAL, control=True)
+
 ROWS: Final[tuple[Command, ...]] = (
-    Command(
-        "replconf", _replconf, -1, flags("admin noscript loading stale allow_busy"), "server",
-        "Says what SYNC should send; redis-cli --rdb does.",
-        since="3.0.0", control=True, support=Support.PARTIAL,
-        note="Only the options that a one-time copy needs.",
-    ),
-    Command(
-        "sync", _sync, 1, _SYNCS, "server", "Sends all data as an RDB file.",
-        control=True, support=Support.PARTIAL, note=_NOTE,
-    ),
-    Command(
-        "psync", _sync, -3, _SYNCS, "server", "SYNC, as newer tools send it.",
-        since="2.8.0", control=True, support=Support.PARTIAL, note=_NOTE,
-        args=syntax("replicationid offset"),
-    ),
-    Command(
-        "migrate", _migrate, -6, flags("write movablekeys"), "generic",
+    _row("replconf", _replconf, -1, "admin noscript loading stale allow_busy", "",
+         "Says what SYNC should send; redis-cli --rdb does.", since="3.0.0",
+         note="Only the options that a one-time copy needs."),
+    _row("sync", _sync, 1, "admin no_async_loading no_multi noscript", "",
+         "Sends all data as an RDB file.", note=_NOTE),
+    _row("psync", _sync, -3, "admin no_async_loading no_multi noscript", "replicationid offset",
+         "SYNC, as newer tools send it.", since="2.8.0", note=_NOTE),
+    row("generic", "migrate", _migrate, -6, "write movablekeys",
+        "host port key destination-db timeout [COPY] [REPLACE] [AUTH password] [AUTH2 (auth2: "
+        "username password)] [KEYS key...]",
         "Moves keys to another Redis or marram server, without blocking other clients.",
-        since="2.6.0", complexity="O(N)", keys=(3, 3, 1), control=True, find_keys=_moved_keys,
-        args=syntax(
-            "host port key destination-db timeout [COPY] [REPLACE] [AUTH password] "
-            "[AUTH2 username password] [KEYS key ...]"
-        ),
-        access="RW access delete, RW access delete incomplete", key_specs=_MIGRATE_SPECS,
-        categories="keyspace dangerous", tips="nondeterministic_output",
-    ),
+        since="2.6.0", complexity="O(N)", keys=(3, 3, 1), find_keys=_moved_keys,
+        key_specs=_MIGRATE_SPECS, access="RW access delete, RW access delete incomplete",
+        categories="keyspace dangerous", tips="nondeterministic_output", control=True),
 )  # fmt: skip

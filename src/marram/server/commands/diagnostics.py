@@ -12,19 +12,17 @@ import re
 from functools import partial
 from typing import Any, Final
 
-from marram.commands.containers import container, subcommand, unfitting
+from marram.commands.containers import container, unfitting
 from marram.commands.elements import encoding
-from marram.commands.grammar import KEY, one_of, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
     NO_SUCH_KEY,
     SYNTAX,
-    Arg,
     Args,
     Command,
     CommandError,
     Reply,
     Support,
-    flags,
     integer,
 )
 from marram.foundation.coding.entry import TYPE_STRING
@@ -353,47 +351,44 @@ _DEBUG_HELP: Final = (
 _ADMIN: Final = "admin loading stale"
 _LATENCY: Final = "admin noscript loading stale"
 _PER_NODE: Final = "nondeterministic_output request_policy:all_nodes response_policy:special"
-_row: Final = partial(subcommand, group="server")
-_NAME: Final = Arg("event")
+
+_row: Final = partial(row, "server", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
         "slowlog", "server", "Commands that took long.",
         (
-            _row("slowlog|get", _slowlog_get, -2, _ADMIN, since="2.2.12",
-                 summary="Gives the newest entries (default: 10, -1 for all): number, time, "
-                 "microseconds, arguments, address, connection's name.",
-                 complexity="O(N) for N entries", args=(Arg("count", "integer", optional=True),),
+            _row("slowlog|get", _slowlog_get, -2, _ADMIN, "[count]",
+                 "Gives the newest entries (default: 10, -1 for all): number, time, microseconds, "
+                 "arguments, address, connection's name.", since="2.2.12",
+                 complexity="O(N) for N entries",
                  tips="nondeterministic_output request_policy:all_nodes"),
-            _row("slowlog|len", _slowlog_len, 2, _ADMIN, since="2.2.12",
-                 summary="Counts the entries.",
+            _row("slowlog|len", _slowlog_len, 2, _ADMIN, "", "Counts the entries.", since="2.2.12",
                  tips="nondeterministic_output request_policy:all_nodes response_policy:agg_sum"),
-            _row("slowlog|reset", _slowlog_reset, 2, _ADMIN, since="2.2.12",
-                 summary="Drops the entries.",
-                 tips="request_policy:all_nodes response_policy:all_succeeded"),
+            _row("slowlog|reset", _slowlog_reset, 2, _ADMIN, "", "Drops the entries.",
+                 since="2.2.12", tips="request_policy:all_nodes response_policy:all_succeeded"),
         ),
         since="2.2.12",
     ),
     container(
         "latency", "server", "Events that took long.",
         (
-            _row("latency|doctor", _latency_doctor, 2, _LATENCY, since="2.8.13",
-                 summary="Gives a report on the latency samples.", tips=_PER_NODE),
-            _row("latency|graph", _latency_graph, 3, _LATENCY, since="2.8.13",
-                 summary="Draws an event's samples.", args=(_NAME,), tips=_PER_NODE),
-            _row("latency|histogram", _latency_histogram, -2, _LATENCY, since="7.0.0",
-                 summary="Gives the distribution of commands' latencies.",
+            _row("latency|doctor", _latency_doctor, 2, _LATENCY, "",
+                 "Gives a report on the latency samples.", since="2.8.13", tips=_PER_NODE),
+            _row("latency|graph", _latency_graph, 3, _LATENCY, "event", "Draws an event's samples.",
+                 since="2.8.13", tips=_PER_NODE),
+            _row("latency|histogram", _latency_histogram, -2, _LATENCY, "[command...]",
+                 "Gives the distribution of commands' latencies.", since="7.0.0",
                  support=Support.PARTIAL,
                  note="Of constant-time commands one call in 100 ms is timed; all are while "
                  "slowlog-log-slower-than is below 1000 or latency-monitor-threshold is set.",
-                 args=(Arg("command", optional=True, multiple=True),), tips=_PER_NODE),
-            _row("latency|history", _latency_history, 3, _LATENCY, since="2.8.13",
-                 summary="Gives an event's samples.", args=(_NAME,), tips=_PER_NODE),
-            _row("latency|latest", _latency_latest, 2, _LATENCY, since="2.8.13",
-                 summary="Gives the last sample of every event.", tips=_PER_NODE),
-            _row("latency|reset", _latency_reset, -2, _LATENCY, since="2.8.13",
-                 summary="Drops the samples of some events, or all.",
-                 args=(Arg("event", optional=True, multiple=True),),
+                 tips=_PER_NODE),
+            _row("latency|history", _latency_history, 3, _LATENCY, "event",
+                 "Gives an event's samples.", since="2.8.13", tips=_PER_NODE),
+            _row("latency|latest", _latency_latest, 2, _LATENCY, "",
+                 "Gives the last sample of every event.", since="2.8.13", tips=_PER_NODE),
+            _row("latency|reset", _latency_reset, -2, _LATENCY, "[event...]",
+                 "Drops the samples of some events, or all.", since="2.8.13",
                  tips="request_policy:all_nodes response_policy:all_succeeded"),
         ),
         since="2.8.13",
@@ -401,33 +396,28 @@ ROWS: Final[tuple[Command, ...]] = (
     container(
         "memory", "server", "What memory is used for.",
         (
-            _row("memory|usage", _memory_usage, -3, "readonly", keys=(2, 2, 1), since="4.0.0",
-                 summary="Estimates what a key and its value use, bytes.",
-                 args=(KEY, Arg("count", "integer", "SAMPLES", True)), access="RO"),
-            _row("memory|stats", _memory_stats, 2, "", since="4.0.0",
-                 summary="Gives figures about memory.",
+            _row("memory|usage", _memory_usage, -3, "readonly", "key [SAMPLES count]",
+                 "Estimates what a key and its value use, bytes.", since="4.0.0", access="RO"),
+            _row("memory|stats", _memory_stats, 2, "", "", "Gives figures about memory.",
+                 since="4.0.0",
                  tips="nondeterministic_output request_policy:all_shards response_policy:special"),
-            _row("memory|doctor", _memory_doctor, 2, "", since="4.0.0",
-                 summary="Gives a report on memory use.",
+            _row("memory|doctor", _memory_doctor, 2, "", "", "Gives a report on memory use.",
+                 since="4.0.0",
                  tips="nondeterministic_output request_policy:all_shards response_policy:special"),
-            _row("memory|malloc-stats", _memory_malloc_stats, 2, "", since="4.0.0",
-                 summary="Gives the sizes of the process and of the store, as text.",
+            _row("memory|malloc-stats", _memory_malloc_stats, 2, "", "",
+                 "Gives the sizes of the process and of the store, as text.", since="4.0.0",
                  tips="nondeterministic_output request_policy:all_shards response_policy:special"),
-            _row("memory|purge", _memory_purge, 2, "", since="4.0.0",
-                 summary="Accepted; Python gives memory back by itself.",
+            _row("memory|purge", _memory_purge, 2, "", "",
+                 "Accepted; Python gives memory back by itself.", since="4.0.0",
                  tips="request_policy:all_shards response_policy:all_succeeded"),
         ),
         since="4.0.0",
     ),
-    Command(
-        "monitor", _monitor, 1, flags("admin noscript loading stale"), "server",
-        "Shows every command that the server runs from now on.", control=True,
-    ),
-    Command(
-        "debug", _debug, -2, flags("admin noscript loading stale"), "server",
-        "For tests of servers and clients; off unless the operator allows it.", control=True,
-        support=Support.PARTIAL, note="SLEEP, ERROR, OBJECT, RELOAD, SET-ACTIVE-EXPIRE, PROTOCOL.",
-        args=(one_of("subcommand", *(word(name.decode()) for name, _ in _DEBUGS)),
-              Arg("argument", optional=True)),
-    ),
+    _row("monitor", _monitor, 1, "admin noscript loading stale", "",
+         "Shows every command that the server runs from now on."),
+    _row("debug", _debug, -2, "admin noscript loading stale",
+         "(subcommand: SLEEP|ERROR|OBJECT|RELOAD|SET-ACTIVE-EXPIRE|PROTOCOL|HELP) [argument]",
+         "For tests of servers and clients; off unless the operator allows it.",
+         support=Support.PARTIAL,
+         note="SLEEP, ERROR, OBJECT, RELOAD, SET-ACTIVE-EXPIRE, PROTOCOL."),
 )  # fmt: skip

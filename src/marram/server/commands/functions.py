@@ -9,10 +9,10 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from marram.commands.containers import container, subcommand, unfitting
+from marram.commands.containers import container, unfitting
 from marram.commands.glob import Glob
-from marram.commands.grammar import one_of, optional, word
-from marram.commands.spec import Arg, Args, Command, CommandError, Reply
+from marram.commands.grammar import row
+from marram.commands.spec import Args, Command, CommandError, Reply
 from marram.foundation.protocol.replies import OK, SetReply, Simple
 from marram.server.commands.scripting import script_row
 from marram.server.node.context import Context
@@ -120,9 +120,7 @@ def _stats(context: Context, args: Args) -> Reply:
     return {b"running_script": running, b"engines": {_ENGINE: counts}}
 
 
-_row: Final = partial(subcommand, group="scripting", since="7.0.0")
-_MODE: Final = optional(one_of("async", word("ASYNC"), word("SYNC")))
-_POLICY: Final = optional(one_of("policy", word("FLUSH"), word("APPEND"), word("REPLACE")))
+_row: Final = partial(row, "scripting", since="7.0.0", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
     script_row("fcall", partial(_fcall), "function", "7.0.0",
@@ -132,32 +130,31 @@ ROWS: Final[tuple[Command, ...]] = (
     container(
         "function", "scripting", "Libraries of functions, which are kept like data.",
         (
-            _row("function|load", _load, -3, "denyoom noscript write",
-                 summary="Adds a library; gives its name.",
-                 args=(optional(word("REPLACE")), Arg("function-code")),
+            _row("function|load", _load, -3, "denyoom noscript write", "[REPLACE] function-code",
+                 "Adds a library; gives its name.",
                  tips="request_policy:all_shards response_policy:all_succeeded"),
-            _row("function|list", _list, -2, "noscript", summary="Describes the libraries.",
-                 complexity="O(N) for N functions",
-                 args=(Arg("library-name-pattern", token="LIBRARYNAME", optional=True),
-                       optional(word("WITHCODE"))), tips="nondeterministic_output_order"),
-            _row("function|delete", _delete, 3, "noscript write", summary="Removes a library.",
-                 args=(Arg("library-name"),),
+            _row("function|list", _list, -2, "noscript",
+                 "[LIBRARYNAME library-name-pattern] [WITHCODE]", "Describes the libraries.",
+                 complexity="O(N) for N functions", tips="nondeterministic_output_order"),
+            _row("function|delete", _delete, 3, "noscript write", "library-name",
+                 "Removes a library.",
                  tips="request_policy:all_shards response_policy:all_succeeded"),
-            _row("function|flush", _flush, -2, "noscript write", summary="Removes all libraries.",
-                 complexity="O(N) for N functions", args=(_MODE,),
+            _row("function|flush", _flush, -2, "noscript write", "[ASYNC|SYNC]",
+                 "Removes all libraries.", complexity="O(N) for N functions",
                  tips="request_policy:all_shards response_policy:all_succeeded"),
-            _row("function|dump", _dump, 2, "noscript",
-                 summary="Gives all libraries as bytes that FUNCTION RESTORE takes.",
+            _row("function|dump", _dump, 2, "noscript", "",
+                 "Gives all libraries as bytes that FUNCTION RESTORE takes.",
                  complexity="O(N) for N functions"),
             _row("function|restore", _restore, -3, "denyoom noscript write",
-                 summary="Adds the libraries that FUNCTION DUMP gave, also Redis's.",
-                 complexity="O(N) for N functions", args=(Arg("serialized-value"), _POLICY),
+                 "serialized-value [policy: FLUSH|APPEND|REPLACE]",
+                 "Adds the libraries that FUNCTION DUMP gave, also Redis's.",
+                 complexity="O(N) for N functions",
                  tips="request_policy:all_shards response_policy:all_succeeded"),
-            _row("function|kill", _kill, 2, "allow_busy noscript",
-                 summary="Ends the function that runs, if it has written nothing.",
+            _row("function|kill", _kill, 2, "allow_busy noscript", "",
+                 "Ends the function that runs, if it has written nothing.",
                  tips="request_policy:all_shards response_policy:one_succeeded"),
-            _row("function|stats", _stats, 2, "allow_busy noscript",
-                 summary="Says which function runs, and how many there are.",
+            _row("function|stats", _stats, 2, "allow_busy noscript", "",
+                 "Says which function runs, and how many there are.",
                  tips="nondeterministic_output request_policy:all_shards response_policy:special"),
         ),
         since="7.0.0",

@@ -14,9 +14,9 @@ from collections.abc import Iterable
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.commands.containers import container, subcommand
+from marram.commands.containers import container
 from marram.commands.glob import Glob
-from marram.commands.grammar import one_of
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
     Arg,
@@ -280,35 +280,31 @@ def _argument(arg: Arg) -> dict[bytes, Any]:
 
 # -- the table -------------------------------------------------------------------------------------
 
-_NAMES: Final = Arg("command-name", optional=True, multiple=True)
-_FULL: Final = (Arg("command"), Arg("arg", multiple=True))
-_FILTER: Final = one_of(
-    "filterby",
-    Arg("module-name", token="MODULE"),
-    Arg("category", token="ACLCAT"),
-    Arg("pattern", "pattern", "PATTERN"),
-)
-_row: Final = partial(
-    subcommand, words="loading stale", group="connection", complexity="O(N) for N commands"
-)
+
+_row: Final = partial(row, "connection", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
         "command", "connection", "Describes all commands.",
         (
-            _row("command|count", _count, 2, summary="Counts the commands.", since="2.8.13"),
-            _row("command|list", _list, -2, summary="Names the commands.", since="7.0.0",
-                 args=(Arg("filterby", "oneof", "FILTERBY", True, parts=_FILTER.parts),),
+            _row("command|count", _count, 2, "loading stale", "", "Counts the commands.",
+                 since="2.8.13", complexity="O(N) for N commands"),
+            _row("command|list", _list, -2, "loading stale",
+                 "[FILTERBY (filterby: MODULE module-name|ACLCAT category|PATTERN pattern)]",
+                 "Names the commands.", since="7.0.0", complexity="O(N) for N commands",
                  tips="nondeterministic_output_order"),
-            _row("command|info", _info, -2, summary="Describes commands to client libraries.",
-                 since="2.8.13", args=(_NAMES,), tips="nondeterministic_output_order"),
-            _row("command|docs", _docs, -2, summary="Documents commands for people.",
-                 since="7.0.0", args=(_NAMES,), tips="nondeterministic_output_order"),
-            _row("command|getkeys", _getkeys, -4, summary="Finds the keys in a full command.",
-                 since="2.8.13", args=_FULL),
-            _row("command|getkeysandflags", _getkeys_and_flags, -4, since="7.0.0",
-                 summary="Finds the keys in a full command and what is done to them.",
-                 args=_FULL, support=Support.PARTIAL,
+            _row("command|info", _info, -2, "loading stale", "[command-name...]",
+                 "Describes commands to client libraries.", since="2.8.13",
+                 complexity="O(N) for N commands", tips="nondeterministic_output_order"),
+            _row("command|docs", _docs, -2, "loading stale", "[command-name...]",
+                 "Documents commands for people.", since="7.0.0", complexity="O(N) for N commands",
+                 tips="nondeterministic_output_order"),
+            _row("command|getkeys", _getkeys, -4, "loading stale", "command arg...",
+                 "Finds the keys in a full command.", since="2.8.13",
+                 complexity="O(N) for N commands"),
+            _row("command|getkeysandflags", _getkeys_and_flags, -4, "loading stale",
+                 "command arg...", "Finds the keys in a full command and what is done to them.",
+                 since="7.0.0", complexity="O(N) for N commands", support=Support.PARTIAL,
                  note="SET's and BITFIELD's flags do not depend on their options."),
         ),
         since="2.8.13", bare=_all, words="loading stale", categories="connection",

@@ -13,9 +13,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from marram.commands.containers import container, subcommand, unfitting
+from marram.commands.containers import container, unfitting
 from marram.commands.glob import Glob
-from marram.commands.spec import Arg, Args, ChannelArgs, Command, Reply, flags
+from marram.commands.grammar import row
+from marram.commands.spec import Args, ChannelArgs, Command, Reply
 from marram.foundation.protocol.replies import NO_REPLY, Push
 from marram.server.node.context import Context
 from marram.server.node.pubsub import Channels
@@ -126,77 +127,57 @@ def _shard_numsub(context: Context, args: Args) -> Reply:
 
 # -- the table -------------------------------------------------------------------------------------
 
-_WORDS: Final = flags("pubsub noscript loading stale")
 _ASK: Final = "pubsub loading stale"
-_row: Final = partial(subcommand, group="pubsub")
-_PATTERN: Final = Arg("pattern", "pattern", optional=True)
-_SOME: Final = Arg("channel", optional=True, multiple=True)
+
+_row: Final = partial(row, "pubsub", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
-    Command(
-        "subscribe", _subscribe, -2, _WORDS, "pubsub", "Listens to channels.", since="2.0.0",
-        complexity="O(N) for N channels", control=True, args=(Arg("channel", multiple=True),),
-        channels=ChannelArgs(), while_subscribed=True,
-    ),
-    Command(
-        "unsubscribe", _unsubscribe, -1, _WORDS, "pubsub",
-        "Stops listening to channels, or to all.", since="2.0.0",
-        complexity="O(N) for N channels", control=True, args=(_SOME,), while_subscribed=True,
-    ),
-    Command(
-        "psubscribe", _psubscribe, -2, _WORDS, "pubsub",
-        "Listens to the channels that match patterns.", since="2.0.0",
-        complexity="O(N) for N patterns", control=True,
-        args=(Arg("pattern", "pattern", multiple=True),), channels=ChannelArgs(are_patterns=True),
-        while_subscribed=True,
-    ),
-    Command(
-        "punsubscribe", _punsubscribe, -1, _WORDS, "pubsub",
-        "Stops listening to patterns, or to all.", since="2.0.0",
-        complexity="O(N) for N patterns", control=True,
-        args=(Arg("pattern", "pattern", optional=True, multiple=True),), while_subscribed=True,
-    ),
-    Command(
-        "publish", _publish, 3, flags("pubsub loading stale fast"), "pubsub",
-        "Sends a message to a channel and counts its receivers.", since="2.0.0",
-        complexity="O(N+M) for N subscribers and M patterns", control=True,
-        args=(Arg("channel"), Arg("message")), channels=ChannelArgs(last=1), may_replicate=True,
-    ),
-    Command(
-        "ssubscribe", _ssubscribe, -2, _WORDS, "pubsub",
-        "Listens to channels that belong to a slot, as keys do.", since="7.0.0",
-        complexity="O(N) for N channels", control=True, args=(Arg("channel", multiple=True),),
-        channels=ChannelArgs(is_sharded=True), while_subscribed=True,
-    ),
-    Command(
-        "sunsubscribe", _sunsubscribe, -1, _WORDS, "pubsub",
-        "Stops listening to such channels, or to all.", since="7.0.0",
-        complexity="O(N) for N channels", control=True, args=(_SOME,),
-        channels=ChannelArgs(is_sharded=True, is_checked=False), while_subscribed=True,
-    ),
-    Command(
-        "spublish", _spublish, 3, flags("pubsub loading stale fast"), "pubsub",
-        "Sends a message to such a channel, within the shard that has its slot.", since="7.0.0",
-        complexity="O(N) for N subscribers", control=True, args=(Arg("channel"), Arg("message")),
-        channels=ChannelArgs(last=1, is_sharded=True), may_replicate=True,
-    ),
+    _row("subscribe", _subscribe, -2, "loading noscript pubsub stale", "channel...",
+         "Listens to channels.", since="2.0.0", complexity="O(N) for N channels",
+         channels=ChannelArgs(), while_subscribed=True),
+    _row("unsubscribe", _unsubscribe, -1, "loading noscript pubsub stale", "[channel...]",
+         "Stops listening to channels, or to all.", since="2.0.0", complexity="O(N) for N channels",
+         while_subscribed=True),
+    _row("psubscribe", _psubscribe, -2, "loading noscript pubsub stale", "pattern...",
+         "Listens to the channels that match patterns.", since="2.0.0",
+         complexity="O(N) for N patterns", channels=ChannelArgs(are_patterns=True),
+         while_subscribed=True),
+    _row("punsubscribe", _punsubscribe, -1, "loading noscript pubsub stale", "[pattern...]",
+         "Stops listening to patterns, or to all.", since="2.0.0", complexity="O(N) for N patterns",
+         while_subscribed=True),
+    _row("publish", _publish, 3, "pubsub loading stale fast", "channel message",
+         "Sends a message to a channel and counts its receivers.", since="2.0.0",
+         complexity="O(N+M) for N subscribers and M patterns", channels=ChannelArgs(last=1),
+         may_replicate=True),
+    _row("ssubscribe", _ssubscribe, -2, "loading noscript pubsub stale", "channel...",
+         "Listens to channels that belong to a slot, as keys do.", since="7.0.0",
+         complexity="O(N) for N channels", channels=ChannelArgs(is_sharded=True),
+         while_subscribed=True),
+    _row("sunsubscribe", _sunsubscribe, -1, "loading noscript pubsub stale", "[channel...]",
+         "Stops listening to such channels, or to all.", since="7.0.0",
+         complexity="O(N) for N channels", channels=ChannelArgs(is_sharded=True, is_checked=False),
+         while_subscribed=True),
+    _row("spublish", _spublish, 3, "pubsub loading stale fast", "channel message",
+         "Sends a message to such a channel, within the shard that has its slot.", since="7.0.0",
+         complexity="O(N) for N subscribers", channels=ChannelArgs(last=1, is_sharded=True),
+         may_replicate=True),
     container(
         "pubsub", "pubsub", "Inspects the subscriptions.",
         (
-            _row("pubsub|channels", _channels, -2, _ASK, since="2.8.0",
-                 summary="Names the channels that have subscribers.",
-                 complexity="O(N) for N channels", args=(_PATTERN,)),
-            _row("pubsub|numsub", _numsub, -2, _ASK, since="2.8.0",
-                 summary="Counts the subscribers of channels, without patterns.",
-                 complexity="O(N) for N channels", args=(_SOME,)),
-            _row("pubsub|numpat", _numpat, 2, _ASK, since="2.8.0",
-                 summary="Counts the different patterns."),
-            _row("pubsub|shardchannels", _shard_channels, -2, _ASK, since="7.0.0",
-                 summary="Names the sharded channels that have subscribers.",
-                 complexity="O(N) for N channels", args=(_PATTERN,)),
-            _row("pubsub|shardnumsub", _shard_numsub, -2, _ASK, since="7.0.0",
-                 summary="Counts the subscribers of sharded channels.",
-                 complexity="O(N) for N channels", args=(_SOME,)),
+            _row("pubsub|channels", _channels, -2, _ASK, "[pattern]",
+                 "Names the channels that have subscribers.", since="2.8.0",
+                 complexity="O(N) for N channels"),
+            _row("pubsub|numsub", _numsub, -2, _ASK, "[channel...]",
+                 "Counts the subscribers of channels, without patterns.", since="2.8.0",
+                 complexity="O(N) for N channels"),
+            _row("pubsub|numpat", _numpat, 2, _ASK, "", "Counts the different patterns.",
+                 since="2.8.0"),
+            _row("pubsub|shardchannels", _shard_channels, -2, _ASK, "[pattern]",
+                 "Names the sharded channels that have subscribers.", since="7.0.0",
+                 complexity="O(N) for N channels"),
+            _row("pubsub|shardnumsub", _shard_numsub, -2, _ASK, "[channel...]",
+                 "Counts the subscribers of sharded channels.", since="7.0.0",
+                 complexity="O(N) for N channels"),
         ),
         since="2.8.0",
     ),

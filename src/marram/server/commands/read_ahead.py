@@ -16,8 +16,8 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
-from marram.commands.grammar import KEY
-from marram.commands.spec import Args, Command, Reply, Support, flags
+from marram.commands.grammar import row
+from marram.commands.spec import Args, Reply, Support
 from marram.foundation.env.shared_values import RING_BYTES
 from marram.foundation.knobs import knob
 from marram.server.node.context import Context
@@ -69,11 +69,8 @@ def _neighbours(space: Any, key: bytes, reverse: bool) -> Iterator[bytes]:
 
 
 ROWS: Final = (
-    Command(
-        "getahead", getahead, 2, flags("readonly noscript"), "marram",
+    row("marram", "getahead", getahead, 2, "readonly noscript", "key",
         "Gives a string; a shared directory's owner also copies it and its neighbours to shared "
-        "memory.",
-        keys=(1, 1, 1), since="0.3.0", complexity="O(log(N)) for N keys stored", args=(KEY,),
-        control=True, support=Support.OWN,
-    ),
+        "memory.", since="0.3.0", complexity="O(log(N)) for N keys stored", support=Support.OWN,
+        control=True),
 )  # fmt: skip

@@ -11,18 +11,17 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Final
 
-from marram.commands.grammar import one_of, optional, word
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
     Command,
     CommandError,
     Reply,
     Support,
-    flags,
     integer,
 )
 from marram.foundation.protocol.replies import OK
@@ -141,68 +140,40 @@ def timeout_of(text: bytes) -> int:
 # -- the table -------------------------------------------------------------------------------------
 
 _FOLLOWS: Final = "admin noscript stale no_async_loading no_multi"
-_FOLLOWS_ARGS: Final = (
-    one_of(
-        "args",
-        Arg("host-port", "block", parts=(Arg("host"), Arg("port", "integer"))),
-        Arg("no-one", "block", parts=(word("NO"), word("ONE"))),
-    ),
-)
 _FOLLOWS_NOTE: Final = (
     "The port is that of the frame listener. A store with data of its own follows only the store "
     "it was copied from, or that was copied from it. The role survives restarts."
 )
-_REPLICA_COUNT: Final = Arg("numreplicas", "integer")
-_TIMEOUT: Final = Arg("timeout", "integer")
+
+_row: Final = partial(row, "server", support=Support.PARTIAL, control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
-    Command(
-        "replicaof", _replicaof, 3, flags(_FOLLOWS), "server",
-        "Makes this server a read-only replica of another, or, with NO ONE, a primary in a new "
-        "epoch.",
-        since="5.0.0", control=True, support=Support.PARTIAL, note=_FOLLOWS_NOTE,
-        args=_FOLLOWS_ARGS,
-    ),
-    Command(
-        "slaveof", _replicaof, 3, flags(_FOLLOWS), "server", "The older name of REPLICAOF.",
-        control=True, support=Support.PARTIAL, note="As REPLICAOF.", args=_FOLLOWS_ARGS,
-    ),
-    Command(
-        "role", _role, 1, flags("noscript loading stale fast"), "server",
-        "Says whether this server is a primary or a replica, and how far it is.",
-        since="2.8.12", control=True, categories="dangerous admin",
-    ),
-    Command(
-        "wait", _wait, 3, flags("noscript"), "generic",
+    _row("replicaof", _replicaof, 3, _FOLLOWS,
+         "(args: (host-port: host port:integer)|(no-one: NO ONE))",
+         "Makes this server a read-only replica of another, or, with NO ONE, a primary in a new "
+         "epoch.", since="5.0.0", note=_FOLLOWS_NOTE),
+    _row("slaveof", _replicaof, 3, _FOLLOWS,
+         "(args: (host-port: host port:integer)|(no-one: NO ONE))", "The older name of REPLICAOF.",
+         note="As REPLICAOF."),
+    _row("role", _role, 1, "noscript loading stale fast", "",
+         "Says whether this server is a primary or a replica, and how far it is.", since="2.8.12",
+         support=Support.FULL, categories="dangerous admin"),
+    row("generic", "wait", _wait, 3, "noscript", "numreplicas:integer timeout:integer",
         "Waits until so many replicas have applied this connection's writes; gives how many have.",
-        since="3.0.0", control=True, args=(_REPLICA_COUNT, _TIMEOUT), categories="connection",
-        tips="request_policy:all_shards response_policy:agg_min",
-    ),
-    Command(
-        "waitaof", _waitaof, 4, flags("noscript blocking"), "generic",
+        since="3.0.0", categories="connection",
+        tips="request_policy:all_shards response_policy:agg_min", control=True),
+    row("generic", "waitaof", _waitaof, 4, "noscript blocking",
+        "numlocal:integer numreplicas:integer timeout:integer",
         "Waits until this connection's writes are on this disk and on those of so many replicas.",
-        since="7.2.0", control=True,
-        args=(Arg("numlocal", "integer"), _REPLICA_COUNT, _TIMEOUT),
-    ),
-    Command(
-        "position", _position, 1, flags("noscript loading stale fast"), "marram",
+        since="7.2.0", control=True),
+    row("marram", "position", _position, 1, "noscript loading stale fast", "",
         "Gives epoch and sequence number of the newest commit this connection depends on.",
-        since="0.1.0", control=True, support=Support.OWN,
-    ),
-    Command(
-        "waitpos", _waitpos, 3, flags("noscript blocking no_multi"), "marram",
+        since="0.1.0", support=Support.OWN, control=True),
+    row("marram", "waitpos", _waitpos, 3, "noscript blocking no_multi", "position timeout:integer",
         "Waits until this server holds a position, epoch-sequence; gives 1, or 0 on timeout.",
-        since="0.2.0", control=True, support=Support.OWN, args=(Arg("position"), _TIMEOUT),
-    ),
-    Command(
-        "acks", _acks, -2, flags("noscript fast no_multi"), "marram",
+        since="0.2.0", support=Support.OWN, control=True),
+    row("marram", "acks", _acks, -2, "noscript fast no_multi",
+        "numreplicas:integer [level: RECEIVED|DISK] [TIMEOUT milliseconds]",
         "Makes this connection's next write, or EXEC, wait until so many replicas have it; no "
-        "client reads it before that.",
-        since="0.2.0", control=True, support=Support.OWN,
-        args=(
-            _REPLICA_COUNT,
-            optional(one_of("level", word("RECEIVED"), word("DISK"))),
-            Arg("milliseconds", "integer", "TIMEOUT", True),
-        ),
-    ),
+        "client reads it before that.", since="0.2.0", support=Support.OWN, control=True),
 )  # fmt: skip

@@ -10,16 +10,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from marram.commands.containers import container, subcommand
-from marram.commands.grammar import KEY, one_of, optional, repeated, word
+from marram.commands.containers import container
+from marram.commands.grammar import row
 from marram.commands.spec import (
-    Arg,
     Args,
     Command,
     CommandError,
     Reply,
     Support,
-    flags,
 )
 from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
@@ -80,8 +78,6 @@ def _debug(context: Context, args: Args) -> Reply:
 
 
 _WORDS: Final = "noscript stale skip_monitor no_mandatory_keys movablekeys"
-_MANY_KEYS: Final = optional(repeated(KEY))
-_MANY_ARGS: Final = Arg("arg", optional=True, multiple=True)
 
 
 def script_row(
@@ -89,16 +85,16 @@ def script_row(
 ) -> Command:
     """Return the row of EVAL, FCALL or a variant. what: the name of its first argument."""
     reads_only = name.endswith("_ro")
-    return Command(
-        name, run, -3, flags(f"readonly {_WORDS}" if reads_only else _WORDS), "scripting", summary,
-        since=since, complexity="Depends on the script that is executed.", control=True,
-        find_keys=_keys, args=(Arg(what), Arg("numkeys", "integer"), _MANY_KEYS, _MANY_ARGS),
+    return row(
+        "scripting", name, run, -3, f"readonly {_WORDS}" if reads_only else _WORDS,
+        f"{what} numkeys [key...] [arg...]", summary, since=since,
+        complexity="Depends on the script that is executed.", control=True, find_keys=_keys,
         access="RO access" if reads_only else "RW access update", runs_script=True,
         may_replicate=not reads_only,
     )  # fmt: skip
 
 
-_sub: Final = partial(subcommand, since="2.6.0")
+_row: Final = partial(row, "scripting", since="2.6.0", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
     script_row("eval", _eval, "script", "2.6.0", "Runs a script in Lua, as one batch."),
@@ -110,26 +106,23 @@ ROWS: Final[tuple[Command, ...]] = (
     container(
         "script", "scripting", "Manages the script cache.",
         (
-            _sub("script|load", _load, 3, "noscript stale", "scripting",
-                 "Keeps a script until SCRIPT FLUSH; gives its SHA1.", args=(Arg("script"),),
+            _row("script|load", _load, 3, "noscript stale", "script",
+                 "Keeps a script until SCRIPT FLUSH; gives its SHA1.",
                  complexity="O(N) with N being the length in bytes of the script body.",
                  tips="request_policy:all_nodes response_policy:all_succeeded"),
-            _sub("script|exists", _exists, -3, "noscript", "scripting",
+            _row("script|exists", _exists, -3, "noscript", "sha1...",
                  "Says for each SHA1 if the script is cached.",
-                 args=(Arg("sha1", multiple=True),),
                  complexity="O(N) with N being the number of scripts to check.",
                  tips="request_policy:all_shards response_policy:agg_logical_and"),
-            _sub("script|flush", _flush, -2, "noscript", "scripting", "Forgets all scripts.",
-                 args=(optional(one_of("async", word("ASYNC"), word("SYNC"))),),
+            _row("script|flush", _flush, -2, "noscript", "[ASYNC|SYNC]", "Forgets all scripts.",
                  complexity="O(N) with N being the number of scripts in cache",
                  tips="request_policy:all_nodes response_policy:all_succeeded"),
-            _sub("script|kill", _kill, 2, "noscript allow_busy", "scripting",
+            _row("script|kill", _kill, 2, "noscript allow_busy", "",
                  "Ends the script that runs, if it has written nothing.",
                  tips="request_policy:all_shards response_policy:one_succeeded"),
-            _sub("script|debug", _debug, 3, "noscript", "scripting",
+            _row("script|debug", _debug, 3, "noscript", "(mode: YES|SYNC|NO)",
                  "Takes NO: there is no debugger.", since="3.2.0", support=Support.PARTIAL,
-                 note="Only NO.",
-                 args=(one_of("mode", word("YES"), word("SYNC"), word("NO")),)),
+                 note="Only NO."),
         ),
         since="2.6.0",
     ),

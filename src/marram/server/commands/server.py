@@ -13,17 +13,15 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from marram.commands.containers import container, subcommand
-from marram.commands.grammar import one_of, optional, word
+from marram.commands.containers import container
+from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
-    Arg,
     Args,
     Command,
     CommandError,
     Reply,
     Support,
-    flags,
     integer,
 )
 from marram.foundation.protocol.replies import NO_REPLY, OK, Simple, Verbatim
@@ -199,121 +197,84 @@ def _shutdown(context: Context, args: Args) -> Reply:
 # -- the table -------------------------------------------------------------------------------------
 
 _ADMIN: Final = "admin noscript loading stale"
-_row: Final = partial(subcommand, group="server")
+
+_row: Final = partial(row, "server", control=True)
 
 _CONFIG: Final = container(
     "config", "server", "Reads and changes the configuration while the server runs.",
     (
-        _row("config|get", _config_get, -3, _ADMIN, since="2.0.0",
-             summary="Gives the parameters whose names match.", complexity="O(N) for N parameters",
-             args=(Arg("parameter", "pattern", multiple=True),)),
-        _row("config|set", _config_set, -4, _ADMIN, since="2.0.0",
-             summary="Sets parameters, all or none, until the server stops.",
-             args=(Arg("parameter-value", "block", multiple=True,
-                       parts=(Arg("parameter"), Arg("value"))),),
+        _row("config|get", _config_get, -3, _ADMIN, "parameter:pattern...",
+             "Gives the parameters whose names match.", since="2.0.0",
+             complexity="O(N) for N parameters"),
+        _row("config|set", _config_set, -4, _ADMIN, "(parameter-value: parameter value)...",
+             "Sets parameters, all or none, until the server stops.", since="2.0.0",
              tips="request_policy:all_nodes response_policy:all_succeeded"),
-        _row("config|resetstat", _config_resetstat, 2, _ADMIN, since="2.0.0",
-             summary="Sets the counters that INFO shows to zero."),
-        _row("config|rewrite", _config_rewrite, 2, _ADMIN, since="2.8.0",
-             summary="Refused: no command writes configuration files.",
+        _row("config|resetstat", _config_resetstat, 2, _ADMIN, "",
+             "Sets the counters that INFO shows to zero.", since="2.0.0"),
+        _row("config|rewrite", _config_rewrite, 2, _ADMIN, "",
+             "Refused: no command writes configuration files.", since="2.8.0",
              support=Support.PARTIAL, note="Always refused."),
     ),
     since="2.0.0",
 )  # fmt: skip
 
 _COMPACTS: Final = "admin noscript no_multi"
-_own: Final = partial(subcommand, group="marram", since="0.1.0", support=Support.OWN)
+
+_own: Final = partial(row, "marram", since="0.1.0", support=Support.OWN, control=True)
 
 _COMPACT: Final = container(
     "compact", "marram",
     "Compacts the store, dropping deleted and overwritten data, and answers when it is done; on "
     "the memory engine it makes a checkpoint.",
     (
-        _own("compact|range", _compact_range, 4, _COMPACTS,
-             summary="The same for keys from start to stop of the selected database; an empty one "
-             "is no bound.",
-             complexity="O(N) for N keys", args=(Arg("start"), Arg("stop"))),
-        _own("compact|pause", _compact_pause, 2, _COMPACTS,
-             summary="Cancels the compaction that runs and starts no further one."),
-        _own("compact|resume", _compact_resume, 2, _COMPACTS, summary="Resumes compactions."),
-        _own("compact|status", _compact_status, 2, "admin noscript",
-             summary="Gives the running compactions, the compaction debt, and the totals."),
+        _own("compact|range", _compact_range, 4, _COMPACTS, "start:string stop:string",
+             "The same for keys from start to stop of the selected database; an empty one is no "
+             "bound.", complexity="O(N) for N keys"),
+        _own("compact|pause", _compact_pause, 2, _COMPACTS, "",
+             "Cancels the compaction that runs and starts no further one."),
+        _own("compact|resume", _compact_resume, 2, _COMPACTS, "", "Resumes compactions."),
+        _own("compact|status", _compact_status, 2, "admin noscript", "",
+             "Gives the running compactions, the compaction debt, and the totals."),
     ),
     since="0.1.0", bare=_compact, words=_COMPACTS, support=Support.OWN,
 )  # fmt: skip
 
 ROWS: Final[tuple[Command, ...]] = (
-    Command(
-        "info", _info, -1, flags("loading stale"), "server", "Gives the server's statistics.",
-        control=True, args=(Arg("section", optional=True, multiple=True),), categories="dangerous",
-        tips="nondeterministic_output request_policy:all_shards response_policy:special",
-    ),
+    _row("info", _info, -1, "loading stale", "[section...]", "Gives the server's statistics.",
+         categories="dangerous",
+         tips="nondeterministic_output request_policy:all_shards response_policy:special"),
     _CONFIG,
-    Command(
-        "time", _time, 1, flags("loading stale fast"), "server", "Gives the time.",
-        since="2.6.0", control=True, tips="nondeterministic_output",
-    ),
-    Command(
-        "dbsize", _dbsize, 1, flags("readonly fast"), "server", "Counts the keys of a keyspace.",
-        control=True, categories="keyspace",
-        tips="request_policy:all_shards response_policy:agg_sum",
-    ),
-    Command(
-        "lolwut", _lolwut, -1, flags("readonly fast"), "server", "Gives the version.",
-        since="5.0.0", control=True, support=Support.PARTIAL, note="Draws no picture.",
-        args=(Arg("version", "integer", "VERSION", True),),
-    ),
-    Command(
-        "randomkey", _randomkey, 1, flags("readonly"), "generic",
-        "Gives a key picked at random.", control=True,
-        tips="nondeterministic_output request_policy:all_shards",
-    ),
-    Command(
-        "save", _save, 1, flags("admin noscript no_async_loading no_multi"), "server",
-        "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
-        complexity="O(N) for N keys", control=True,
-    ),
-    Command(
-        "bgsave", _bgsave, -1, flags("admin noscript no_async_loading"), "server",
-        "Starts a checkpoint in the background.", control=True,
-        args=(optional(word("SCHEDULE")),),
-    ),
-    Command(
-        "bgrewriteaof", _bgrewriteaof, 1, flags("admin noscript no_async_loading"), "server",
-        "Starts a checkpoint in the background, or schedules one.", control=True,
-    ),
-    Command(
-        "lastsave", _lastsave, 1, flags("loading stale fast"), "server",
-        "Gives the time of the last checkpoint, seconds since 1970.", control=True,
-        categories="dangerous admin", tips="nondeterministic_output",
-    ),
-    Command(
-        "shutdown", _shutdown, -1, flags("admin noscript loading stale no_multi allow_busy"),
-        "server",
-        "Syncs everything and stops the server; with SAVE it makes a checkpoint first.",
-        control=True,
-        args=(
-            optional(one_of("save-selector", word("NOSAVE"), word("SAVE"))),
-            optional(word("NOW")), optional(word("FORCE")), optional(word("ABORT")),
-        ),
-    ),
-    Command(
-        "checkpoint", _checkpoint, 1, flags("admin noscript no_multi"), "marram",
-        "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
-        since="0.1.0", complexity="O(N) for N keys", control=True, support=Support.OWN,
-    ),
+    _row("time", _time, 1, "loading stale fast", "", "Gives the time.", since="2.6.0",
+         tips="nondeterministic_output"),
+    _row("dbsize", _dbsize, 1, "readonly fast", "", "Counts the keys of a keyspace.",
+         categories="keyspace", tips="request_policy:all_shards response_policy:agg_sum"),
+    _row("lolwut", _lolwut, -1, "readonly fast", "[VERSION version:integer]", "Gives the version.",
+         since="5.0.0", support=Support.PARTIAL, note="Draws no picture."),
+    row("generic", "randomkey", _randomkey, 1, "readonly", "", "Gives a key picked at random.",
+        tips="nondeterministic_output request_policy:all_shards", control=True),
+    _row("save", _save, 1, "admin noscript no_async_loading no_multi", "",
+         "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
+         complexity="O(N) for N keys"),
+    _row("bgsave", _bgsave, -1, "admin noscript no_async_loading", "[SCHEDULE]",
+         "Starts a checkpoint in the background."),
+    _row("bgrewriteaof", _bgrewriteaof, 1, "admin noscript no_async_loading", "",
+         "Starts a checkpoint in the background, or schedules one."),
+    _row("lastsave", _lastsave, 1, "loading stale fast", "",
+         "Gives the time of the last checkpoint, seconds since 1970.", categories="dangerous admin",
+         tips="nondeterministic_output"),
+    _row("shutdown", _shutdown, -1, "admin noscript loading stale no_multi allow_busy",
+         "[save-selector: NOSAVE|SAVE] [NOW] [FORCE] [ABORT]",
+         "Syncs everything and stops the server; with SAVE it makes a checkpoint first."),
+    _own("checkpoint", _checkpoint, 1, "admin noscript no_multi", "",
+         "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
+         complexity="O(N) for N keys"),
     _COMPACT,
-    Command(
-        "backup", _backup, 2, flags("admin noscript no_multi"), "marram",
-        "Copies the store as it is now to a new directory below the server's --backup-dir.",
-        since="0.1.0", complexity="O(N) for N keys", control=True, support=Support.OWN,
-        args=(Arg("name"),),
-    ),
-    Command(
-        "verify", _verify, 1, flags("admin noscript no_multi"), "marram",
-        "Reads every byte of the store's files and says what is wrong with them.",
-        since="0.1.0", complexity="O(N) for N bytes", control=True, support=Support.OWN,
-    ),
+    _own("backup", _backup, 2, "admin noscript no_multi", "name",
+         "Copies the store as it is now to a new directory below the server's --backup-dir.",
+         complexity="O(N) for N keys"),
+    _own("verify", _verify, 1, "admin noscript no_multi", "",
+         "Reads every byte of the store's files and says what is wrong with them.",
+         complexity="O(N) for N bytes"),
     *diagnostics.ROWS,
     *absent.ROWS,
 )  # fmt: skip

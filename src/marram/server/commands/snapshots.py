@@ -23,13 +23,12 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from marram.commands.conditional import lock_options
-from marram.commands.containers import container, subcommand
-from marram.commands.grammar import KEY, KEYS, VALUE, block, one_of, optional, repeated, word
+from marram.commands.containers import container
+from marram.commands.grammar import row
 from marram.commands.ordered import DEFAULT_LIMIT, MAX_ANSWER_BYTES, SLICE, limit_of
 from marram.commands.spec import (
     SYNTAX,
     WRONG_TYPE,
-    Arg,
     Args,
     Command,
     CommandError,
@@ -37,7 +36,6 @@ from marram.commands.spec import (
     Reply,
     Support,
     counted,
-    flags,
     integer,
     wall_deadline,
 )
@@ -383,86 +381,61 @@ def _shown(snapshot: OpenSnapshot, stored: Stored) -> bytes:
 # -- the table -------------------------------------------------------------------------------------
 
 _SINCE: Final = "0.1.0"
-_ID: Final = Arg("id", "integer")
-_START: Final = Arg("start")
-_STOP: Final = Arg("stop")
-_READ: Final = (
-    optional(Arg("reads", "block", "READS", parts=(Arg("count", "integer"), KEYS))),
-    optional(
-        Arg(
-            "ranges", "block", "RANGES",
-            parts=(Arg("count", "integer"), repeated(block("range", _START, _STOP))),
-        )
-    ),
-)  # fmt: skip
-_WRITE: Final = one_of(
-    "write",
-    Arg("put", "block", "PUT", parts=(KEY, VALUE, Arg("deadline-ms", "unix-time"))),
-    Arg("key", "key", "DEL"),
-    Arg("delrange", "block", "DELRANGE", parts=(_START, _STOP)),
+
+_READS: Final = (
+    "[READS (reads: count key...)] [RANGES (ranges: count (range: start:string stop:string)...)]"
 )
-_row: Final = partial(
-    subcommand, words="noscript no_multi", group="marram", since=_SINCE, support=Support.OWN
+_WRITE: Final = (
+    "(write: PUT (put: key value deadline-ms:unix-time)|DEL key"
+    "|DELRANGE (delrange: start:string stop:string))"
 )
+_row: Final = partial(row, "marram", since="0.1.0", support=Support.OWN, control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
         "snapshot", "marram", "Point-in-time views of the data.",
         (
-            _row("snapshot|open", _open, 2,
-                 summary="Opens a snapshot of the selected database; gives its id and position.",
+            _row("snapshot|open", _open, 2, "no_multi noscript", "",
+                 "Opens a snapshot of the selected database; gives its id and position.",
                  categories="read"),
-            _row("snapshot|lock", _lock, -2, find_keys=_lock_keys, access="RW access update",
-                 words="write noscript no_multi movablekeys", since="0.3.0",
-                 summary="Opens a snapshot, and keeps other clients' writes waiting until it ends.",
-                 note="They fail with LOCKED after 5 seconds, or their own TIMEOUT.",
-                 args=(Arg("milliseconds", "integer", "TIMEOUT", True),
-                       optional(Arg("get", "block", "GET", parts=(KEYS,)))),
-                 categories="dangerous"),
+            _row("snapshot|lock", _lock, -2, "write noscript no_multi movablekeys",
+                 "[TIMEOUT milliseconds] [GET (get: key...)]",
+                 "Opens a snapshot, and keeps other clients' writes waiting until it ends.",
+                 since="0.3.0", note="They fail with LOCKED after 5 seconds, or their own TIMEOUT.",
+                 find_keys=_lock_keys, access="RW access update", categories="dangerous"),
             # It reads what this shard had when the snapshot was opened, so it is not redirected
             # if a key's slot has moved since.
-            _row("snapshot|get", _get, -4, keys=(3, -1, 1),
-                 summary="Gives the strings at several keys.",
-                 complexity="O(N) for N keys", args=(_ID, KEYS), routed_by_keys=False,
-                 categories="read"),
-            _row("snapshot|scan", _scan, -5,
-                 summary="Gives a cursor, and keys and values of a range, in key order.",
+            _row("snapshot|get", _get, -4, "no_multi noscript", "id:integer key...",
+                 "Gives the strings at several keys.", complexity="O(N) for N keys",
+                 keys=(3, -1, 1), categories="read", routed_by_keys=False),
+            _row("snapshot|scan", _scan, -5, "no_multi noscript",
+                 "id:integer start:string stop:string [LIMIT limit] [REV] [DEADLINES]",
+                 "Gives a cursor, and keys and values of a range, in key order.",
                  complexity="O(log(N)+M) for N stored keys and M returned",
-                 find_ranges=lambda args: [(args[3], args[4] or None)],
-                 args=(_ID, _START, _STOP, Arg("limit", "integer", "LIMIT", True),
-                       optional(word("REV")), optional(word("DEADLINES"))), categories="read"),
-            _row("snapshot|count", _count, -5,
-                 summary="Gives a cursor, and the number of keys of a range before it.",
+                 find_ranges=lambda args: [(args[3], args[4] or None)], categories="read"),
+            _row("snapshot|count", _count, -5, "no_multi noscript",
+                 "id:integer start:string stop:string [TYPE type]",
+                 "Gives a cursor, and the number of keys of a range before it.",
                  complexity="O(log(N)) for N stored keys; O(M) calls for M keys in the range",
-                 find_ranges=lambda args: [(args[3], args[4] or None)],
-                 args=(_ID, _START, _STOP, Arg("type", "string", "TYPE", True)),
-                 categories="read"),
-            _row("snapshot|keys", _keys, -5,
-                 summary="Gives a cursor, and a range's keys of one type, or of all collections.",
+                 find_ranges=lambda args: [(args[3], args[4] or None)], categories="read"),
+            _row("snapshot|keys", _keys, -5, "no_multi noscript",
+                 "id:integer start:string stop:string [TYPE type]",
+                 "Gives a cursor, and a range's keys of one type, or of all collections.",
                  complexity="O(log(N)) for N stored keys; O(M) calls for M keys in the range",
-                 find_ranges=lambda args: [(args[3], args[4] or None)],
-                 args=(_ID, _START, _STOP, Arg("type", "string", "TYPE", True)),
-                 categories="read"),
-            _row("snapshot|changed", _changed, -3,
-                 summary="Says whether keys or ranges were written since.",
+                 find_ranges=lambda args: [(args[3], args[4] or None)], categories="read"),
+            _row("snapshot|changed", _changed, -3, "no_multi noscript", f"id:integer {_READS}",
+                 "Says whether keys or ranges were written since.",
                  complexity="O(N+M) for N keys and ranges and M keys written since",
-                 find_ranges=_changed_ranges,
-                 args=(_ID, *_READ), categories="read"),
-            _row("snapshot|close", _close, 3, summary="Closes a snapshot.", args=(_ID,),
-                 categories="read"),
+                 find_ranges=_changed_ranges, categories="read"),
+            _row("snapshot|close", _close, 3, "no_multi noscript", "id:integer",
+                 "Closes a snapshot.", categories="read"),
         ),
         since=_SINCE, support=Support.OWN, uses_data=True,
     ),
-    Command(
-        "commitat", commitat, -4, flags("write denyoom noscript no_multi movablekeys"), "marram",
-        "Writes a batch if nothing that was read has been written since a snapshot; ends it.",
-        since=_SINCE, complexity="O(N+M) for N reads and writes and M keys written since",
-        control=True, support=Support.OWN, find_keys=_commit_keys, find_ranges=_commit_ranges,
-        args=(
-            _ID, *_READ,
-            Arg("writes", "block", "WRITES",
-                parts=(Arg("count", "integer"), optional(repeated(_WRITE)))),
-        ),
-        access="RW access update", find_access=_commit_access,
-    ),
+    _row("commitat", commitat, -4, "write denyoom noscript no_multi movablekeys",
+         f"id:integer {_READS} WRITES (writes: count [{_WRITE}...])",
+         "Writes a batch if nothing that was read has been written since a snapshot; ends it.",
+         complexity="O(N+M) for N reads and writes and M keys written since",
+         find_keys=_commit_keys, find_ranges=_commit_ranges, access="RW access update",
+         find_access=_commit_access),
 )  # fmt: skip

@@ -9,8 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.containers import subcommand
-from marram.commands.grammar import syntax
+from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
 from marram.foundation.protocol.replies import OK, SetReply
 from marram.server.node.context import Context
@@ -156,17 +155,16 @@ def _getredir(context: Context, args: Args) -> Reply:
     return -1 if options is None else options.redirect
 
 
-_row: Final = partial(subcommand, words="noscript loading stale", group="connection")
+_row: Final = partial(row, "connection", since="6.0.0", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("client|tracking", _tracking, -3, since="6.0.0",
-         summary="Sends the client invalidations for keys that it read, or for key prefixes.",
-         args=syntax("(ON|OFF) [REDIRECT client-id] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] "
-                     "[NOLOOP]")),
-    _row("client|trackinginfo", _tracking_info, 2, summary="Gives the tracking options.",
-         since="6.2.0"),
-    _row("client|caching", _caching, 3, since="6.0.0", args=syntax("(YES|NO)"),
-         summary="Says whether the client caches what the next command gives."),
-    _row("client|getredir", _getredir, 2, since="6.0.0",
-         summary="Gives the connection that receives this one's invalidations."),
+    _row("client|tracking", _tracking, -3, "loading noscript stale",
+         "(ON|OFF) [REDIRECT client-id] [PREFIX prefix...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+         "Sends the client invalidations for keys that it read, or for key prefixes."),
+    _row("client|trackinginfo", _tracking_info, 2, "loading noscript stale", "",
+         "Gives the tracking options.", since="6.2.0"),
+    _row("client|caching", _caching, 3, "loading noscript stale", "(YES|NO)",
+         "Says whether the client caches what the next command gives."),
+    _row("client|getredir", _getredir, 2, "loading noscript stale", "",
+         "Gives the connection that receives this one's invalidations."),
 )  # fmt: skip

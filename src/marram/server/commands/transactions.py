@@ -6,10 +6,11 @@ Threading: control handlers, which run on the node's thread.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
-from marram.commands.grammar import KEYS
-from marram.commands.spec import Args, Command, Reply, flags
+from marram.commands.grammar import row
+from marram.commands.spec import Args, Command, Reply
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
@@ -25,8 +26,8 @@ def _multi(context: Context, args: Args) -> Reply:
 
 def _exec(context: Context, args: Args) -> Reply:
     """EXEC."""
-    for row, _ in context.session.queue or ():
-        if row.name == "dbsize":
+    for queued, _ in context.session.queue or ():
+        if queued.name == "dbsize":
             _count_beforehand(context)
             break
     return context.node.transactions.run(context.session)
@@ -35,10 +36,10 @@ def _exec(context: Context, args: Args) -> Reply:
 def _count_beforehand(context: Context) -> None:
     """Raise Postponed if a queued DBSIZE would take long, because inside EXEC it can't wait."""
     keyspace = context.session.keyspace
-    for row, args in context.session.queue or ():
-        if row.name == "select" and args[1] in _KEYSPACES:
+    for queued, args in context.session.queue or ():
+        if queued.name == "select" and args[1] in _KEYSPACES:
             keyspace = _KEYSPACES[args[1]]
-        elif row.name == "dbsize":
+        elif queued.name == "dbsize":
             context.node.large_values.count_beforehand(context.view, keyspace)
 
 
@@ -60,31 +61,19 @@ def _unwatch(context: Context, args: Args) -> Reply:
     return OK
 
 
-_WORDS: Final = flags("noscript loading stale fast allow_busy")
+_row: Final = partial(row, "transactions", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
-    Command(
-        "multi", _multi, 1, _WORDS, "transactions",
-        "Starts a transaction; commands are queued.", since="1.2.0", control=True,
-        skips_queue=True,
-    ),
-    Command(
-        "exec", _exec, 1, flags("noscript loading stale skip_slowlog"), "transactions",
-        "Runs the transaction: all its changes survive a crash, or none.", since="1.2.0",
-        complexity="Depends on commands in the transaction.", control=True, skips_queue=True,
-    ),
-    Command(
-        "discard", _discard, 1, _WORDS, "transactions",
-        "Discards the transaction, and unwatches.", since="2.0.0", control=True, skips_queue=True,
-    ),
-    Command(
-        "watch", _watch, -2, _WORDS, "transactions",
-        "Makes the next EXEC do nothing if one of the keys is written before it.",
-        keys=(1, -1, 1), since="2.2.0", complexity="O(1) for every key.", control=True,
-        args=(KEYS,), access="RO", skips_queue=True,
-    ),
-    Command(
-        "unwatch", _unwatch, 1, _WORDS, "transactions",
-        "Unwatches all keys.", since="2.2.0", control=True,
-    ),
+    _row("multi", _multi, 1, "allow_busy fast loading noscript stale", "",
+         "Starts a transaction; commands are queued.", since="1.2.0", skips_queue=True),
+    _row("exec", _exec, 1, "noscript loading stale skip_slowlog", "",
+         "Runs the transaction: all its changes survive a crash, or none.", since="1.2.0",
+         complexity="Depends on commands in the transaction.", skips_queue=True),
+    _row("discard", _discard, 1, "allow_busy fast loading noscript stale", "",
+         "Discards the transaction, and unwatches.", since="2.0.0", skips_queue=True),
+    _row("watch", _watch, -2, "allow_busy fast loading noscript stale", "key...",
+         "Makes the next EXEC do nothing if one of the keys is written before it.", since="2.2.0",
+         complexity="O(1) for every key.", access="RO", skips_queue=True),
+    _row("unwatch", _unwatch, 1, "allow_busy fast loading noscript stale", "",
+         "Unwatches all keys.", since="2.2.0"),
 )  # fmt: skip

@@ -27,7 +27,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from marram.commands.glob import Glob
-from marram.commands.spec import Args, Command, CommandError, flags
+from marram.commands.spec import Args, Command, CommandError
 from marram.errors import Error
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.text import BYTE_ORDER_MARK
@@ -35,7 +35,7 @@ from marram.server.commands.introspection import CATEGORIES, READ, WRITE, catego
 
 _BOTH: Final = READ | WRITE
 
-_OTHERS: Final = flags("""
+_OTHERS: Final = frozenset("""
     failover pfdebug pfselftest restore-asking module|load module|loadex module|unload
     digest hotkeys increx msetex sflush trimslots xackdel xcfgset xdelex xidmprecord xnack
     cluster|migration cluster|slot-stats cluster|syncslots
@@ -47,7 +47,7 @@ _OTHERS: Final = flags("""
     clusterscan commandlog delifeq client|capa client|import-source script|show cluster|flushslot
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots
     @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk
-""")
+""".split())  # noqa: SIM905  (a list would take a line for each)  # fmt: skip
 """Commands and categories of Redis 8 and Valkey 9 that this version lacks. Rules may name them, and
 the commands of modules, which have a dot in their names. Any other name is taken for a typo."""
 
