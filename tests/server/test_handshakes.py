@@ -17,14 +17,17 @@ from typing import Any, Final
 
 import pytest
 
-from marram.cluster.replication.codec import Decoder, decode_hello, encode, encode_hello
+from marram.cluster.replication.codec import (
+    Decoder,
+    decode_hello,
+    encode,
+    encode_hello,
+    encode_message,
+)
 from marram.cluster.replication.member_messages import (
-    DECODERS,
-    LARGE,
     Introduction,
     Reception,
     Request,
-    encode_message,
 )
 from marram.foundation.env.processes import read_all, start_detached
 from marram.foundation.protocol.frames import (
@@ -59,7 +62,7 @@ def recorded(release: str, name: str) -> list[Frames]:
 
 def message_in(frame: bytes) -> Any:
     """A message between servers, which has to be whole."""
-    decoder = Decoder(decoders=DECODERS, large=LARGE)
+    decoder = Decoder()
     (message,) = decoder.feed(frame)
     return message
 
@@ -80,8 +83,7 @@ def test_each_recorded_message_is_read_and_written_to_the_byte(release: str) -> 
             assert encode_ok(b"".join(encode(message_in(reply.payload)))) == frame
             continue
         message = message_in(frame)
-        is_word = frame[4] >= 64
-        assert (encode_message(message) if is_word else b"".join(encode(message))) == frame, message
+        assert encode_message(message) == frame, message
         kinds.add(frame[4])
     assert len(kinds) >= 20, "of all that servers say"
 

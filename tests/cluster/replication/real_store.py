@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from typing import Any
 
 from marram.cluster.replication.effects import Row
-from marram.cluster.replication.messages import Mark
 from marram.foundation.coding.batch import Batch
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
 from marram.storage.store.diverged import save_diverged
+from marram.storage.store.history import Mark
 from marram.storage.store.install import Installation
 from marram.storage.store.rollback import truncate
 from marram.storage.store.store import Store

@@ -30,7 +30,6 @@ from marram.cluster.replication.messages import (
     Code,
     Compare,
     Hello,
-    Mark,
     Message,
     Plan,
     Ready,
@@ -48,6 +47,7 @@ from marram.foundation.protocol.frames import (
     encode_error,
     encode_request,
 )
+from marram.storage.store.history import Mark
 from tests.cluster.replication.wire import ONE_OF_EACH, messages
 from tests.depth import SEED, deep
 

@@ -12,10 +12,7 @@ from hypothesis import strategies as st
 from marram.cluster.replication import effects as fx
 from marram.cluster.replication.credentials import (
     NO_PROOF,
-    Greeting,
     Secret,
-    prove_replica,
-    prove_upstream,
 )
 from marram.cluster.replication.lag import Timeline
 from marram.cluster.replication.messages import (
@@ -29,7 +26,6 @@ from marram.cluster.replication.messages import (
     Heartbeat,
     Hello,
     Login,
-    Mark,
     Plan,
     Preparing,
     Ready,
@@ -49,15 +45,16 @@ from marram.cluster.replication.primary import (
     encode_rows,
 )
 from marram.foundation.coding.batch import encode, put
+from marram.storage.store.history import Mark
 from tests.cluster.replication.model_store import Frame
-from tests.cluster.replication.wire import messages
+from tests.cluster.replication.wire import messages, proof_of
 from tests.depth import deep
 
 MS = 1_000_000
 STORE, RUN, NODE = b"store-----------", b"run-of-upstream-", b"node------------"
 NONCE, THEIR_NONCE, THEIR_RUN = b"n" * 16, b"m" * 16, b"run-of-replica--"
 SECRET = Secret(b"scrypt$14$8$1$c2FsdA==", b"digest")
-GREETING = Greeting(THEIR_NONCE, THEIR_RUN, NONCE, RUN)
+GREETING = (THEIR_NONCE, THEIR_RUN, NONCE, RUN)
 HELLO = Hello(1, 1, THEIR_NONCE, THEIR_RUN)
 OLDEST, NEWEST = Mark(1, 10, 111), Mark(3, 100, 999)
 HERE = Mark(2, 50, 555)
@@ -159,18 +156,18 @@ def test_a_second_greeting_is_refused() -> None:
 
 def test_the_right_password_is_let_in_and_answered_by_the_own_proof() -> None:
     feed = greeted(SECRET)
-    feed.receive(login(proof=prove_replica(SECRET.digest, GREETING)), 0)
+    feed.receive(login(proof=proof_of("replica", SECRET.digest, GREETING)), 0)
     (welcome,) = sent(feed.found([HERE], OLDEST, NEWEST, 0))
-    assert welcome.proof == prove_upstream(SECRET.digest, GREETING)
+    assert welcome.proof == proof_of("upstream", SECRET.digest, GREETING)
 
 
 @pytest.mark.parametrize(
     "proof",
     [
         NO_PROOF,
-        prove_replica(b"another", GREETING),
-        prove_upstream(SECRET.digest, GREETING),  # our own, sent back
-        prove_replica(SECRET.digest, Greeting(THEIR_NONCE, THEIR_RUN, b"o" * 16, RUN)),  # replayed
+        proof_of("replica", b"another", GREETING),
+        proof_of("upstream", SECRET.digest, GREETING),  # our own, sent back
+        proof_of("replica", SECRET.digest, (THEIR_NONCE, THEIR_RUN, b"o" * 16, RUN)),  # replayed
     ],
 )
 def test_a_wrong_password_is_refused_after_a_while(proof: bytes) -> None:

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.cluster.replication import effects as fx
-from marram.cluster.replication.credentials import NO_PROOF, Greeting, prove_replica, prove_upstream
+from marram.cluster.replication.credentials import NO_PROOF
 from marram.cluster.replication.messages import (
     GREETING_FRAME_BYTES,
     NO_STORE,
@@ -25,7 +25,6 @@ from marram.cluster.replication.messages import (
     Heartbeat,
     Hello,
     Login,
-    Mark,
     Plan,
     Preparing,
     Ready,
@@ -37,7 +36,8 @@ from marram.cluster.replication.messages import (
 )
 from marram.cluster.replication.replica import Follower, FollowerOptions, State, StoreState
 from marram.foundation.coding.batch import delete, encode, put
-from tests.cluster.replication.wire import messages
+from marram.storage.store.history import Mark
+from tests.cluster.replication.wire import messages, proof_of
 from tests.depth import deep
 
 MS = 1_000_000
@@ -48,7 +48,7 @@ STORE, NODE, RUN, UPSTREAM = (
     b"run-of-upstream-",
 )
 NONCE, THEIR_NONCE = b"m" * 16, b"u" * 16
-GREETING = Greeting(NONCE, RUN, THEIR_NONCE, UPSTREAM)
+GREETING = (NONCE, RUN, THEIR_NONCE, UPSTREAM)
 TIP = Mark(2, 50, 555)
 OWN = StoreState(STORE, 2, TIP, 10, 20)
 EMPTY = StoreState(NO_STORE, 1, Mark(0, 0, 0), 0, 0)
@@ -128,13 +128,18 @@ def test_the_password_is_proved_and_the_upstreams_proof_is_asked_for() -> None:
     challenge = Challenge(1, THEIR_NONCE, UPSTREAM, b"scrypt$14$8$1$c2FsdA==")
     assert follower.receive(challenge, 0) == [fx.Derive(challenge.parameters)]
     (login,) = sent(follower.derived(b"digest", 1))
-    assert login.proof == prove_replica(b"digest", GREETING)
-    effects = follower.receive(welcome(proof=prove_upstream(b"digest", GREETING)), 2)
+    assert login.proof == proof_of("replica", b"digest", GREETING)
+    effects = follower.receive(welcome(proof=proof_of("upstream", b"digest", GREETING)), 2)
     assert sent(effects) == [Ready()]
 
 
 @pytest.mark.parametrize(
-    "proof", [NO_PROOF, prove_upstream(b"another", GREETING), prove_replica(b"digest", GREETING)]
+    "proof",
+    [
+        NO_PROOF,
+        proof_of("upstream", b"another", GREETING),
+        proof_of("replica", b"digest", GREETING),
+    ],
 )
 def test_an_upstream_that_cannot_prove_itself_changes_nothing(proof: bytes) -> None:
     follower = connected(has_password=True)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hmac
+
 from hypothesis import strategies as st
 
 from marram.cluster.replication.messages import (
@@ -15,7 +17,6 @@ from marram.cluster.replication.messages import (
     Compare,
     Heartbeat,
     Login,
-    Mark,
     Message,
     Plan,
     Preparing,
@@ -26,6 +27,7 @@ from marram.cluster.replication.messages import (
     SnapshotEnd,
     Welcome,
 )
+from marram.storage.store.history import Mark
 
 ONE_OF_EACH: list[Message] = [
     Login(b"p" * 32, b"s" * 16, b"n" * 16, 3, Mark(2, 99, 7), 40, 50, 1 << 20, "host:7381"),
@@ -83,3 +85,8 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(SnapshotEnd, u32, u32),
     st.builds(Refusal, st.sampled_from(Code), u64, text),
 )
+
+
+def proof_of(side: str, digest: bytes, greeting: tuple[bytes, bytes, bytes, bytes]) -> bytes:
+    """A proof as the protocol defines it. greeting: nonce and run id of replica, then upstream."""
+    return hmac.digest(digest, b"\0".join((f"marram {side}".encode(), *greeting)), "sha256")

@@ -23,11 +23,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from marram.cluster.replication.acks import Level
-from marram.cluster.replication.messages import Batches, Mark
+from marram.cluster.replication.messages import Batches
 from marram.cluster.replication.primary import ReplicaFeed
 from marram.cluster.replication.replica import Follower
 from marram.foundation.coding.batch import delete, encode, put
 from marram.foundation.options import Options
+from marram.storage.store.history import Mark
 from tests.cluster.replication.model_store import START, Disk, ModelStore
 from tests.cluster.replication.network import MS, Loop, Network, Weather
 from tests.cluster.replication.real_store import RealStore

@@ -9,12 +9,17 @@ from typing import Any
 
 import pytest
 
+from marram.cluster.replication.codec import encode_message
+from marram.cluster.replication.credentials import NO_PROOF
 from marram.cluster.replication.election import Follow, StepDown
+from marram.cluster.replication.member_messages import Reception
+from marram.foundation.protocol.frames import encode_ok
 from marram.foundation.protocol.replies import OK
+from marram.server.cluster.peers import Peer
 from marram.server.cluster.recover import recover
 from tests.depth import deep
 from tests.server.node.harness import PENDING
-from tests.server.node.replicas import Net
+from tests.server.node.replicas import Net, Wire
 from tests.simulated.disk import MemoryEnv
 
 NAMES = "abc"
@@ -245,3 +250,14 @@ def test_members_that_come_back_elsewhere_find_each_other(
         net.worlds[place].client()("PUBLISH", "news", "for this group")
     net.settle()
     assert all(len(stranger.messages) <= 1 for stranger in strangers)
+
+
+def test_a_node_that_skips_the_challenge_is_not_believed(net: Net) -> None:
+    world = net.world("a", cluster="new", password=b"secret")
+    near, far = Wire(net, world), Wire(net, world)
+    near.peer = far
+    peer = Peer(membership(net, "a"), "b:1001")
+    peer.connected(near)
+    reception = Reception(NO_PROOF, membership(net, "a").shard_id, b"n" * 16, True, "")
+    peer.received(encode_ok(encode_message(reception)))
+    assert (peer.node_id, peer.is_open, membership(net, "a").is_removed) == (b"", False, False)

@@ -3,7 +3,8 @@
 Log shipping, between a replica and its upstream (docs/protocols/replication.md):
 
     messages.py         the messages of the two ends
-    codec.py            their bytes
+    codec.py            the bytes of all messages, also of those between members
+    fields.py           the kinds of fields that they are made of
     effects.py          what the two machines ask of their shell
     primary.py          ReplicaFeed: the upstream's end of a link
     replica.py          Follower: the replica's end
@@ -18,5 +19,5 @@ Raft, among the members of a shard (docs/internals/raft.md, docs/protocols/membe
     quorum.py           majorities
     members.py          voters and learners, and joint consensus
     election.py         votes and heartbeats: which member leads
-    member_messages.py  the other messages between members, and the bytes of all of them
+    member_messages.py  the other messages between members
 """

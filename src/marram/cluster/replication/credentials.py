@@ -1,4 +1,10 @@
-"""Challenge-response authentication: both ends prove that they know the password, unsent.
+"""The handshake of every link between servers: both ends prove that they know the password, unsent.
+
+    the end that connects                 the end that accepts
+    Hello: nonce, run id         ->
+                                 <-       Challenge: nonce, run id, how to derive the secret
+    Login or Introduction: proof ->
+                                 <-       Welcome or Reception: proof
 
 A proof is an HMAC, keyed with a secret that is derived from the password. It covers both nonces,
 both run ids and the prover's side, so it cannot be replayed on another link or in the other
@@ -7,9 +13,9 @@ direction. Proofs are compared in constant time.
 An attacker who steals an upstream's secret can log in as a replica, so the secret is worth as much
 as the password. The proofs neither encrypt the traffic nor are bound to it (SECURITY.md).
 
-Not here: where the secret comes from. The upstream has it as the digest of its password hash; the
-replica derives it from the password and the parameters in Challenge.
-Threading: pure functions, frozen values.
+Not here: where the secret comes from. The accepting end has it as the digest of its password hash;
+the other end derives it from the password and the parameters in Challenge.
+Threading: a Handshake belongs to one link.
 """
 
 from __future__ import annotations
@@ -19,7 +25,7 @@ import hmac
 from dataclasses import dataclass
 from typing import Final
 
-from marram.cluster.replication.messages import PROOF_BYTES
+from marram.cluster.replication.messages import PROOF_BYTES, VERSION, Challenge, Hello
 
 NO_PROOF: Final = bytes(PROOF_BYTES)
 """Sent in place of a proof if no password is asked for."""
@@ -33,37 +39,50 @@ class Secret:
     digest: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Greeting:
-    """The nonces and run ids that the two ends exchanged first, 16 bytes each."""
+class Handshake:
+    """One end of a handshake. It calls either hello() and challenged(), or challenge().
 
-    replica_nonce: bytes
-    replica_run: bytes
-    upstream_nonce: bytes
-    upstream_run: bytes
+    digest: the secret of both proofs; b"" for no password. The end that connects sets it.
+    """
 
+    def __init__(self, run_id: bytes) -> None:
+        self.digest: bytes = b""
+        self._run_id = run_id
+        self._connector: tuple[bytes, ...] = ()  # the nonce and run id of the end that connects
+        self._acceptor: tuple[bytes, ...] = ()
+        self._connects = False
 
-def prove_replica(digest: bytes, greeting: Greeting) -> bytes:
-    """The replica's proof; it has PROOF_BYTES."""
-    return _prove(digest, b"marram replica", greeting)
+    @property
+    def is_challenged(self) -> bool:
+        """Whether the Challenge was sent, or received."""
+        return bool(self._acceptor)
 
+    def hello(self, nonce: bytes, newest: int = VERSION) -> Hello:
+        """Begin as the end that connects. nonce: 16 fresh random bytes. newest: its version."""
+        self._connects, self._connector = True, (nonce, self._run_id)
+        return Hello(VERSION, newest, nonce, self._run_id)
 
-def prove_upstream(digest: bytes, greeting: Greeting) -> bytes:
-    """The upstream's proof; it has PROOF_BYTES."""
-    return _prove(digest, b"marram upstream", greeting)
+    def challenge(
+        self, hello: Hello, nonce: bytes, secret: Secret | None, version: int = VERSION
+    ) -> Challenge:
+        """Begin as the end that accepts. secret: None for no password."""
+        self._connector, self._acceptor = (hello.nonce, hello.run_id), (nonce, self._run_id)
+        self.digest = b"" if secret is None else secret.digest
+        return Challenge(version, nonce, self._run_id, b"" if secret is None else secret.parameters)
 
+    def challenged(self, challenge: Challenge) -> None:
+        """Take the answer to hello()."""
+        self._acceptor = (challenge.nonce, challenge.run_id)
 
-def is_right(given: bytes, wanted: bytes) -> bool:
-    """Compare two proofs, in constant time."""
-    return hmac.compare_digest(given, wanted)
+    def proof(self) -> bytes:
+        """This end's proof; it has PROOF_BYTES."""
+        return self._proof_of(self._connects) if self.digest else NO_PROOF
 
+    def accepts(self, proof: bytes) -> bool:
+        """Whether the other end's proof is right. Without a password, any is."""
+        return not self.digest or hmac.compare_digest(proof, self._proof_of(not self._connects))
 
-def _prove(digest: bytes, side: bytes, greeting: Greeting) -> bytes:
-    parts = (
-        side,
-        greeting.replica_nonce,
-        greeting.replica_run,
-        greeting.upstream_nonce,
-        greeting.upstream_run,
-    )
-    return hmac.new(digest, b"\0".join(parts), hashlib.sha256).digest()
+    def _proof_of(self, connects: bool) -> bytes:
+        side = b"marram replica" if connects else b"marram upstream"
+        text = b"\0".join((side, *self._connector, *self._acceptor))
+        return hmac.new(self.digest, text, hashlib.sha256).digest()

@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from marram.cluster.replication.messages import Batches, FromReplica, FromUpstream, Hello, Mark
+from marram.cluster.replication.messages import Batches, FromReplica, FromUpstream, Hello
+from marram.storage.store.history import Mark
 
 Row = tuple[int, bytes, bytes, int, int]
 """(keyspace, key, value, deadline in ms or 0, type): one row of a store's snapshot."""

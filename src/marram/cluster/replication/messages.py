@@ -12,7 +12,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
+
+from marram.storage.store.history import Mark
 
 VERSION: Final = 1
 """The only version of the protocol that this module speaks."""
@@ -36,19 +38,6 @@ NUMBER_MAX: Final = (1 << 63) - 1
 """The largest epoch, position, time or count in a message: stores keep them as signed numbers."""
 NO_STORE: Final = bytes(ID_BYTES)
 """The store id of a replica that has none of its own yet."""
-
-
-class Mark(NamedTuple):
-    """A position in a history, with a checksum of the history up to there.
-
-    epoch: of batch `sequence`; 0 before the first batch. chain: CRC-32 over the bytes of all
-    batches up to and including it. Two histories agree up to a sequence if their marks there are
-    equal.
-    """
-
-    epoch: int
-    sequence: int
-    chain: int
 
 
 class Code(IntEnum):
@@ -100,7 +89,7 @@ class Hello:
 class Login:
     """The replica identifies itself, and says what its store has.
 
-    proof: credentials.prove_replica(), or zeros if no password is asked for.
+    proof: see credentials.py.
     store_id: NO_STORE for an empty store, which adopts the upstream's id.
     node_id: 16 bytes that stay the same across restarts.
     epoch: the highest one that it knows of.

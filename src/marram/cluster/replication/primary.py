@@ -35,14 +35,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from marram.cluster.replication.agreement import Search
-from marram.cluster.replication.credentials import (
-    NO_PROOF,
-    Greeting,
-    Secret,
-    is_right,
-    prove_replica,
-    prove_upstream,
-)
+from marram.cluster.replication.credentials import Handshake, Secret
 from marram.cluster.replication.effects import (
     Acked,
     Admit,
@@ -68,14 +61,12 @@ from marram.cluster.replication.messages import (
     Ack,
     Agreed,
     Batches,
-    Challenge,
     Code,
     Compare,
     FromReplica,
     Heartbeat,
     Hello,
     Login,
-    Mark,
     Plan,
     Preparing,
     Ready,
@@ -89,6 +80,7 @@ from marram.cluster.replication.messages import (
 )
 from marram.foundation.coding.batch import PUT, Change, batch_end, encode
 from marram.foundation.coding.checksum import crc32
+from marram.storage.store.history import Mark
 
 _MS_NS: Final = 1_000_000
 
@@ -197,7 +189,7 @@ class ReplicaFeed:
         self._options = options
         self._secret = secret
         self._timeline = timeline
-        self._greeting = Greeting(b"", b"", b"", b"")
+        self._handshake = Handshake(host.run_id)
         self._login: Login | None = None
         self._search: Search | None = None
         self._marks: dict[int, Mark] = {}  # our marks that were sent in Compare, by sequence
@@ -222,7 +214,7 @@ class ReplicaFeed:
     def hello(self, hello: Hello, nonce: bytes, now_ns: int) -> list[Effect]:
         """Handle the replica's first message. nonce: 16 fresh random bytes."""
         self._heard_ns = now_ns
-        if self._greeting.replica_run or self.phase is Phase.CLOSED:
+        if self._handshake.is_challenged or self.phase is Phase.CLOSED:
             return self._refuse(Code.MALFORMED, "a second greeting")
         if not hello.oldest <= VERSION <= hello.newest:
             return self._refuse(
@@ -231,9 +223,7 @@ class ReplicaFeed:
             )
         if hello.run_id == self._host.run_id:
             return self._refuse(Code.SELF, "a server cannot be its own replica")
-        self._greeting = Greeting(hello.nonce, hello.run_id, nonce, self._host.run_id)
-        parameters = b"" if self._secret is None else self._secret.parameters
-        return [Send(Challenge(VERSION, nonce, self._host.run_id, parameters))]
+        return [Send(self._handshake.challenge(hello, nonce, self._secret))]
 
     def receive(self, message: FromReplica, now_ns: int) -> list[Effect]:
         """Handle any later message of the replica."""
@@ -414,9 +404,7 @@ class ReplicaFeed:
 
     def _logged_in(self, login: Login, now_ns: int) -> list[Effect]:
         host = self._host
-        if self._secret is not None and not is_right(
-            login.proof, prove_replica(self._secret.digest, self._greeting)
-        ):
+        if not self._handshake.accepts(login.proof):
             self.phase = Phase.REFUSING
             self._refuse_ns = now_ns + self._options.wrong_password_ns
             return []
@@ -492,9 +480,6 @@ class ReplicaFeed:
     def _welcome(self, plan: Plan, diverged_after: int | None, now_ns: int) -> list[Effect]:
         assert self._login is not None
         host = self._host
-        proof = NO_PROOF
-        if self._secret is not None:
-            proof = prove_upstream(self._secret.digest, self._greeting)
         self._plan = plan
         self.phase = Phase.WELCOMED
         self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
@@ -506,8 +491,8 @@ class ReplicaFeed:
             effects.append(Hold(self.sent.sequence))
         heartbeat_ms = self._options.heartbeat_ns // _MS_NS
         message = Welcome(
-            proof, host.store_id, host.epoch, self._newest, plan, diverged_after, host.primary,
-            heartbeat_ms, (host.run_id, *host.route),
+            self._handshake.proof(), host.store_id, host.epoch, self._newest, plan, diverged_after,
+            host.primary, heartbeat_ms, (host.run_id, *host.route),
         )  # fmt: skip
         return [*effects, Send(message)]
 

@@ -41,13 +41,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Final
 
-from marram.cluster.replication.credentials import (
-    NO_PROOF,
-    Greeting,
-    is_right,
-    prove_replica,
-    prove_upstream,
-)
+from marram.cluster.replication.credentials import Handshake
 from marram.cluster.replication.effects import (
     AbortInstall,
     Append,
@@ -82,9 +76,7 @@ from marram.cluster.replication.messages import (
     Compare,
     FromUpstream,
     Heartbeat,
-    Hello,
     Login,
-    Mark,
     Plan,
     Preparing,
     Ready,
@@ -97,6 +89,7 @@ from marram.cluster.replication.messages import (
 )
 from marram.foundation.coding.batch import PUT, decode
 from marram.foundation.coding.checksum import crc32
+from marram.storage.store.history import Mark
 
 _MS_NS: Final = 1_000_000
 _NEEDS_OPERATOR: Final = frozenset(
@@ -219,8 +212,7 @@ class Follower:
         self._retry_ns = 0  # when the next try is due
         self._heartbeat_due_ns = 0
         self._own = StoreState(NO_STORE, 0, Mark(0, 0, 0), 0, 0)
-        self._greeting = Greeting(b"", b"", b"", b"")
-        self._digest = b""
+        self._handshake = Handshake(self._run_id)
         self._welcome: Welcome | None = None
         self._compare: Compare | None = None
         self._todo: list[Effect] = []  # what is still to be made durable before Ready
@@ -258,9 +250,9 @@ class Follower:
         self._compare = None
         self._todo = []
         self._reset_stream(own.newest)
-        self._greeting = Greeting(nonce, self._run_id, b"", b"")
+        self._handshake = Handshake(self._run_id)
         self.state = State.GREETING
-        return [Send(Hello(VERSION, VERSION, nonce, self._run_id))]
+        return [Send(self._handshake.hello(nonce))]
 
     def receive(self, message: FromUpstream, now_ns: int) -> list[Effect]:
         """Handle a message of the upstream."""
@@ -342,8 +334,8 @@ class Follower:
         """Take the secret that Derive asked for."""
         if self.state is not State.DERIVING:
             return []
-        self._digest = digest
-        return self._log_in(prove_replica(digest, self._greeting), now_ns)
+        self._handshake.digest = digest
+        return self._log_in(now_ns)
 
     def found(self, marks: Sequence[Mark | None], now_ns: int) -> list[Effect]:
         """Take the marks that FindMarks asked for."""
@@ -433,10 +425,7 @@ class Follower:
             return self._refuse(Code.UNKNOWN_VERSION, text, now_ns)
         if message.run_id == self._run_id:
             return self._refuse(Code.SELF, "a server cannot be its own replica", now_ns)
-        greeting = self._greeting
-        self._greeting = Greeting(
-            greeting.replica_nonce, greeting.replica_run, message.nonce, message.run_id
-        )
+        self._handshake.challenged(message)
         if self.has_password and not message.parameters:
             text = "the upstream has no password, and this replica was given one"
             return self._refuse(Code.WRONG_PASSWORD, text, now_ns)
@@ -446,15 +435,15 @@ class Follower:
         if message.parameters:
             self.state = State.DERIVING
             return [Derive(message.parameters)]
-        return self._log_in(NO_PROOF, now_ns)
+        return self._log_in(now_ns)
 
-    def _log_in(self, proof: bytes, now_ns: int) -> list[Effect]:
+    def _log_in(self, now_ns: int) -> list[Effect]:
         own = self._own
         self.state = State.LOGIN
         self.heard_ns = now_ns
         login = Login(
-            proof, own.store_id, self._node_id, own.epoch, own.newest, own.oldest, own.floor,
-            self._options.window_bytes, self._address,
+            self._handshake.proof(), own.store_id, self._node_id, own.epoch, own.newest, own.oldest,
+            own.floor, self._options.window_bytes, self._address,
         )  # fmt: skip
         return [Send(login)]
 
@@ -466,9 +455,7 @@ class Follower:
 
     def _welcomed(self, message: Welcome, now_ns: int) -> list[Effect]:
         own = self._own
-        if self.has_password and not is_right(
-            message.proof, prove_upstream(self._digest, self._greeting)
-        ):
+        if not self._handshake.accepts(message.proof):
             text = "the upstream does not know the password"
             return self._refuse(Code.WRONG_PASSWORD, text, now_ns)
         if message.epoch < own.epoch:

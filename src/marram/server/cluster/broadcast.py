@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from marram.cluster.replication.member_messages import Published, encode_message
+from marram.cluster.replication.codec import encode_message
+from marram.cluster.replication.member_messages import Published
 from marram.server.cluster.outbox import Outbox
 
 if TYPE_CHECKING:

@@ -1,13 +1,7 @@
 """One connection between two nodes of a cluster: its handshake, and the dispatch of its messages.
 
-In the handshake both ends prove that they know the password, and exchange node and shard ids.
-
-    the node that connects                the node that accepts
-    request(op 7, hello)        ->
-                                <-        OK(Challenge)
-    Introduction                ->
-                                <-        Reception
-    messages                    <->       messages
+In the handshake (replication/credentials.py) both ends prove that they know the password, and
+exchange node and shard ids. The Hello is a request of the framed protocol, with op 7.
 
 Until the other end has proved the password, nothing that it says is believed, and no message of the
 shard is sent to it. A connection whose handshake takes longer than MEET_S is closed.
@@ -22,14 +16,8 @@ from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.cluster.replication.codec import Decoder, decode_hello, encode, encode_hello
-from marram.cluster.replication.credentials import (
-    NO_PROOF,
-    Greeting,
-    is_right,
-    prove_replica,
-    prove_upstream,
-)
+from marram.cluster.replication.codec import Decoder, decode_hello, encode_hello, encode_message
+from marram.cluster.replication.credentials import Handshake
 from marram.cluster.replication.election import (
     HeartbeatReply,
     LeaderHeartbeat,
@@ -38,8 +26,6 @@ from marram.cluster.replication.election import (
     VoteReply,
 )
 from marram.cluster.replication.member_messages import (
-    DECODERS,
-    LARGE,
     MEMBERS_VERSION,
     NO_SHARD,
     Health,
@@ -50,14 +36,12 @@ from marram.cluster.replication.member_messages import (
     Removed,
     Request,
     Response,
-    encode_message,
 )
 from marram.cluster.replication.messages import (
     GREETING_FRAME_BYTES,
     MAX_FRAME_BYTES,
     VERSION,
     Challenge,
-    Hello,
 )
 from marram.errors import ProtocolError
 from marram.foundation.protocol.frames import (
@@ -74,7 +58,6 @@ if TYPE_CHECKING:
 
 MEET_S: Final = 10.0
 _OTHER_PASSWORD: Final = "does not have the same password as this node"
-_ELECTION_MESSAGES: Final = (RequestVote, VoteReply, LeaderHeartbeat, HeartbeatReply, TimeoutNow)
 
 
 class Mismatch(Enum):
@@ -116,12 +99,11 @@ class Peer:
         self._env = membership.replication.node.env
         self._transport: LinkTransport | None = None
         self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
-        self._decoder = Decoder(GREETING_FRAME_BYTES, DECODERS, LARGE)
-        self._greeting = Greeting(b"", b"", b"", b"")
-        self._digest = b""  # the secret of the proofs: the accepting node's password digest
-        self._parameters = b""  # from which this node derived it
-        replication = membership.replication
-        replication.node.loop.call_later(MEET_S, self._give_up)
+        self._decoder = Decoder(GREETING_FRAME_BYTES)
+        self._handshake = Handshake(membership.replication.run_id)
+        self._parameters = b""  # from which this node derived the handshake's secret
+        self._is_introduced = False  # this node has connected, and sent its proof
+        membership.replication.node.loop.call_later(MEET_S, self._give_up)
 
     # -- the connection ----------------------------------------------------------------------------
 
@@ -131,23 +113,18 @@ class Peer:
         if not self.is_open:
             transport.close()
             return
-        nonce = self._env.random_bytes(16)
-        self._greeting = Greeting(nonce, self._replication.run_id, b"", b"")
-        hello = encode_hello(Hello(VERSION, MEMBERS_VERSION, nonce, self._replication.run_id))
-        transport.write(encode_request(Op.MEET, b"", hello))
+        hello = self._handshake.hello(self._env.random_bytes(16), MEMBERS_VERSION)
+        transport.write(encode_request(Op.MEET, b"", encode_hello(hello)))
 
     def accepted(self, transport: LinkTransport, value: bytes) -> None:
         """The other node has connected; value: of its request. Raises ProtocolError."""
         hello = decode_hello(value)
         self._transport = transport
-        nonce = self._env.random_bytes(16)
-        self._greeting = Greeting(hello.nonce, hello.run_id, nonce, self._replication.run_id)
-        password = self._replication.node.settings.password
-        parameters = b"" if password is None else password.secret.parameters
-        self._digest = b"" if password is None else password.secret.digest
+        nonce, password = self._env.random_bytes(16), self._replication.node.settings.password
+        secret = None if password is None else password.secret
         self.version = min(max(hello.newest, VERSION), MEMBERS_VERSION)
-        challenge = Challenge(self.version, nonce, self._replication.run_id, parameters)
-        transport.write(encode_ok(b"".join(encode(challenge))))
+        challenge = self._handshake.challenge(hello, nonce, secret, self.version)
+        transport.write(encode_ok(encode_message(challenge)))
 
     def lost(self, why: str, mismatch: Mismatch | None = None) -> None:
         """Connecting failed, or the other node has closed the connection."""
@@ -208,35 +185,36 @@ class Peer:
         return b""
 
     def _take(self, message: Any) -> None:
-        if isinstance(message, _ELECTION_MESSAGES) and self.node_id:
-            self._membership.heard(self, message)
-        elif isinstance(message, Published) and self.node_id:
-            self._membership.broadcast.deliver(message)
-        elif isinstance(message, Located) and self.node_id:
-            self._membership.addresses.hear(self, message)
-        elif isinstance(message, Health) and self.node_id:
-            self._membership.health.heard(self.node_id, message)
-        elif isinstance(message, Removed) and self.node_id:
-            self._membership.removed_by(self)
-        elif isinstance(message, Request) and self.node_id:
-            self._membership.shard.requests.run(self, message)
-        elif isinstance(message, Response) and self.node_id:
-            self._membership.shard.connections.answered(message)
-        elif isinstance(message, Challenge) and self.address and not self._greeting.upstream_run:
-            self._challenged(message)
-        elif isinstance(message, Introduction) and not self.address and not self.node_id:
-            self._introduced(message)
-        elif isinstance(message, Reception) and self.address and not self.node_id:
-            self._received(message)
-        else:
-            self.close(f"{type(message).__name__} out of place")
+        membership, is_challenged = self._membership, self._handshake.is_challenged
+        match message:
+            case Challenge() if self.address and not is_challenged:
+                self._challenged(message)
+            case Introduction() if not self.address and not self.node_id:
+                self._introduced(message)
+            case Reception() if self._is_introduced and not self.node_id:
+                self._received(message)
+            case _ if not self.node_id:
+                self.close(f"{type(message).__name__} out of place")
+            case RequestVote() | VoteReply() | LeaderHeartbeat() | HeartbeatReply() | TimeoutNow():
+                membership.heard(self, message)
+            case Published():
+                membership.broadcast.deliver(message)
+            case Located():
+                membership.addresses.hear(self, message)
+            case Health():
+                membership.health.heard(self.node_id, message)
+            case Removed():
+                membership.removed_by(self)
+            case Request():
+                membership.shard.requests.run(self, message)
+            case Response():
+                membership.shard.connections.answered(message)
+            case _:
+                self.close(f"{type(message).__name__} out of place")
 
     def _challenged(self, challenge: Challenge) -> None:
-        greeting = self._greeting
         self.version = min(challenge.version, MEMBERS_VERSION)
-        self._greeting = Greeting(
-            greeting.replica_nonce, greeting.replica_run, challenge.nonce, challenge.run_id
-        )
+        self._handshake.challenged(challenge)
         if challenge.run_id == self._replication.run_id:
             self.close(f"{self.address} is this node's own address")
         elif bool(challenge.parameters) != bool(self.password):
@@ -246,49 +224,44 @@ class Peer:
             find = secrets.derive if self.is_probe else secrets.find
             find(challenge.parameters, partial(self._derived, challenge.parameters))
         else:
-            self._introduce(NO_PROOF)
+            self._introduce()
 
     def _derived(self, parameters: bytes, digest: bytes | Exception) -> None:
         if isinstance(digest, Exception):
             self.close(str(digest))
         elif self.is_open:
-            self._parameters, self._digest = parameters, digest
-            self._introduce(prove_replica(digest, self._greeting))
+            self._parameters, self._handshake.digest = parameters, digest
+            self._introduce()
 
-    def _introduce(self, proof: bytes) -> None:
-        membership = self._membership
+    def _introduce(self) -> None:
+        membership, self._is_introduced = self._membership, True
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # large messages may follow the Reception
         self.send(
             Introduction(
-                proof, membership.shard_id, membership.node_id, membership.is_joining,
-                self._replication.address,
+                self._handshake.proof(), membership.shard_id, membership.node_id,
+                membership.is_joining, self._replication.address,
             )
         )  # fmt: skip
 
     def _introduced(self, message: Introduction) -> None:
-        proof = NO_PROOF
-        if self._digest:
-            if not is_right(message.proof, prove_replica(self._digest, self._greeting)):
-                self.close("wrong password")
-                return
-            proof = prove_upstream(self._digest, self._greeting)
+        if not self._handshake.accepts(message.proof):
+            self.close("wrong password")
+            return
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES
         self.node_id, self.shard_id = message.node_id, message.shard_id
         self.announced = message.address
         is_removed, leader = self._membership.introduced(self, message)
-        membership = self._membership
+        membership, proof = self._membership, self._handshake.proof()
         self.send(Reception(proof, membership.shard_id, membership.node_id, is_removed, leader))
         membership.addresses.spread(self)
 
     def _received(self, message: Reception) -> None:
-        if self._digest and not is_right(
-            message.proof, prove_upstream(self._digest, self._greeting)
-        ):
+        if not self._handshake.accepts(message.proof):
             self.close(_OTHER_PASSWORD, Mismatch.PASSWORD)
             return
         self.node_id, self.shard_id = message.node_id, message.shard_id
-        if self._digest:
-            self._replication.secrets.accepted(self._parameters, self._digest)
+        if self._parameters:
+            self._replication.secrets.accepted(self._parameters, self._handshake.digest)
         self._membership.mesh.met(self)
         if not self.is_open:
             return

@@ -17,9 +17,9 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.cluster.replication import effects as fx
-from marram.cluster.replication.codec import Decoder, encode, refusal_line
+from marram.cluster.replication.codec import Decoder, encode, encode_message, refusal_line
 from marram.cluster.replication.lag import Lag
-from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Mark, Refusal
+from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Refusal
 from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
 from marram.errors import Error, LogGone
 from marram.foundation.knobs import knob
@@ -30,7 +30,7 @@ from marram.server.listeners.paced import LONG_WRITE_BYTES
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
 from marram.storage.log.tail import Frame
-from marram.storage.store.history import LogTail
+from marram.storage.store.history import LogTail, Mark
 
 if TYPE_CHECKING:
     from marram.server.cluster.role import Replication
@@ -166,7 +166,7 @@ class ReplicaConnection:
         if isinstance(message, Refusal):
             self._out.append(encode_error(refusal_line(message)))
         else:
-            self._out.append(encode_ok(b"".join(encode(message))))
+            self._out.append(encode_ok(encode_message(message)))
 
     def _flush(self) -> None:
         out = self._out
@@ -208,13 +208,11 @@ class ReplicaConnection:
 
         def find() -> tuple[list[Mark | None], Mark, Mark]:
             store.wait_durable(ahead)  # rule compare-after-sync
-            marks = [_mark(history.mark(sequence)) for sequence in effect.sequences]
+            marks = [history.mark(sequence) for sequence in effect.sequences]
             # Old log may be deleted between the two calls; then ask again what the oldest is.
-            while (oldest := _mark(history.mark(history.oldest))) is None:
+            while (oldest := history.mark(history.oldest)) is None:
                 pass
-            newest = _mark(history.newest())
-            assert newest is not None
-            return marks, oldest, newest
+            return marks, oldest, history.newest()
 
         self._report(find, lambda found: self.feed.found(found[0], found[1], found[2], self._now()))
 
@@ -264,14 +262,13 @@ class ReplicaConnection:
     def _pin_state(self, effect: fx.PinState) -> None:
         store = self._store
 
-        def pinned(found: tuple[Pin, Any]) -> list[fx.Effect]:
+        def pinned(found: tuple[Pin, Mark]) -> list[fx.Effect]:
             self._pin, mark = found
             self._rows = store.rows(self._pin, 0)
             self.full_syncs += 1
             self._replication.full_syncs += 1
             about = sum(space.estimate_count() for space in store.engine.spaces)
-            own = Mark(*mark)
-            return self.feed.pinned(own, about, self._replication.upstream_status(), self._now())
+            return self.feed.pinned(mark, about, self._replication.upstream_status(), self._now())
 
         def unused(outcome: Any) -> None:
             if not isinstance(outcome, Exception):
@@ -313,11 +310,6 @@ class ReplicaConnection:
 
     def _higher_epoch(self, effect: fx.HigherEpoch) -> None:
         self._replication.observe_epoch(effect.epoch)
-
-
-def _mark(found: Any) -> Mark | None:
-    """Convert a mark of the store's history to the type that the machines use."""
-    return None if found is None else Mark(*found)
 
 
 _STEPS: Final[dict[type[Any], Callable[[ReplicaConnection, Any], None]]] = {

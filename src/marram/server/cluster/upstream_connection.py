@@ -35,7 +35,6 @@ from marram.cluster.replication.messages import (
     Code,
     FromUpstream,
     Hello,
-    Mark,
 )
 from marram.cluster.replication.replica import Follower, FollowerOptions, State, StoreState
 from marram.errors import Error, ProtocolError, StoreFailed, StoreFull
@@ -46,6 +45,7 @@ from marram.server.node.work import Work
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
 from marram.storage.store.diverged import save_diverged
+from marram.storage.store.history import Mark
 from marram.storage.store.install import Installation
 from marram.storage.store.rollback import truncate
 
@@ -325,7 +325,7 @@ class UpstreamConnection:
         if membership is not None:
             epoch = max(epoch, membership.epoch)
         return StoreState(
-            store_id, epoch, Mark(*store.history.newest()), store.history.oldest,
+            store_id, epoch, store.history.newest(), store.history.oldest,
             store.generations.position,
         )  # fmt: skip
 
@@ -358,8 +358,7 @@ class UpstreamConnection:
         history = self._store.history
 
         def find() -> list[Mark | None]:
-            found = (history.mark(sequence) for sequence in effect.sequences)
-            return [None if mark is None else Mark(*mark) for mark in found]
+            return [history.mark(sequence) for sequence in effect.sequences]
 
         self._report(find, lambda marks: self.follower.found(marks, self._now()))
 
@@ -389,7 +388,7 @@ class UpstreamConnection:
 
         def roll_back() -> tuple[str | None, Mark]:
             path = truncate(store, effect.after, is_committed=False)
-            return path, Mark(*store.history.newest())
+            return path, store.history.newest()
 
         def note(outcome: tuple[str | None, Mark]) -> None:
             self._replication.note_diverged_file(outcome[0])
