@@ -10,6 +10,7 @@ cdef class Connections:
     cdef readonly bint closed
     cdef readonly NearCache near
     cdef readonly list _idle
+    cdef object _made
     cdef bint _is_local
 
     @cython.locals(idle=Connection, made=Connection)

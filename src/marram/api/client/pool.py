@@ -90,7 +90,8 @@ class Connections:
         return replace(self.route.target, keyspace=self.keyspace)
 
     def _set_up(self) -> None:
-        """Start with `size` free permits."""
+        """Start with `size` free permits, and without connections."""
+        self._made: weakref.WeakValueDictionary[int, Connection] = weakref.WeakValueDictionary()
         self.permits: SimpleQueue[_Permit] = SimpleQueue()
         # The threads that wait for a permit, oldest first. Each waits on a queue of its own.
         self.waiting: deque[SimpleQueue[_Permit]] = deque()
@@ -183,11 +184,18 @@ class Connections:
         self._close_idle()
 
     def shut(self) -> None:
-        """Refuse calls from now on. Waiting threads wake one by one, as each passes a permit on."""
+        """Refuse calls from now on, and end the snapshots and locks of connections that are lent.
+
+        Calls in flight go on. Waiting threads wake one by one, as each passes a permit on.
+        """
         notice_fork()  # the connections that close() hangs up next must be this process's
         self.closed = True
         self.near = None
         self._close_idle()
+        for reference in self._made.valuerefs():
+            connection = reference()
+            if connection is not None and connection.permit is None:
+                connection.hang_up()
         self.free(_Permit(weakref.ref(self), self.forks))
 
     def check(self) -> None:
@@ -219,6 +227,7 @@ class Connections:
 
     def _met(self, made: Connection) -> Connection:
         """Update the slot map and the client-side cache for a new connection, and return it."""
+        self._made[id(made)] = made
         self.shards.learn(made.view, self.route)
         connector = self.route.target.connector
         if connector is not None:

@@ -35,7 +35,7 @@ from marram.api.client.shards import (
     with_slots,
 )
 from marram.api.client.url import Target
-from marram.errors import ConnectionLost, CrossSlot, Error
+from marram.errors import Closed, ConnectionLost, CrossSlot, Error
 from marram.foundation.coding.slots import Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
@@ -167,25 +167,33 @@ class Router:
     and it runs every call as long as only one shard is known.
     """
 
-    __slots__ = ("_make", "_transports", "shards", "timeout_s")
+    __slots__ = ("_is_closed", "_make", "_transports", "shards", "timeout_s")
 
     def __init__(self, target: Target, timeout_s: float | None, make: Make) -> None:
         self.shards: Shards = Shards(target)
         self.timeout_s: float | None = timeout_s
         self._make = make
+        self._is_closed = False
         self._transports: dict[tuple[Route, int], Transport] = {}
 
     def transport(self, route: Route, keyspace: int) -> Transport:
-        """Return the transport for a shard and keyspace, creating it on first use."""
+        """Return the transport for a shard and keyspace, creating it on first use.
+
+        After close() no transport is created: that raises Closed.
+        """
         transport = self._transports.get((route, keyspace))
         if transport is None:
             # If two threads race here, both use the transport that was stored first.
             made = self._make(self.shards, route, keyspace, self.timeout_s)
             transport = self._transports.setdefault((route, keyspace), made)
+            if self._is_closed:  # only now: close() may have come before it could see this one
+                self._transports.pop((route, keyspace), None)
+                raise Closed("the connection was closed")
         return transport
 
     async def close(self) -> None:
         """Close all transports."""
+        self._is_closed = True
         for transport in list(self._transports.values()):
             await transport.close()
 

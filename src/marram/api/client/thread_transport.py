@@ -208,6 +208,7 @@ class LeasedConnection:
             self._connection = None
             if call.writes and not isinstance(error, Unsent):
                 raise in_doubt(error) from error
+            self._pool.check()  # it may be close() that has hung up
             raise
         except BaseException:
             self._connection = None
