@@ -355,7 +355,8 @@ def set_pop(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
 
 def set_clear(key: bytes) -> Call[None]:
     """Remove all members."""
-    return _changes(key, [b"SDIFFSTORE", key, key, key], _done)  # DEL would take any type
+    # DEL would take any type, and a full server refuses the commands that store a set.
+    return _changes(key, [b"SPOP", key, b"%d" % 2**62], _done)
 
 
 def set_contains(key: bytes, member: bytes) -> Call[bool]:
