@@ -647,7 +647,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
 
     def stats(self) -> dict[str, Any]:
         """Return statistics of the store, as nested dicts; the names include units."""
-        self._store.check_open()
+        self._store.group_commit.check_not_closed()
         return self._store.stats()
 
     @shielded

@@ -73,7 +73,9 @@ class Handlers:
             with store.lock:
                 if call.writes:
                     store.writer.wait_for_turn()
-                store.check_open()
+                    store.check_open()
+                else:
+                    store.group_commit.check_not_closed()
                 self._position = 0
                 try:
                     replies = [self._reply(command) for command in call.commands]

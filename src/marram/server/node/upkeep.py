@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from marram.commands.spec import CommandError
-from marram.errors import Corruption, Error, StoreFull
+from marram.errors import Corruption, Error, StoreFailed, StoreFull
 from marram.foundation.env.api import Env
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply
@@ -384,7 +384,7 @@ class Upkeep:
 
 
 def _refusal(failure: BaseException) -> ErrorReply:
-    if isinstance(failure, StoreFull):
+    if isinstance(failure, StoreFull | StoreFailed):
         return ErrorReply(f"MISCONF {failure}")
     if isinstance(failure, CommandError):
         return ErrorReply(str(failure))

@@ -86,8 +86,13 @@ class GroupCommit:
     def check_open(self) -> None:
         """Raise Closed, Forked or StoreFailed if the store cannot be used."""
         if self.closed is not None:
-            raise type(self.closed)(str(self.closed))
+            self.check_not_closed()
         self.check_not_failed()
+
+    def check_not_closed(self) -> None:
+        """Raise Closed or Forked. This is enough for what a failed store can still answer."""
+        if self.closed is not None:
+            raise type(self.closed)(str(self.closed))
 
     def check_not_failed(self) -> None:
         """Raise StoreFailed if the log failed earlier."""
