@@ -418,3 +418,7 @@ def test_the_help_of_serve_is_short_and_names_the_long_one(cli):
     text = cli.ok("serve", "--help")
     assert len(re.findall(r"^  --", text, re.MULTILINE)) == 15
     assert ("--help-all" in text, "--maxclients" in text) == (True, False)
+
+
+def test_a_script_for_the_shell_may_begin_with_a_byte_order_mark(cli, store):
+    assert cli.ok("shell", "--dir", store, stdin="GET a\r\n".encode("utf-8-sig")) == "1\n"

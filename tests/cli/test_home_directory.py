@@ -12,6 +12,7 @@ import marram
 from marram.adapters import dbm
 from marram.api.client.url import tls_of
 from marram.diskcache import Cache
+from marram.foreign.postgres_url import parse_postgres_url
 from marram.server.config import load
 from tests.cli.running import Cli
 
@@ -41,6 +42,8 @@ def test_the_library_expands_every_path(home):
     made = {"a", "b", "bucket", "copy", "shared", "other", f"old{dbm.SUFFIX}", "cache"}
     assert (set(os.listdir(home)), os.listdir()) == ({"key", *made}, [])
     assert tls_of("s", "ca=~/ca.pem").ca == f"{home}/ca.pem"
+    target = parse_postgres_url("postgres://h/db?sslkey=~/key&application_name=~").parameters()
+    assert (target["sslkey"], target["application_name"]) == (f"{home}/key", "~")
 
 
 def test_the_commands_expand_every_path(home, monkeypatch, capfdbinary):

@@ -68,6 +68,7 @@ from marram.foundation.arguments import (
 )
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.position import Position
+from marram.foundation.env.installation import install_command
 from marram.storage.store.counting import type_number
 
 T = TypeVar("T")
@@ -84,7 +85,7 @@ def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
         module = import_module(known.module)
     except ModuleNotFoundError as error:
         raise Unsupported(
-            f'{target.scheme}:// needs {error.name}: pip install "marram[{known.extra}]"'
+            f"{target.scheme}:// needs {error.name}: {install_command(known.extra)}"
         ) from error
     engine: Engine = getattr(module, known.name)(target, timeout_s)
     return engine

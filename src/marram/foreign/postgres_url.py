@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote
 
 from marram.errors import InvalidArgument
 from marram.foreign.url import ForeignTarget
+from marram.foundation.env.paths import expand_home
 
 _URL: Final = re.compile(
     r"postgres(?:ql)?://(?:(?P<user>[^:@/?]*)(?::(?P<password>[^@/]*))?@)?"
@@ -22,6 +23,7 @@ _URL: Final = re.compile(
 )
 _HOST: Final = re.compile(r"(?:\[(?P<ipv6>[^]]+)\]|(?P<name>[^:\[\]]*))(?::(?P<port>[0-9]{1,5}))?")
 _SCHEMA: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,62}")
+_FILES: Final = ("sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir", "passfile")
 _SECRETS: Final = ("password", "secret", "_key")  # how the names of libpq's secret options end
 
 
@@ -52,7 +54,8 @@ class PostgresTarget(ForeignTarget):
             "user": self.user,
             "password": self.password,
         }
-        return {name: value for name, value in named.items() if value} | dict(self.options)
+        given = {name: expand_home(it) if name in _FILES else it for name, it in self.options}
+        return {name: value for name, value in named.items() if value} | given
 
     def _text(self, *, masks: bool) -> str:
         def shown(name: str, value: str) -> str:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.coding.batch import DATABASES
+from marram.foundation.env.installation import install_command
 from marram.foundation.env.layout import OWNER_SOCKET
 from marram.shared.opening import is_url, prepare_shared
 
@@ -122,7 +123,7 @@ def prepare(
 
 def _check_client(options: dict[str, Any]) -> None:
     if find_spec("redis") is None:
-        raise Unsupported('Redis clients need redis-py: pip install "marram[redis]"')
+        raise Unsupported(f"Redis clients need redis-py: {install_command('redis')}")
     for name in _ADDRESSES:
         if options.get(name):
             raise InvalidArgument(f"{name} is for servers, not for a directory: leave it out")

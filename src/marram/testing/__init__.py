@@ -26,8 +26,10 @@ from __future__ import annotations
 
 from importlib.util import find_spec
 
+from marram.foundation.env.installation import install_command
+
 if find_spec("redis") is None:
-    raise ModuleNotFoundError('marram.testing needs redis-py: pip install "marram[redis]"')
+    raise ModuleNotFoundError(f"marram.testing needs redis-py: {install_command('redis')}")
 
 from marram.testing import aioredis
 from marram.testing.clients import FakeAsyncConnection, FakeAsyncRedis, FakeConnection, FakeRedis

@@ -564,7 +564,7 @@ def test_without_grpc_the_error_says_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "grpc", None)
     for name in ("etcd", "etcd_channels"):
         monkeypatch.delitem(sys.modules, f"marram.foreign.{name}")
-    with pytest.raises(marram.Unsupported, match=r'grpc: pip install "marram\[grpc\]"'):
+    with pytest.raises(marram.Unsupported, match=r'grpc: .*pip install .*"marram\[grpc\]"'):
         marram.connect("etcd://127.0.0.1")
 
 

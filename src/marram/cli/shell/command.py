@@ -29,6 +29,7 @@ from marram.cli.options import (
 from marram.cli.sharing import directly_or_shared
 from marram.cli.shell.parse import BadLine, quote
 from marram.cli.shell.session import Session
+from marram.foundation.coding.text import BYTE_ORDER_MARK
 
 if TYPE_CHECKING:
     from marram.cli.shell.backends import Backend
@@ -135,7 +136,7 @@ def _run_piped(backend: Backend, *, as_json: bool) -> None:
 
 def _lines(source: Iterable[bytes]) -> Iterator[str]:
     for line in source:
-        yield line.decode("utf-8", "surrogateescape")
+        yield line.removeprefix(BYTE_ORDER_MARK).decode("utf-8", "surrogateescape")
 
 
 def _run_interactive(backend: Backend, keyspace: int) -> None:

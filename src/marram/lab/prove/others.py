@@ -22,6 +22,7 @@ from typing import Any
 
 import marram
 from marram.errors import Unsupported
+from marram.foundation.env.installation import install_command
 from marram.lab.bench.comparisons.peers import FSYNC
 from marram.lab.prove.clients import TIMEOUT_S, Client, HandleClient
 from marram.lab.prove.relay import HOST, RELAY_HOST
@@ -37,7 +38,7 @@ def _installed(program: str, package: str) -> str:
 
 def _check_extra(module: str, extra: str) -> None:
     if find_spec(module) is None:
-        raise Unsupported(f'{module} is not installed: pip install "marram[{extra}]"')
+        raise Unsupported(f"{module} is not installed: {install_command(extra)}")
 
 
 class _Other(System):

@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from marram.commands.numbers import whole
 from marram.errors import Error
+from marram.foundation.env.installation import install_command
 from marram.foundation.native.digits import decimal
 from marram.foundation.native.lua import Interpreter
 from marram.foundation.protocol.replies import ErrorReply, Reply, Simple, text_to_wire, wire_to_text
@@ -42,7 +43,7 @@ _EACH: Final = 64  # Lua's overhead for one argument, in bytes
 _VALUE, _ERROR = 1, 2  # as in sandbox.lua
 _LOG_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 _NO_MEMORY: Final = "ERR not enough memory"
-MISSING: Final = "ERR scripts need the package lupa: pip install 'marram[scripts]'"
+MISSING: Final = f"ERR scripts need the package lupa: {install_command('scripts')}"
 FLAGS: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
 """The flags that a script or a function can declare."""
 FUNCTION_NAME: Final = re.compile(rb"[A-Za-z0-9_]+")

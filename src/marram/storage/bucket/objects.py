@@ -22,6 +22,7 @@ from urllib.parse import unquote, urlsplit
 from marram.errors import InvalidArgument
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.foundation.env.installation import install_command
 from marram.foundation.env.paths import expand_home
 from marram.storage.tools.backup import check_room, make_folder
 
@@ -96,7 +97,7 @@ def check_apart(place: str, directory: str, name: str) -> None:
 
 def missing_package(what: str, error: ImportError) -> InvalidArgument:
     """Return the error for a package of the extra `s3` that is not installed."""
-    return InvalidArgument(f'{what} needs the package {error.name}: pip install "marram[s3]"')
+    return InvalidArgument(f"{what} needs the package {error.name}: {install_command('s3')}")
 
 
 class DirectoryObjects:

@@ -47,7 +47,9 @@ def command_line() -> str:
 def output_options(function: Callable[..., R]) -> Callable[..., R]:
     """Give a command --json, --output and --plot, as `as_json`, `output` and `plot`."""
     decorated = click.option("--plot", metavar="FILE.png", help="Draw the result.")(function)
-    decorated = click.option("--output", metavar="FILE.json", help="Save the result.")(decorated)
+    decorated = click.option(
+        "--output", metavar="FILE.json", type=UserPath(), help="Save the result."
+    )(decorated)
     return json_option(decorated)
 
 
