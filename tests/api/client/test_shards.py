@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -197,6 +197,30 @@ def follow(feed: Iterable[Any], copy: dict[bytes, bytes]) -> str:
         event.apply(copy)
         position = event.position
     return position
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("read", ["scan", "count", "watch"])
+def test_all_keys_are_read_again_after_an_outage_led_to_a_shard_without_slots(
+    tmp_path: Path, read: str
+) -> None:
+    def keys(db: Any) -> int:
+        with suppress(marram.ConnectionLost):
+            if read == "watch":
+                return sum(event.kind == "put" for event in db.watch(snapshot=True, timeout=0))
+            return len(list(db.scan())) if read == "scan" else db.count()
+        return 0
+
+    with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
+        await_groups(second, 2)
+        ports = {f"{name}_port": first.address(name)[1] for name in ("resp", "frame")}
+        with marram.connect(f"{url_of(first)},{address_of(second)}", timeout=1) as db:
+            with first.connect() as client:
+                client.ask(b"SET", b"k", b"1")
+            first.stop()
+            assert keys(db) == 0
+            with serving(tmp_path / "one", **ports):
+                assert until(lambda: keys(db), "the keys") == 1
 
 
 def test_another_member_leads_one_of_the_groups(tmp_path: Path) -> None:

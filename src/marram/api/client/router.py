@@ -324,7 +324,8 @@ class Router:
             home.check()
             shards.check_keyspace(home.keyspace)
             found: list[A] = []
-            for route in shards.routes:
+            routes = shards.routes
+            for route in routes:
                 try:
                     found.append(await ask(self.transport(route, home.keyspace)))
                 except LOST as error:
@@ -338,7 +339,10 @@ class Router:
             else:
                 if cover_all_slots(found):
                     return found
-                timeouts.lost(uncovered_slots_error())
+                timeouts.lost(uncovered := uncovered_slots_error())
+                for route, answer in zip(routes, found, strict=True):
+                    if not answer.slots:  # the URL may have named a node of another shard
+                        route.fail_over(uncovered)
                 for route in shards.routes:
                     with suppress(*LOST):
                         await home.discover(route.target)
