@@ -96,7 +96,7 @@ class Machine:
         here = str(Path(marram.__file__).parents[1])
         env["PYTHONPATH"] = os.pathsep.join(filter(None, (here, env.get("PYTHONPATH"))))
         if self._shim is not None:
-            env["LD_PRELOAD"] = str(self._shim)
+            env["LD_PRELOAD"] = f"{env.get('LD_PRELOAD', '')} {self._shim}".strip()
             env |= {"PROVE_SHIM": str(self._journals), "PROVE_DATA": str(self.data)}
         command = [sys.executable, "-I", "-S", supervisor.__file__, str(self.user or "")]
         command += self.command
@@ -116,6 +116,11 @@ class Machine:
     def has_died(self) -> bool:
         """Whether the program has ended, although it was not killed."""
         return self.pid > 0 and supervisor.state_and_parent(self.pid)[0] == "Z"
+
+    @property
+    def exit_status(self) -> int:
+        """How a program that has died has ended, as os.wait() encodes it; 0 for success."""
+        return int(Path(f"/proc/{self.pid}/stat").read_bytes().split()[-1])
 
     def last_words(self) -> str:
         """The last line of its log."""

@@ -1,0 +1,280 @@
+"""Each kind of copy: how it is made, and that it equals the models.
+
+Every copy ends as a directory, which is verified and read. A copy that is made while the writers
+are at work must show, for each writer, a state that the store had during that time.
+"""
+
+from __future__ import annotations
+
+import itertools
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from pathlib import Path
+
+import marram
+from marram.cli.app import run as run_command
+from tests.e2e.process import command
+from tests.stress.feeds import LAST_KEY, Follower
+from tests.stress.handles import content
+from tests.stress.operations import Entry, State
+from tests.stress.processes import PATIENCE_S, Caller, until
+from tests.stress.servers import Served, Server, Servers
+from tests.stress.systems import Shared, System
+from tests.stress.wires import Resp
+from tests.stress.writers import Writer, check_one_of
+
+COMMANDS = {
+    "serve", "cluster", "backup", "restore", "verify", "convert", "dump", "load", "import",
+    "migrate",
+}  # fmt: skip
+"""The commands of marram's that make or check the copies."""
+
+
+def check_command(*arguments: object) -> None:
+    words = [str(argument) for argument in arguments]
+    print("marram", *words, flush=True)
+    assert run_command(words) == 0, f"marram {' '.join(words)} has failed"
+
+
+class Copies:
+    """The copies of a run."""
+
+    def __init__(self, system: System, writers: list[Writer]) -> None:
+        self._system, self._writers, self._plan = system, writers, system.plan
+        self._random = system.plan.random("copies")
+        self._numbers = itertools.count()
+        self._followers: dict[int, Follower] = {}
+        self._bucket_replica: tuple[Servers, Server] | None = None
+        self._series = system.folder / "series"
+        self._key = ["--backup-key-file", system.key_file] * ("encryption" in self._plan.traits)
+
+    # -- in the order of a run ---------------------------------------------------------------------
+
+    def begin(self) -> None:
+        """Start the copies that follow the store."""
+        if "feed" not in self._plan.copies:
+            return
+        for writer in self._writers:
+            writer.write_aside(LAST_KEY + writer.shape.prefix, b"")
+        for keyspace in {writer.keyspace for writer in self._writers}:
+            last = {LAST_KEY + w.shape.prefix for w in self._writers if w.keyspace == keyspace}
+            self._followers[keyspace] = Follower(partial(self._changes, Caller(), keyspace), last)
+
+    def after_round(self) -> None:
+        if "bucket replica" in self._plan.copies and self._bucket_replica is None:
+            self._start_bucket_replica()
+
+    def check_running(self) -> None:
+        """Check the copies of a store that runs, when the writers have finished."""
+        kinds = {"feed": self._feed, "backup": self.backup, "rdb": self.rdb, "import": self._import}
+        if self._plan.system != "embedded":
+            kinds["dump"] = self.dump
+        if self._plan.is_foreign:
+            kinds["migrate"] = self._migrate
+        if "series" in self._plan.copies and self._plan.system == "server":
+            kinds["series"] = self._scheduled_series
+        self._make(kinds)
+
+    def check_stopped(self) -> None:
+        """Check the directories of a system that has stopped, and the copies made from them."""
+        for directory in self._system.directories():
+            self._check(directory)
+        kinds = {"bucket": self._bucket, "convert": self._convert}
+        kinds["bucket replica"] = self._check_bucket_replica
+        if self._plan.system in ("embedded", "shared"):
+            kinds |= {"dump": self._dump_stopped, "migrate": self._migrate, "series": self._add}
+        self._make(kinds)
+
+    def between_lives(self) -> None:
+        """Add to the series, while no process has the store."""
+        if "series" in self._plan.copies and self._plan.system == "embedded":
+            check_command("backup", "--add", self._series, *self._system.where())
+
+    def _make(self, kinds: dict[str, Callable[[], None]]) -> None:
+        for name, make in kinds.items():
+            if name in self._plan.copies:
+                print(f"copy: {name}", flush=True)
+                make()
+
+    # -- copies of one point in time, which may be made while the writers are at work --------------
+
+    def backup(self) -> None:
+        system, target = self._system, self._new("backup")
+        with self._checking(target):
+            if isinstance(system, Served):
+                system.call("backup", target.name)
+                (made,) = system.folder.glob(f"*/backups/{target.name}")
+                check_command("restore", made, "--dir", target)
+                shutil.rmtree(made)
+            else:
+                system.call("backup", str(target))
+
+    def dump(self) -> None:
+        system, target = self._system, self._new("dump")
+        words = ["dump", f"{target}.jsonl", *system.where()]
+        with self._checking(target):
+            if isinstance(system, Shared):  # only a visitor's writes pass through the shim
+                visitor = system.new_visitor()
+                assert visitor.ask("command", *words) == 0, "marram dump has failed"
+                visitor.kill(spares_children=True)
+            else:
+                check_command(*words)
+            check_command("load", f"{target}.jsonl", "--dir", target, *self._any_engine())
+
+    def _dump_stopped(self) -> None:
+        target = self._new("dump")
+        check_command("dump", f"{target}.jsonl", *self._system.where())
+        check_command("load", f"{target}.jsonl", "--dir", target, *self._any_engine())
+        self._check(target)
+
+    def rdb(self) -> None:
+        """Ask for the file as `redis-cli --rdb` does."""
+        target = self._new("rdb")
+        with self._checking(target), closing(Resp(self._system.leader().address)) as connection:
+            connection.ask("REPLCONF", "capa", "eof", "rdb-only", 1)
+            connection.socket.sendall(command(b"SYNC"))
+            stream = connection.socket.makefile("rb")
+            head = stream.readline()
+            assert head.startswith(b"$EOF:"), head
+            mark, data = head[5:].strip(), bytearray()
+            while not data.endswith(mark):
+                data += (more := stream.read1())
+                assert more, "the RDB file ends early"
+            target.with_suffix(".rdb").write_bytes(data.removesuffix(mark))
+            check_command("import", f"{target}.rdb", "--dir", target, *self._any_engine())
+
+    # -- the others --------------------------------------------------------------------------------
+
+    def _import(self) -> None:
+        target, (host, port, password, pem) = self._new("import"), self._system.leader().address
+        url = f"redis{'s' * bool(pem)}://{f':{password}@' * bool(password)}{host}:{port}"
+        tls = ["--cacert", pem, "--cert", pem, "--key", pem] if pem else []
+        check_command("import", url, *tls, "--dir", target, *self._any_engine())
+        self._check(target)
+
+    def _migrate(self) -> None:
+        """It copies the strings of keyspace 0, and fails if there is anything else."""
+        target = self._new("migrate")
+        is_whole = all(
+            not writer.keyspace and entry.kind == "string"
+            for writer in self._writers for entry in writer.state.values()
+        )  # fmt: skip
+        code = run_command(["migrate", self._system.where()[1], "--dir", str(target)])
+        assert code == 0 or not is_whole or "keyspaces" in self._plan.traits, "migrate has failed"
+        assert code == 1 or is_whole, "migrate has left keys out, and reports success"
+        self._check(target, lambda writer, entry: (
+            entry if entry.kind == "string" and not writer.keyspace else None
+        ))  # fmt: skip
+
+    def _convert(self) -> None:
+        target, compression = self._new("convert"), self._random.choice(("none", "zlib", "zstd"))
+        source = self._system.directories()[0]
+        check_command(
+            "convert", "--dir", source, "--to", target, "--compression", compression,
+            *self._any_engine(),
+        )  # fmt: skip
+        self._check(target)
+
+    def _bucket(self) -> None:
+        url, target = self._system.bucket.as_uri(), self._new("bucket")
+        check_command("verify", "--dir", url, *self._key)
+        check_command("restore", url, "--dir", target, *self._key)
+        self._check(target)
+
+    def _add(self) -> None:
+        check_command("backup", "--add", self._series, *self._system.where())
+        self._restore_series(self._series)
+
+    def _scheduled_series(self) -> None:
+        system = self._system
+        if "bucket" in self._plan.copies:  # which has the schedule
+            return
+        sequence = system.holder.ask("POSITION")[1]
+        line = b"backup_last_sequence:%d\r" % sequence
+        until("a backup of the last write", lambda: line in system.holder.ask("INFO", "marram"))
+        self._restore_series(system.backups("a"))
+
+    def _restore_series(self, series: Path) -> None:
+        target = self._new("series")
+        check_command("verify", "--dir", series)
+        check_command("restore", series, "--dir", target)
+        self._check(target)
+
+    def _start_bucket_replica(self) -> None:
+        system, url = self._system, self._system.bucket.as_uri()
+        until(
+            "the first upload",
+            lambda: run_command(["backup", "--list", url, *map(str, self._key)]) == 0,
+        )
+        servers = system.servers if isinstance(system, Served) else Servers(system)
+        role = {"backup_key_file": system.key_file} if self._key else {}
+        replica = servers.new("reader", self._any_engine()[1], replica_of=url, **role)
+        servers.start(replica)
+        self._bucket_replica = servers, replica
+
+    def _check_bucket_replica(self) -> None:
+        servers, replica = self._bucket_replica
+        with marram.open(self._system.holder.data, read_only=True) as db:
+            position = str(db.position)
+        until("the bucket's replica to catch up", lambda: replica.has_reached(position))
+        servers.stop(replica)
+        self._check(replica.data)
+
+    def _changes(self, caller: Caller, keyspace: int, after: str | None) -> list[marram.Event]:
+        system = self._system
+        return system.persistently(lambda: caller.ask(system.program, "changes", keyspace, after))
+
+    def _feed(self) -> None:
+        target = self._new("feed")
+        for writer in self._writers:
+            writer.write_aside(LAST_KEY + writer.shape.prefix, None)
+        for keyspace, follower in self._followers.items():
+            follower.done.result(PATIENCE_S)
+            follower.append_to_dump(target.with_suffix(".jsonl"), keyspace)
+        check_command("load", f"{target}.jsonl", "--dir", target)
+        # The feeds of etcd and PostgreSQL have no expiry times.
+        is_foreign = self._plan.is_foreign
+        self._check(target, lambda _, entry: entry._replace(expires=False) if is_foreign else entry)
+
+    # -- checking ----------------------------------------------------------------------------------
+
+    def _new(self, kind: str) -> Path:
+        return self._system.folder / f"{kind}-{next(self._numbers)}"
+
+    def _any_engine(self) -> list[str]:
+        return ["--engine", self._random.choice(("memory", "lsm"))]
+
+    @contextmanager
+    def _checking(self, directory: Path) -> Iterator[None]:
+        """Check the copy that the block makes."""
+        with ExitStack() as stack:
+            seen = [stack.enter_context(writer.recording()) for writer in self._writers]
+            yield
+        _check_directory(directory, dict(zip(self._writers, seen, strict=True)))
+
+    def _check(
+        self,
+        directory: Path,
+        kept: Callable[[Writer, Entry], Entry | None] = lambda _, entry: entry,
+    ) -> None:
+        """Check a copy of the final state. kept: what this kind of copy has of an entry."""
+        _check_directory(directory, {
+            writer: [{key: e for key, entry in writer.state.items() if (e := kept(writer, entry))}]
+            for writer in self._writers
+        })  # fmt: skip
+
+
+def _check_directory(directory: Path, states: dict[Writer, list[State]]) -> None:
+    with marram.open(directory, read_only=True, create=False) as db:
+        report = db.verify()
+        assert report.ok, f"{directory} is damaged: {report}"
+        for writer, possible in states.items():
+            found = content(db.keyspace(writer.keyspace), writer.shape.prefix)
+            check_one_of(possible, found, f"writer {writer.number} in {directory}")
+        for number in range(16):
+            own = sum(
+                db.keyspace(number).count(w.shape.prefix) for w in states if w.keyspace == number
+            )
+            assert db.keyspace(number).count(b"{w") == own, f"keyspace {number} has stray keys"

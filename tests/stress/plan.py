@@ -1,0 +1,224 @@
+"""What a seed draws. Drawing runs nothing, so tests can ask what a set of seeds covers.
+
+Each choice has a generator of its own, seeded with its name. So a new option or event changes
+little of what a known seed does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, fields
+from random import Random
+from typing import TypeVar
+
+from tests.stress import knobs, options
+from tests.stress.operations import COLLECTIONS, OPERATIONS, REDIS_ONLY
+
+T = TypeVar("T")
+
+SYSTEMS = {
+    "embedded": 36, "shared": 22, "server": 26, "cluster": 6, "shards": 4, "etcd": 3, "postgres": 3,
+}  # fmt: skip
+"""With their shares of the seeds: the cheap ones have most."""
+
+_LOCAL = {"embedded", "shared"}
+_SERVED = {"server", "cluster", "shards"}
+_OWN = _LOCAL | _SERVED
+
+FACES = {
+    "resp": _SERVED, "multi": _SERVED, "lua": _SERVED,
+    "http": {"server"}, "grpc": {"server"}, "frames": {"server"},
+}  # fmt: skip
+"""The ways to a store besides a handle. This and the next tables say which systems have each."""
+
+EVENTS = {
+    "checkpoint": _OWN - {"shards"}, "compact": _OWN - {"shards"}, "verify": _OWN - {"shards"},
+    "slow": _OWN, "full": _LOCAL | {"server"}, "fork": _OWN | {"postgres"},
+    "reopen": _OWN, "kill": set(SYSTEMS), "power": _OWN,
+    "visit": {"shared"}, "owner": {"shared"}, "restore": {"embedded", "server"},
+    "pause": _SERVED, "replica": {"server"}, "failover": {"server"},
+    "handover": {"cluster"}, "slots": {"shards"},
+    "hot backup": _OWN - {"shards"}, "hot dump": {"shared", "server", "cluster"},
+    "hot rdb": {"server", "cluster"},
+}  # fmt: skip
+
+COPIES = {
+    "backup": _OWN - {"shards"}, "series": _LOCAL | {"server"}, "convert": _OWN - {"shards"},
+    "bucket": {"embedded", "server", "cluster"}, "bucket replica": {"embedded", "server"},
+    "replica": {"server"}, "dump": set(SYSTEMS), "rdb": {"server", "cluster"},
+    "import": {"server", "cluster"}, "migrate": _LOCAL | {"postgres"}, "feed": set(SYSTEMS),
+}  # fmt: skip
+
+TRAITS = {
+    "asyncio": set(SYSTEMS), "keyspaces": _LOCAL | {"server"}, "long keys": set(SYSTEMS),
+    "many keys": set(SYSTEMS), "long values": set(SYSTEMS),
+    "password": _SERVED, "password file": _SERVED, "users file": _SERVED, "tls": _SERVED,
+    "acks": {"server"}, "lease": {"cluster"}, "lone voter": {"cluster"},
+    "encryption": {"embedded", "server", "cluster"}, "no near cache": {"shared"},
+}  # fmt: skip
+
+BOUNDS = {"none": 12, "refusing": 3, "evicting": 3, "roomy": 2}
+"""What `max_bytes` does: refuse writes, evict keys that no model has, or only count the uses."""
+
+_LASTING = ("slow", "visit", "fork")  # the events during which another one may happen
+_ENDING = ("reopen", "kill", "power", "restore", "failover")
+_COSTLY = {
+    "http": 0.25,
+    "grpc": 0.25,
+    "tls": 0.12,
+    "bucket replica": 0.12,
+    "replica": 0.5,
+    "acks": 0.6,
+}
+_NEEDS = {"restore": "bucket", "replica": "replica", "failover": "replica"}
+
+
+@dataclass(frozen=True)
+class Plan:
+    """rounds: the events that happen together. steps: each writer's operations in a round."""
+
+    seed: int
+    system: str
+    engine: str
+    durability: str
+    bound: str
+    traits: frozenset[str]
+    faces: frozenset[str]
+    operations: frozenset[str]
+    copies: frozenset[str]
+    rounds: tuple[tuple[str, ...], ...]
+    writers: int
+    steps: int
+    is_shrunk: bool
+
+    def random(self, purpose: str) -> Random:
+        """A generator that depends only on the seed and the purpose."""
+        return Random(f"{self.seed} {purpose}")
+
+    @property
+    def is_foreign(self) -> bool:
+        return self.system not in _OWN
+
+    @property
+    def events(self) -> set[str]:
+        return {name for names in self.rounds for name in names}
+
+    def knobs(self) -> dict[str, int]:
+        """The knobs that are shrunk: none, half or all."""
+        share = self.random("knobs").choice((0.5, 1.0)) if self.is_shrunk else 0
+        drawn = {name: self.random(name) for name in knobs.declared()}
+        return {name: knobs.small_value(name, r) for name, r in drawn.items() if r.random() < share}
+
+    def tuning(self, life: str, engine: str, is_server: bool) -> dict[str, object]:
+        """The options for one opening of a store, which `life` names."""
+        table = options.OF_STORES | (options.OF_LSM if engine == "lsm" else {})
+        chosen = {}
+        for name, values in (table | (options.OF_SERVERS if is_server else {})).items():
+            random = self.random(f"{life} {name}")
+            if random.random() < (
+                0.8 if name in ("memtable_bytes", "checkpoint_log_bytes") else 0.4
+            ):
+                chosen[name] = random.choice(values)
+        return chosen
+
+    def features(self) -> set[str]:
+        """All that it draws, with the options of the first opening only."""
+        found = {f"system {self.system}", f"shrunk {self.is_shrunk}"}
+        groups: dict[str, Iterable[str]] = {
+            "trait": self.traits, "face": self.faces, "operation": self.operations,
+            "copy": self.copies, "event": self.events, "knob": self.knobs(),
+        }  # fmt: skip
+        if not self.is_foreign:
+            found |= {f"engine {self.engine}", f"durability {self.durability}"}
+            found.add(f"bound {self.bound}")
+            groups["option"] = self.tuning("a 1", self.engine, self.system in _SERVED)
+        return found | {f"{kind} {name}" for kind, names in groups.items() for name in names}
+
+    def __str__(self) -> str:
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        return "\n".join(
+            f"{name:>12}: {', '.join(sorted(value)) if isinstance(value, frozenset) else value}"
+            for name, value in values.items()
+        )
+
+
+def all_features() -> set[str]:
+    """All that seeds can draw."""
+    groups: dict[str, Iterable[object]] = {
+        "system": SYSTEMS, "shrunk": (False, True), "engine": ("memory", "lsm"), "bound": BOUNDS,
+        "durability": ("sync", "interval", "none"), "trait": TRAITS, "face": FACES,
+        "operation": OPERATIONS, "copy": COPIES, "event": EVENTS, "knob": knobs.declared(),
+        "option": options.OF_STORES | options.OF_LSM | options.OF_SERVERS,
+    }  # fmt: skip
+    return {f"{kind} {name}" for kind, names in groups.items() for name in names}
+
+
+def draw(seed: int) -> Plan:
+    """The plan of a seed."""
+
+    def one(purpose: str, weights: Mapping[T, float]) -> T:
+        return Random(f"{seed} {purpose}").choices(list(weights), list(weights.values()))[0]
+
+    def some(kind: str, table: Mapping[str, set[str]], share: float) -> set[str]:
+        return {
+            name for name, systems in table.items()
+            if system in systems
+            and Random(f"{seed} {kind} {name}").random() < _COSTLY.get(name, share)
+        }  # fmt: skip
+
+    system = one("system", SYSTEMS)
+    durability = one("durability", {"sync": 2, "interval": 1, "none": 1})
+    if system in ("cluster", "shards"):
+        durability = "sync"
+    bound = one("bound", BOUNDS) if system in _LOCAL | {"server"} else "none"
+    traits, faces = some("trait", TRAITS, 0.3), some("face", FACES, 0.5)
+    copies = some("copy", COPIES, 0.35)
+    if "bucket replica" in copies:
+        copies.add("bucket")
+    if "replica" not in copies:
+        traits.discard("acks")
+    if "bucket" not in copies:
+        traits.discard("encryption")
+
+    operations = some("operation", {name: set(SYSTEMS) for name in OPERATIONS}, 0.6) | {"put"}
+    if system not in _OWN:
+        operations -= COLLECTIONS | {"brief"}
+    if system not in _LOCAL | {"server"}:
+        operations.discard("exclusive")
+    if not faces & {"resp", "multi", "lua"}:
+        operations -= REDIS_ONLY
+    if bound == "evicting":  # only keys with a time to live are evicted: let no model's have one
+        operations = operations - {"expire", "hash_expire"} | {"fill"}
+
+    events = [
+        name for name, systems in EVENTS.items()
+        if system in systems and _NEEDS.get(name, "") in copies | {""}
+        and not (name == "power" and durability != "sync")
+        and not (name == "fork" and "grpc" in faces)  # grpcio cannot fork during a call
+        and not (name == "handover" and "lone voter" in traits)
+        and not (name in ("restore", "failover") and copies & {"bucket replica", "series"})
+        and not (name == "restore" and "replica" in copies)
+        and not (name == "failover" and ("bucket" in copies or "acks" not in traits))
+    ]  # fmt: skip
+    return Plan(
+        seed, system, one("engine", {"memory": 1, "lsm": 1}), durability, bound,
+        frozenset(traits), frozenset(faces), frozenset(operations), frozenset(copies),
+        _draw_rounds(Random(f"{seed} rounds"), events),
+        writers=one("writers", {1: 1, 2: 2, 3: 2, 4: 1}),
+        steps=one("steps", {20: 2, 50: 2, 120: 1}),
+        is_shrunk=one("shrunk", {True: 4, False: 1}),
+    )  # fmt: skip
+
+
+def _draw_rounds(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...]:
+    """Few kinds of events, so that each meets its own effects. A system's own kinds weigh more."""
+    weights = [3 if len(EVENTS[name]) == 1 else 1 for name in events]
+    chosen = random.choices(events, weights, k=random.randint(2, 5))
+    rounds = []
+    for _ in range(random.randint(2, 4)):
+        name, lasting = random.choice(chosen), random.choice(_LASTING)
+        # The child of a fork would outlive its program, and write when no writer expects it.
+        fits = lasting in events and not (lasting == "fork" and name in _ENDING)
+        fits &= lasting != name and (lasting, name) != ("visit", "owner")
+        rounds.append((lasting, name) if fits and random.random() < 0.35 else (name,))
+    return tuple(rounds)
