@@ -9,8 +9,9 @@ OUTER := $(PYTHON) -m pip --python $(BIN)/python
 PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/python -m pip) \
 	 install --quiet --disable-pip-version-check --no-compile
 
-.PHONY: serve test test-slow test-adapters test-benchmarks test-bucket test-upgrade test-wear \
-	test-hosts test-interpreted test-macos lint install build check-c bench peers wheels pages docs clean
+SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-hosts \
+	test-interpreted test-macos test-sanitized test-upgrade test-wear stress coverage
+.PHONY: $(SUITES) serve lint install build check-c bench peers wheels pages docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -33,7 +34,7 @@ $(VENV)/.has-%: pyproject.toml | $(VENV)/.made
 	@touch $@
 
 # Two pips at once in one environment would be in each other's way.
-$(VENV)/.has-dev $(VENV)/.has-test-hosts: | $(VENV)/.has-test
+$(VENV)/.has-dev $(VENV)/.has-test-hosts $(VENV)/.has-page-tests: | $(VENV)/.has-test
 $(VENV)/.has-test: | $(VENV)/.compiles
 
 $(VENV)/.compiles: | $(VENV)/.made
@@ -60,19 +61,65 @@ serve: $(VENV)/.has-server,scripts,cli
 
 # Tests start hundreds of processes, which must not compile Python's modules anew each time, also if
 # the environment forbids Python to keep them.
-test test-slow test-benchmarks test-bucket test-hosts test-interpreted test-macos test-upgrade test-wear: export PYTHONDONTWRITEBYTECODE =
-test test-slow test-benchmarks test-bucket test-hosts test-interpreted test-macos test-upgrade test-wear: export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
+$(SUITES): export PYTHONDONTWRITEBYTECODE =
+$(SUITES): export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
 
 # One test more runs at a time than there are processors, for tests wait for disks and processes.
 SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
+
+# The folders that have a target of their own.
+APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console hosts upgrade wear)
 
 # `make test` runs the quick tests, `make test-slow` the others; with ARGS, all that these select.
 test: MARKS := not slow
 test-slow: MARKS := slow
 test test-slow:
 	@$(MAKE) --no-print-directory --jobs=2 install
-	$(BIN)/python -m pytest $(SPREAD) $(patsubst %,--ignore=tests/%,adapters benchmarks bucket hosts upgrade wear) \
-	    $(or $(ARGS),-m '$(MARKS)')
+	$(BIN)/python -m pytest $(SPREAD) -rfEs $(APART) $(or $(ARGS),-m '$(MARKS)')
+
+# The whole product, in combinations that seeds draw. SEEDS: such as 7, 1-1000 or ci.
+SEEDS ?= ci
+stress: install
+	$(BIN)/python -m tests.stress $(SEEDS) $(ARGS)
+
+# The console in Chromium.
+test-console: install $(VENV)/.has-page-tests
+	$(BIN)/python -m pytest -n 2 -rfEs $(or $(ARGS),tests/console)
+
+# The compiled code under AddressSanitizer and UBSan, in a copy of the package. It fails if any
+# process has written a report, also one whose end no test has looked at.
+SANITIZED := $(abspath build/sanitized)
+SANITIZE  := -fsanitize=address,undefined -fno-omit-frame-pointer
+FUZZERS   := tests/foundation/protocol tests/foundation/coding tests/server/test_grpc_fuzz.py
+CONFIGURED = $(shell $(BIN)/python -c 'import sysconfig; print("$(1)".format_map(sysconfig.get_config_vars()))')
+
+$(BIN)/python-sanitized: tests/instrumented/python.c | $(VENV)/.made
+	$(CC) $(SANITIZE) -DREPORTS='"$(SANITIZED)/reports/report"' $< -o $@ $(call CONFIGURED,\
+	    -I{INCLUDEPY} -L{LIBDIR} -L{LIBPL} -Xlinker -rpath={LIBDIR} -lpython{LDVERSION} {LIBS} {SYSLIBS} \
+	    {LINKFORSHARED}) -Wl,--no-as-needed -lstdc++
+
+test-sanitized: $(VENV)/.has-test $(BIN)/python-sanitized
+	CFLAGS='$(SANITIZE) -fwrapv' MARRAM_REQUIRE_COMPILED=1 $(BIN)/python setup.py --quiet build \
+	    --build-lib $(SANITIZED)/lib --build-temp $(SANITIZED)/objects
+	rm -rf $(SANITIZED)/reports && mkdir $(SANITIZED)/reports
+	export PYTHONPATH=$(SANITIZED)/lib; \
+	$(BIN)/python-sanitized -m pytest -n 2 --timeout 900 $(or $(ARGS),$(FUZZERS)) && \
+	$(BIN)/python-sanitized -m tests.stress $(SEEDS) --jobs 2; failed=$$?; \
+	! grep -r '' $(SANITIZED)/reports && exit $$failed
+
+# Which branches the tests reach, interpreted, in all their processes: build/coverage/html.
+MEASURED := $(abspath build/coverage)
+
+coverage: export COVERAGE_FILE = $(MEASURED)/data/coverage
+coverage: $(VENV)/.has-dev
+	rm -rf $(MEASURED) && mkdir -p $(MEASURED)/data && cp pyproject.toml $(MEASURED)
+	MARRAM_PURE=1 $(BIN)/python setup.py --quiet build --build-lib $(MEASURED)
+	cp tests/instrumented/measured.py $(MEASURED)/marram/_measured.py
+	echo 'import marram._measured' >> $(MEASURED)/marram/compiled.py
+	PYTHONPATH=$(MEASURED) $(BIN)/python -m pytest $(SPREAD) --timeout 600 $(APART) --ignore=tests/repo \
+	    $(ARGS); failed=$$?; \
+	$(BIN)/coverage combine --quiet && $(BIN)/coverage html --quiet --directory $(MEASURED)/html && \
+	$(BIN)/coverage report && exit $$failed
 
 # What other projects ask of what plugs into them, asked of marram.adapters. These projects and their
 # tests are in an environment of their own.
@@ -93,8 +140,9 @@ test-hosts: install $(VENV)/.has-test-hosts
 	$(BIN)/python -m pytest -n 2 $(or $(ARGS),tests/hosts)
 
 # Upgrades from the last release under load, and back: in some minutes. UPGRADE_FROM: a commit, or a checkout.
+# TEST_DEPTH=0.2 is the short form, with one engine.
 test-upgrade: install
-	$(BIN)/python -m pytest -s tests/upgrade $(ARGS)
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python -m pytest -s tests/upgrade $(ARGS)
 
 # Months of use in fast motion: nothing grows, and nothing slows down. TEST_DEPTH=0.2 is the short form.
 test-wear: install

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
@@ -55,6 +56,20 @@ def _no_thread_imports(thread_imports: Path) -> Iterator[None]:
         places = dict.fromkeys(thread_imports.read_text().splitlines())
         thread_imports.unlink()
         pytest.fail("\n".join(["a thread of marram's has imported a module:", *places]))
+
+
+_REQUIRED = re.compile(r"(?i)\b(redis-(server|tools)|etcd|postgresql|chromium|playwright)\b")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """With TEST_PROGRAMS=required, as in CI, a missing server or browser is a failure."""
+    report = yield
+    if report.skipped and os.environ.get("TEST_PROGRAMS") == "required":
+        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
+        if _REQUIRED.search(reason):
+            report.outcome, report.longrepr = "failed", reason
+    return report
 
 
 def _import_share(config: pytest.Config) -> None:

@@ -30,8 +30,8 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
-      - name: Install the servers that tests compare with
-        run: sudo apt-get update && sudo apt-get install -y redis-server redis-tools etcd-server
+      - name: Install the servers and the browser that tests need
+        run: sudo apt-get update && sudo apt-get install -y redis-server redis-tools etcd-server postgresql pgbouncer chromium-browser
       - run: bash .ci/run
 
   macos:

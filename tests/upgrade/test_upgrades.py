@@ -17,6 +17,7 @@ import pytest
 
 import marram
 from marram.version import __version__
+from tests.depth import drawn
 from tests.e2e.cluster import ask, until
 from tests.e2e.group import NAMES, Group
 from tests.e2e.process import ServerProcess, command
@@ -27,7 +28,7 @@ from tests.upgrade.releases import NEW, Release, released
 
 pytestmark = pytest.mark.timeout(900)
 
-ENGINES = ["memory", "lsm"]
+ENGINES = drawn(["memory", "lsm"], "upgrades")
 REFUSED = "reads up to"
 """What a release says of a directory that it is too old for."""
 

@@ -1,0 +1,13 @@
+"""Starts measuring coverage. `make coverage` has its copy of marram import this first.
+
+So it also reaches the processes that marram starts, which get an environment of their own.
+"""
+
+import os
+
+import coverage
+
+_COPY = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+os.environ["COVERAGE_FILE"] = f"{_COPY}/data/coverage"
+os.environ["COVERAGE_PROCESS_START"] = f"{_COPY}/pyproject.toml"
+coverage.process_startup()
