@@ -223,6 +223,25 @@ def test_all_keys_are_read_again_after_an_outage_led_to_a_shard_without_slots(
                 assert until(lambda: keys(db), "the keys") == 1
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("lost", [0, 1])
+def test_a_feed_takes_no_node_of_another_shard_for_one_that_is_lost(
+    tmp_path: Path, lost: int
+) -> None:
+    """The URL names both shards, and only the first has slots."""
+    with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
+        await_groups(first, 2)
+        await_groups(second, 2)
+        named = [first, second][:: -1 if lost else 1]
+        with marram.connect(f"{url_of(named[0])},{address_of(named[1])}", timeout=3) as db:
+            feed = db.watch(timeout=0)
+            db.put(b"k", b"1")
+            assert [event.key for event in feed] == [b"k"]
+            named[0].stop()
+            with pytest.raises(marram.ConnectionLost):
+                list(feed)
+
+
 def test_another_member_leads_one_of_the_groups(tmp_path: Path) -> None:
     """The client was told of the group's members by the other group alone, or by its old leader."""
     with ExitStack() as stack:

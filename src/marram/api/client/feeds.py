@@ -175,7 +175,7 @@ class Feeds:
         """
         wait_ms = self._wait_ms if wait_ms is None else min(wait_ms, self._wait_ms)
         found = [
-            Question(route, _STATUS, None)
+            Question(route, self._ask_status(route), None)
             for route in self._wanted
             if route not in self._asked or self._asked[route].feed is not None
         ]
@@ -285,6 +285,21 @@ class Feeds:
             raise error
         self._refresh()
         self._after = None
+
+    def _ask_status(self, route: Route) -> Call[ShardStatus]:
+        """Return the call for a shard's status. It fails if a node of another shard answers.
+
+        A URL may name nodes of several shards, and a position means nothing to another shard. So
+        each status also removes the foreign nodes from the routes of the shards that it names.
+        """
+
+        def read(replies: list[Any]) -> ShardStatus:
+            status = _STATUS.read(replies)
+            if route in [self._shards.meet(nodes) for nodes in status.others.values() if nodes]:
+                raise Redirected("a node of another shard has answered")
+            return status
+
+        return Call(_STATUS.commands, read)
 
     def _on_status(self, route: Route, status: ShardStatus) -> None:
         """Record a shard's status, and ask the new shards that it names for theirs."""
