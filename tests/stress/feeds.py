@@ -21,10 +21,10 @@ class Reader:
     """In the program: an open watch."""
 
     def __init__(self, db: Any, after: str | None) -> None:
-        self._watch = db.watch(after=after, snapshot=True, timeout=0.05)
+        self._watch = db.watch(after=after, snapshot=True, timeout=0.2)
 
     def read(self) -> list[marram.Event]:
-        return list(islice(self._watch, 50))
+        return list(islice(self._watch, 500))
 
 
 class Follower:

@@ -17,7 +17,7 @@ from pathlib import Path
 from tests.stress.copies import Copies
 from tests.stress.events import Events
 from tests.stress.plan import Plan, draw
-from tests.stress.processes import check_alive
+from tests.stress.processes import check_alive, until
 from tests.stress.servers import Cluster, Primary, Shards
 from tests.stress.systems import Embedded, Foreign, Shared, System
 from tests.stress.writers import Writer
@@ -79,7 +79,7 @@ def main() -> int:
                 faulthandler.dump_traceback()
                 for machine in {system.program, *system.machines}:
                     machine.send_signal(signal.SIGABRT)
-                    machine.stop()
+                    until("its end", lambda each=machine: not each.pid or each.has_died)
             return 1
         finally:
             for machine in {system.program, *system.machines}:
