@@ -6,7 +6,6 @@ import asyncio
 import pathlib
 import subprocess
 import sys
-import threading
 
 import pytest
 
@@ -14,39 +13,6 @@ import marram
 from tests.e2e.process import ServerProcess
 
 
-def test_a_hot_backup_is_one_moment_while_writers_go_on(tmp_path: pathlib.Path) -> None:
-    with ServerProcess(tmp_path / "db", "--backup-dir", str(tmp_path / "backups")) as server:
-        (tmp_path / "backups").mkdir()
-        url = f"marram://127.0.0.1:{server.ports['resp']}"
-        with marram.connect(url) as db:
-            db.put_many((b"%05d" % n, b"v" * 50) for n in range(5000))
-            stop = threading.Event()
-
-            def write() -> None:
-                # Each batch keeps `a` and `z`, at both ends of the order, equal.
-                number = 0
-                while not stop.is_set():
-                    number += 1
-                    db.put_many({b"a": b"%d" % number, b"z": b"%d" % number})
-
-            writer = threading.Thread(target=write)
-            writer.start()
-            positions = [db.backup(f"copy-{number}") for number in range(3)]
-            report = db.verify()
-            stop.set()
-            writer.join()
-
-    assert report.ok
-    assert positions == sorted(set(positions))
-    for number, position in enumerate(positions):
-        with marram.open(tmp_path / "backups" / f"copy-{number}", create=False) as copy:
-            assert copy.position == position
-            assert copy.get(b"a") == copy.get(b"z")
-            assert len(list(copy.scan(prefix=b"0"))) == 5000
-            assert copy.verify().ok
-
-
-@pytest.mark.slow
 def test_backup_and_verify_from_asyncio_and_from_the_command_line(tmp_path: pathlib.Path) -> None:
     (tmp_path / "backups").mkdir()
 

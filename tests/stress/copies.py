@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import marram
 from marram.cli.app import run as run_command
@@ -19,7 +20,7 @@ from tests.e2e.process import command
 from tests.stress.feeds import LAST_KEY, Follower
 from tests.stress.handles import content
 from tests.stress.operations import Entry, State
-from tests.stress.processes import PATIENCE_S, Caller, until
+from tests.stress.processes import PATIENCE_S, Caller, Raised, until
 from tests.stress.servers import Served, Server, Servers
 from tests.stress.systems import Shared, System
 from tests.stress.wires import Resp
@@ -47,6 +48,7 @@ class Copies:
         self._numbers = itertools.count()
         self._followers: dict[int, Follower] = {}
         self._bucket_replica: tuple[Servers, Server] | None = None
+        self._past: list[tuple[str, dict[Writer, list[State]]]] = []
         self._series = system.folder / "series"
         self._key = ["--backup-key-file", system.key_file] * ("encryption" in self._plan.traits)
 
@@ -56,15 +58,22 @@ class Copies:
         """Start the copies that follow the store."""
         if "feed" not in self._plan.copies:
             return
+        has_position = self._plan.system != "shards" and self._random.random() < 0.6
+        after = self._position() if has_position else None
         for writer in self._writers:
             writer.write_aside(LAST_KEY + writer.shape.prefix, b"")
         for keyspace in {writer.keyspace for writer in self._writers}:
             last = {LAST_KEY + w.shape.prefix for w in self._writers if w.keyspace == keyspace}
-            self._followers[keyspace] = Follower(partial(self._changes, Caller(), keyspace), last)
+            changes = partial(self._changes, Caller(), keyspace)
+            self._followers[keyspace] = follower = Follower(changes, last, after)
+            if "late reader" not in self._plan.traits:
+                follower.start()
 
     def after_round(self) -> None:
         if "bucket replica" in self._plan.copies and self._bucket_replica is None:
             self._start_bucket_replica()
+        if "bucket" in self._plan.copies:
+            self._past.append((self._position(), {w: [w.state] for w in self._writers}))
 
     def check_running(self) -> None:
         """Check the copies of a store that runs, when the writers have finished."""
@@ -182,6 +191,11 @@ class Copies:
         check_command("verify", "--dir", url, *self._key)
         check_command("restore", url, "--dir", target, *self._key)
         self._check(target)
+        if "full" not in self._plan.events:  # else the store may have dropped log that was waiting
+            position, states = self._random.choice(self._past)
+            target = self._new("past")
+            check_command("restore", url, "--dir", target, "--to", position, *self._key)
+            _check_directory(target, states)
 
     def _add(self) -> None:
         check_command("backup", "--add", self._series, *self._system.where())
@@ -222,15 +236,28 @@ class Copies:
         servers.stop(replica)
         self._check(replica.data)
 
-    def _changes(self, caller: Caller, keyspace: int, after: str | None) -> list[marram.Event]:
+    def _position(self) -> str:
+        return self._system.persistently(lambda: self._system.program.ask("position"))
+
+    def _changes(self, caller: Caller, *request: Any) -> list[marram.Event] | None:
+        """The log is kept for an open watch, unless the store changes hands or its disk is full."""
         system = self._system
-        return system.persistently(lambda: caller.ask(system.program, "changes", keyspace, after))
+        try:
+            return system.persistently(lambda: caller.ask(system.program, "changes", *request))
+        except Raised as error:
+            if error.name == "LogGone" and (
+                "Conflict" in system.allowed or "full" in self._plan.events
+            ):
+                return None
+            raise
 
     def _feed(self) -> None:
         target = self._new("feed")
         for writer in self._writers:
             writer.write_aside(LAST_KEY + writer.shape.prefix, None)
         for keyspace, follower in self._followers.items():
+            if "late reader" in self._plan.traits:
+                follower.start()
             follower.done.result(PATIENCE_S)
             follower.append_to_dump(target.with_suffix(".jsonl"), keyspace)
         check_command("load", f"{target}.jsonl", "--dir", target)

@@ -16,35 +16,47 @@ import marram
 LAST_KEY = b"!end"
 """With a writer's prefix behind it, this key is deleted last: even a full store does that."""
 
+Changes = Callable[[str | None, int], list[marram.Event] | None]
+"""None: the log does not go back to the position."""
+
 
 class Reader:
-    """In the program: an open watch."""
+    """In the program: an open watch. Without a position it begins with a copy of all keys."""
 
     def __init__(self, db: Any, after: str | None) -> None:
-        self._watch = db.watch(after=after, snapshot=True, timeout=0.2)
+        self._watch = db.watch(after=after, snapshot=after is None, timeout=0.2)
 
-    def read(self) -> list[marram.Event]:
-        return list(islice(self._watch, 500))
+    def read(self, count: int) -> list[marram.Event]:
+        return list(islice(self._watch, count))
 
 
 class Follower:
-    """Applies the events of `changes(position)` on a thread, until `last_keys` are deleted."""
+    """Applies a keyspace's events, on a thread, until the `last_keys` have been deleted.
 
-    def __init__(
-        self, changes: Callable[[str | None], list[marram.Event]], last_keys: set[bytes]
-    ) -> None:
+    changes(position, count): returns events, from a watch that it opens if none is open.
+    after: the position of the empty store, or None.
+    """
+
+    def __init__(self, changes: Changes, last_keys: set[bytes], after: str | None) -> None:
         self._changes, self._last_keys = changes, last_keys
         self._values: dict[bytes, bytes] = {}
         self._types: dict[bytes, str] = {}
         self._deadlines: dict[bytes, int] = {}
-        self.position: str | None = None
+        self._has_begun = after is None  # whether it has read where the last keys were put
+        self.position = after
         self.done: Future[None] = Future()
+        changes(after, 0)
+
+    def start(self) -> None:
         threading.Thread(target=self._follow, daemon=True).start()
 
     def _follow(self) -> None:
         try:
-            while self._last_keys & self._values.keys() or self.position is None:
-                for event in self._changes(self.position):
+            while not self._has_begun or self._last_keys & self._values.keys() or not self.position:
+                events = self._changes(self.position, 500)
+                if events is None:
+                    self.position, self._has_begun = None, True
+                for event in events or ():
                     self._apply(event)
             self.done.set_result(None)
         except BaseException as error:
@@ -57,6 +69,7 @@ class Follower:
             self._types[event.key] = event.type or "string"
         event.apply(self._values)
         self.position = event.position or None
+        self._has_begun |= event.key in self._last_keys
 
     def append_to_dump(self, path: Path, keyspace: int) -> None:
         """Write the copy in the format of `marram dump`."""

@@ -10,6 +10,8 @@ from functools import partial
 from typing import Any
 
 import marram
+from marram.foundation.coding.entry import Entry as Stored
+from marram.foundation.coding.live import TYPE_NUMBERS, decoded
 from tests.stress.operations import TIMED_FIELD, Entry, State
 
 LONG_TTL_S = 86_400
@@ -17,11 +19,11 @@ _VIEWS = {"hash": "hash", "list": "list", "set": "set", "zset": "sorted_set"}
 
 
 def content(db: Any, prefix: bytes, has_collections: bool = True) -> State:
-    """All keys with the prefix. A handle cannot read a stream, so the value of one is None."""
+    """All keys with the prefix."""
     found = {key: Entry("string", value) for key, value in db.scan(prefix)}
     for kind in (*_VIEWS, "stream") if has_collections else ():
         for key in db.keys_of(kind, prefix):
-            value = getattr(db, _VIEWS[kind])(key).copy() if kind in _VIEWS else None
+            value = getattr(db, _VIEWS[kind])(key).copy() if kind in _VIEWS else _stream(db, key)
             is_timed = kind == "hash" and TIMED_FIELD in value and db.hash(key).ttl(TIMED_FIELD)
             found[key] = Entry(kind, value, False, bool(is_timed))
     # The many keys of put_many() never get a time to live, and would cost a call each.
@@ -31,6 +33,17 @@ def content(db: Any, prefix: bytes, has_collections: bool = True) -> State:
             found[key] = found[key]._replace(expires=True)
     assert db.count(prefix) == len(found), f"count() is {db.count(prefix)}, not {len(found)}"
     return found
+
+
+def _stream(db: Any, key: bytes) -> list[tuple[int, bytes]]:
+    """A handle has no view of a stream, but a feed's first copy has its bytes."""
+    watch = db.watch(key, snapshot=True)
+    event = next(event for event in watch if event.kind == "put" and event.key == key)
+    watch.close()
+    type_ = TYPE_NUMBERS["stream"]
+    stream = decoded(Stored(event.value, 0, type_), type_, 0)
+    ids = stream.ids(bytes(16), b"\xff" * 16)
+    return [(int.from_bytes(id_[:8]), stream.get(id_)[1]) for id_ in ids]
 
 
 class Handle:
@@ -76,6 +89,29 @@ class Handle:
 
     def exclusive(self, *arguments: Any) -> tuple[Any, ...]:
         return self.transaction(*arguments, exclusive=True)
+
+    def conflict(self, key: bytes, value: bytes, writes: Any) -> bool:
+        """Whether the commit was refused. The put in between is the one write."""
+        has_put = False
+        try:
+            with self._db.transaction() as transaction:
+                transaction.get(key)
+                _write(transaction, writes)
+                self._db.put(key, value)
+                has_put = True
+        except marram.Error as error:
+            if not has_put:
+                raise
+            if not isinstance(error, marram.Conflict):
+                raise marram.OutcomeUnknown("the put has succeeded") from error
+            return True
+        return False
+
+    def abandon(self, is_batch: bool, writes: Any) -> None:
+        begin = self._db.batch if is_batch else self._db.transaction
+        with suppress(ZeroDivisionError), begin() as unfinished:
+            _write(unfinished, writes)
+            raise ZeroDivisionError
 
     def commit_if(self, key: bytes, expected: bytes | None, writes: Any) -> bool:
         return bool(self._db.commit_if({key: expected}, writes))

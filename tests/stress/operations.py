@@ -35,7 +35,7 @@ REDIS_ONLY = {"append", "set_range", "rename", "copy", "stream_add", "stream_rea
 OPERATIONS = sorted(COLLECTIONS | REDIS_ONLY | {
     "put", "get", "get_many", "delete", "pop", "put_many", "batch", "delete_range", "transaction",
     "exclusive", "compare_and_set", "commit_if", "increment", "expire", "persist", "brief", "scan",
-    "count", "hold", "fill", "jobs", "lock",
+    "count", "hold", "fill", "jobs", "lock", "conflict", "abandon",
 })  # fmt: skip
 ONLY_FREE = {"get", "get_many", "scan", "count", "read", "hold", "delete", "pop", "delete_range"}
 """Those that must work in a store that has reached `max_bytes`."""
@@ -111,6 +111,16 @@ class Step:
         return (key, writes, start, stop), (value, self._rows(start, stop)[:20])
 
     exclusive = transaction
+
+    def conflict(self) -> Drawn:
+        """Changes a key that an open transaction has read, which then cannot commit."""
+        key, value = self._key("string"), self._random.randbytes(12)
+        self._write({key: value})
+        return (key, value, self._writes()), True
+
+    def abandon(self) -> Drawn:
+        """Leaves a batch or a transaction by an exception."""
+        return (self._random.random() < 0.5, self._writes()), None
 
     def compare_and_set(self) -> Drawn:
         key, new = self._key("string"), self._value()
@@ -267,7 +277,7 @@ class Step:
         key, value = self._key("stream"), self._element(1)
         old = self._of(key) or []
         last = old[-1][0] if old else 0
-        number = last + max(1, (2**64 - last) >> self._random.choice((1, 1, 30, 64)))
+        number = last + self._random.choice((1, max(1, (2**64 - last) // 16 * 9)))
         self._change(key, "stream", [*old, (number, value)])
         return (key, number, value), None
 

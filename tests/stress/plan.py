@@ -51,7 +51,7 @@ COPIES = {
 
 TRAITS = {
     "asyncio": set(SYSTEMS), "keyspaces": _LOCAL | {"server"}, "long keys": set(SYSTEMS),
-    "many keys": set(SYSTEMS), "long values": set(SYSTEMS),
+    "many keys": set(SYSTEMS), "long values": set(SYSTEMS), "late reader": set(SYSTEMS),
     "password": _SERVED, "password file": _SERVED, "users file": _SERVED, "tls": _SERVED,
     "acks": {"server"}, "lease": {"cluster"}, "lone voter": {"cluster"},
     "encryption": {"embedded", "server", "cluster"}, "no near cache": {"shared"},
@@ -177,6 +177,8 @@ def draw(seed: int) -> Plan:
         copies.add("bucket")
     if "replica" not in copies:
         traits.discard("acks")
+    if "feed" not in copies:
+        traits.discard("late reader")
     if "bucket" not in copies:
         traits.discard("encryption")
 

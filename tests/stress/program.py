@@ -56,16 +56,20 @@ class Session:
         result = getattr(Application.keyspace(0), method)(*arguments)
         return result.ok if method == "verify" else result
 
+    def position(self) -> str:
+        with Application.keyspace(0).snapshot() as snapshot:
+            return str(snapshot.position)
+
     def command(self, *arguments: str) -> int:
         """Run a command line of marram's."""
         from marram.cli.app import run
 
         return run(arguments)
 
-    def changes(self, keyspace: int, after: str | None) -> list[marram.Event]:
+    def changes(self, keyspace: int, after: str | None, count: int) -> list[marram.Event]:
         """The next events of a feed, which is opened after that position unless it is open."""
         feed, self._feed = self._feed or feeds.Reader(Application.keyspace(keyspace), after), None
-        events, self._feed = feed.read(), feed
+        events, self._feed = feed.read(count), feed
         return events
 
     def operate(

@@ -103,9 +103,9 @@ def test_a_planted_fault_fails_a_run_which_says_how_to_repeat_it(
     tmp_path: Path, complaint: str
 ) -> None:
     seed = next(
-        plan.seed for plan in map(draw, range(10_000))
-        if plan.system == "embedded" and plan.events == {"checkpoint"} and not plan.copies
-        and "asyncio" not in plan.traits and "delete_range" not in plan.operations
+        plan.seed for plan in map(draw, range(1000))
+        if plan.system == "embedded" and plan.steps == 20 and not plan.copies
+        and "asyncio" not in plan.traits and plan.is_shrunk and plan.writers > 1
     )  # fmt: skip
     planted = f"""
 import sys

@@ -41,7 +41,7 @@ def _shape(plan: Plan, number: int) -> Shape:
     if "long values" in plan.traits or is_large:
         sizes = (*sizes * 4, 5000, 5000, 20_000, 90_000, *[1_500_000] * is_large)
     if "many keys" in plan.traits:
-        counts = (*counts * 3, 100, *[600] * (not plan.is_foreign), *[13_000] * is_large)
+        counts = (*counts * 6, 100, *[600] * (not plan.is_foreign), *[13_000] * is_large)
     return Shape(prefix, keys, sizes, counts, has_ttls=plan.bound != "evicting")
 
 
@@ -64,7 +64,11 @@ class Writer:
         """Do a round's operations on a thread. Set `halfway` once some are done, or at an error."""
         future: Future[None] = Future()
         names = sorted(self._plan.operations)
-        weights = [_WEIGHTS.get(name, 1) for name in names]
+        # Each writer has favourites, so that some collections get a long history.
+        weights = [
+            _WEIGHTS.get(name, 1) * self._plan.random(f"{self.number} {name}").choice((1, 1, 1, 6))
+            for name in names
+        ]
 
         def work() -> None:
             try:
@@ -157,44 +161,14 @@ class Writer:
             lambda: self._caller.ask(self._system.program_of(self.number), *asked, arguments)
         )
         self.state = check_one_of([self.state, other], found, what)
-        if _visible(other) == found and _streams(other) != _streams(self.state):
-            self._settle_streams(other)
-
-    def _settle_streams(self, other: State) -> None:
-        """A handle cannot tell whether an operation on a stream has happened, but RESP can."""
-
-        def read(key: bytes) -> Any:
-            request = (
-                "operate",
-                "resp",
-                self._system.address(),
-                self.keyspace,
-                "stream_read",
-                (key,),
-            )
-            return self._caller.ask(self._system.program_of(self.number), *request)
-
-        found = self._system.persistently(lambda: {key: read(key) for key in _streams(other)})
-        assert found in (_streams(self.state), _streams(other)), f"streams: {shown(found)}"
-        if found == _streams(other):
-            self.state = other
-
-
-def _streams(state: State) -> dict[bytes, Any]:
-    return {key: entry.value for key, entry in state.items() if entry.kind == "stream"}
-
-
-def _visible(state: State) -> State:
-    return state | {key: state[key]._replace(value=None) for key in _streams(state)}
 
 
 def check_one_of(states: Iterable[State], found: State, what: str) -> State:
     """Return the first of the states that `found`, from handles.content(), shows."""
     differences = []
-    for state in states:
-        expected = _visible(state)
+    for expected in states:
         if expected == found:
-            return state
+            return expected
         keys = [key for key in expected | found if expected.get(key) != found.get(key)]
         differences.append(
             [f"{shown(k)}: {shown(found.get(k))}, not {shown(expected.get(k))}" for k in keys]
