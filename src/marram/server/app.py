@@ -26,7 +26,7 @@ import signal
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -165,44 +165,31 @@ class Server:
         restore_if_empty(config, self.env, self.directory)
         is_backed_up = config.backup_to or (config.backup_dir and config.backup_every)
         holder = HOLDER if is_backed_up else ""
-        self.store = Store.open(self.directory, self.env, config.store_options(), holder)
-        sockets: dict[str, socket.socket] = {}
         local_address = f"unix:{self.directory}/{OWNER_SOCKET}"
-        if self._local is not None:
-            sockets[LOCAL] = self._local.dup()  # the caller may retry with the original
-            if not self._keeps_resp_port:
-                self.addresses["resp"] = local_address
-        try:
-            if self._local is not None and not self._keeps_resp_port:
-                self._expect_local_clients()
+        with ExitStack() as undo:
+            self.store = Store.open(self.directory, self.env, config.store_options(), holder)
+            undo.callback(self.store.close)
+            sockets: dict[str, socket.socket] = {}
+            if self._local is not None:
+                sockets[LOCAL] = undo.enter_context(self._local.dup())  # the caller may retry
+                if not self._keeps_resp_port:
+                    self.addresses["resp"] = local_address
+                    self._expect_local_clients()
             for name in ("resp", "http", "frame", "grpc"):
                 port = getattr(config, f"{name}_port")
                 if port == OFF or name in self.addresses:
                     continue
                 given = self._given.get(name)
                 try:
-                    sockets[name] = given or _listen(config.host, port, config.tcp_backlog, name)
+                    sock = given or _listen(config.host, port, config.tcp_backlog, name)
                 except PortTaken as error:
                     self._do_without(name, error)
                     continue
-                self.addresses[name] = _address_of(sockets[name])
-                host = sockets[name].getsockname()[0]
+                sockets[name], self.addresses[name] = undo.enter_context(sock), _address_of(sock)
+                host = sock.getsockname()[0]
                 replace(config, host=host, password=self._password).check_exposure()
-            await self._serve_on(sockets)
-        except BaseException:
-            for listener in self._listeners:
-                listener.close()
-            for sock in sockets.values():
-                sock.close()
-            if hasattr(self, "node"):
-                self.node.replication.stop(lambda: None)
-                self.node.close()
-            if hasattr(self, "_committer"):
-                self._committer.close()
-            if hasattr(self, "_busy_responder"):
-                self._busy_responder.close()
-            self.store.close()
-            raise
+            await self._serve_on(sockets, undo)
+            undo.pop_all()
         served = dict(self.addresses)
         if self._local is not None and self._keeps_resp_port:
             served[LOCAL] = local_address  # last, because is_shared() checks how the address ends
@@ -335,17 +322,22 @@ class Server:
 
     # -- starting ----------------------------------------------------------------------------------
 
-    async def _serve_on(self, sockets: dict[str, socket.socket]) -> None:
+    async def _serve_on(self, sockets: dict[str, socket.socket], undo: ExitStack) -> None:
+        """Create the node and its listeners. undo: gets what closes each, if the start fails."""
         config = self.config
         loop = asyncio.get_running_loop()
         settings = self._node_settings(sockets["resp"].getsockname()[1] if "resp" in sockets else 0)
         env = self.store.env  # so that the store reports the server's failed threads, too
-        self.node = Node(self.store, settings, env, loop, self._commands())
         self._committer = Committer(self.store, env, loop)
+        undo.callback(self._committer.close)
+        self.node = Node(self.store, settings, env, loop, self._commands())
+        undo.callback(self.node.close)
+        undo.callback(self.node.replication.stop, lambda: None)
         if not config.io_uring:
             self._committer.socket_batch.close()
         self.clients = ConnectionRegistry(self.node, self._committer, config, loop)
         self._busy_responder = BusyResponder(self.clients)
+        undo.callback(self._busy_responder.close)
         self._recent = Recent(self.store, self.node, self.clients, self.env, _TICK_S)
         self._links = EventLoopHooks(self._committer, self.clients, loop, self.tls)
         self._connect_node()
@@ -378,6 +370,7 @@ class Server:
                     paced(factory), sock=sock, backlog=config.tcp_backlog, **tls
                 )
             self._listeners.append(listener)
+            undo.callback(listener.close)
             if is_plain:
                 self._busy_responder.add_listener(listener, factory)
         if "http" in sockets:
