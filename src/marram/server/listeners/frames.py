@@ -142,14 +142,10 @@ class FrameConnection(Connection):
             login = [key, value] if value else [key]
             args = [b"AUTH", *login] if key else [b"PING"]
         reply = self._node.execute(self.session, args)
-        position = self._node.reply_position
         if isinstance(reply, Deferred):
-            if not reply.done:
-                self._defer(op, reply)
-                return None
-            position = reply.reply_position
-            reply = reply.reply
-        return self._encode(op, reply), position
+            self._defer(op, reply)
+            return None
+        return self._encode(op, reply), self._node.reply_position
 
     def _encode(self, op: Op, reply: Any) -> bytes:
         if isinstance(reply, ErrorReply):

@@ -10,6 +10,7 @@ from marram.server.node.session cimport Session
 from marram.storage.store.clock cimport ask
 from marram.storage.store.positions cimport LogPositions
 
+cdef object Deferred
 cdef int _READ
 cdef int _WRITE
 cdef int _BROKEN

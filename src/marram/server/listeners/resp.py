@@ -159,11 +159,8 @@ class RespConnection(Connection):
             at += 1
             position = node.reply_position
             if type(reply) is Deferred:
-                if not reply.done:
-                    self._defer(reply)
-                    break
-                position = reply.reply_position
-                reply = reply.reply
+                self._defer(reply)
+                break
             if position > self._out_position:
                 if out and not self._out_position:
                     self._end_sure_replies()

@@ -7,6 +7,9 @@ from marram.storage.store.clock cimport StoreClock, ask
 from marram.storage.store.view cimport View
 
 
+cdef object Deferred  # HOT: as a C variable, it needs no lookup by name
+
+
 cdef class Pipeline:
     cdef public Session session
     cdef public long long reply_position
@@ -48,29 +51,27 @@ cdef class Pipeline:
 
     cpdef begin_turn(self)
 
-    @cython.locals(
-        row=Row, view=View, batch=Batch, key=bytes, count=Py_ssize_t,
-        position="long long", started_ns="long long",
-    )
+    @cython.locals(row=Row)
     cpdef execute(self, Session session, list args)
 
-    cdef _execute_script(self, Session session, Row row, list args)
-    cdef _execute_fully(self, Session session, list args)
+    cdef bint _takes_fast_path(self, Session session, Row row, list args) except -1
+
+    @cython.locals(row=Row)
     cdef _attempt(self, Session session, list args)
 
-    @cython.locals(row=Row, sub=Row)
-    cdef _check_and_run(self, Session session, list args)
+    @cython.locals(row=Row)
+    cpdef Row find(self, list args)
 
+    cdef bint _is_held(self, Session session, Row row, list args) except -1
     cdef _check(self, Session session, Row row, list args)
     @cython.locals(arg=bytes)
     cdef bint _has_invalid_key_length(self, list args) except -1
 
     cdef _reject(self, Session session, Row row, refusal)
-    @cython.locals(started_ns="long long")
+    @cython.locals(view=View, started_ns="long long")
     cpdef run(self, Session session, Row row, list args)
 
-    @cython.locals(view=View, batch=Batch)
-    cdef _call(self, Session session, Row row, list args)
+    cdef _write_result(self, View view, Row row, list args, Batch batch)
 
     cdef _write(self, View view, Batch batch)
     cdef _delete_expired(self, View view)
@@ -82,5 +83,4 @@ cdef class Pipeline:
     cdef _error(self, refusal)
 
     cpdef check_keys(self, Row row, list args)
-    cpdef run_in_script(self, Session session, Row row, list args)
     cpdef depend_on(self, long long position)

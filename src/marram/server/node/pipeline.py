@@ -7,12 +7,19 @@ once, and then execute() for each command:
     if type(reply) is Deferred: wait for it, and run nothing else of this session until then
     else: send it, in order, once store.committed >= node.reply_position
 
-execute() has two paths. The full path makes the checks in Redis's order: the command exists, its
-arity is right, the session is logged in, MULTI and the ACL allow it, no script is busy, this node
-serves its slot, the store accepts writes, subscriber mode allows it, and its keys are valid. Then
-the command is held back by a pause, queued by MULTI, or run. The fast path is for data commands
-such as GET and SET, and checks only the arity and the keys. It is not taken while `needs_checks` is
-set on the session or on the node.
+A command takes these steps, which _attempt() lists:
+
+    1  find the command's row
+    2  check, in Redis's order: the arity is right, the session is logged in, MULTI and the ACL
+       allow it, no script is busy, this node serves its slot, the store accepts writes, subscriber
+       mode allows it, and its keys are valid
+    3  hold it back during a pause, or queue it inside MULTI
+    4  run its handler, and write the batch that this returns
+    5  serve the blocked commands that waited for that batch
+
+The fast path takes step 4 alone. It is for data commands and scripts whose arity and keys are
+right, while `needs_checks` is set neither on the session nor on the node. Compiled, a GET
+takes 0.25 us in execute() with it, and 0.7 us without.
 
 * execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
   changes nothing, and inside MULTI it makes EXEC fail.
@@ -97,7 +104,7 @@ class Pipeline:
     """Runs commands."""
 
     session: Session
-    """The session whose command is running. The fast path does not set it."""
+    """The session whose command is running."""
 
     reply_position: int
     """After execute(): the position to be committed before the reply is sent; 0 for none."""
@@ -158,89 +165,44 @@ class Pipeline:
         self.now_ms = self._clock.now_ms()
 
     def execute(self, session: Session, args: list[bytes]) -> Reply | Deferred:
-        """Run one command; args[0] is its name. Sets `reply_position`. Never raises."""
-        # HOT: every request. The full path costs 1 us more per command (CPython 3.11).
+        """Run one command; args[0] is its name. Sets `reply_position`. Never raises.
+
+        A Deferred that it returns is not done yet.
+        """
         row = self._spellings.get(args[0])
-        if row is None or not row.fast_path or session.needs_checks or self.needs_checks:
-            if row is None or not row.is_script or session.needs_checks or self.needs_checks:
-                return self._execute_fully(session, args)
-            return self._execute_script(session, row, args)
-        count = len(args)
-        if count < row.least or count > row.most:
-            return self._reject(session, row, wrong_arity(row.name))
-        key, served = args[1], self._served
-        if not 0 < len(key) <= self._max_key_bytes:
-            return self._execute_fully(session, args)  # refuses it, unless args[1] is not a key
-        if served is not None and not served[slot_of(key)]:
-            return self._execute_fully(session, args)
-        if row.many_keys and (self.is_member or self.check_keys(row, args) is not None):
-            return self._execute_fully(session, args)  # checks every key, and its slot
-        row.calls += 1
-        session.last_row = row
-        session.last_ms = self.now_ms
-        view = session.view
-        view.now_ms = self.now_ms
-        view.reads_at = 0
-        started_ns = ask(self._monotonic_ns) if row.timed else 0
-        try:
-            reply: Any = row.run(view, args)
-            if isinstance(reply, Batch):
-                batch: Batch = reply
-                reply = batch.reply
-                if type(batch) is not Batch or batch.changes:
-                    self.reply_position = 0
-                    self._write(view, batch)
-                    session.depends_on = self.reply_position
-                    if started_ns:
-                        self._measure(session, row, args, started_ns)
-                    return reply  # type: ignore[no-any-return]
-                if self._watched and row.command.touch is not None:
-                    row.calls -= 1
-                    return self._execute_fully(session, args)
-            elif row.lookup and (reply is None or row.many_keys):
-                row.count_misses(reply)
-            if started_ns:
-                self._measure(session, row, args, started_ns)
-            self.reply_position = position = view.reads_at
-            if view.expired:
-                self._delete_expired(view)
-                position = self.reply_position
-            if position > session.depends_on:  # noqa: PLR1730 - max() is a call
-                session.depends_on = position
-            return reply  # type: ignore[no-any-return]
-        except (MustWait, Postponed):
-            row.calls -= 1
-            return self._execute_fully(session, args)
-        except Exception as error:  # whatever it is, the client gets a reply and the node goes on
-            self.reply_position = 0
-            return self._failed(row, view, error)
+        if row is not None and self._takes_fast_path(session, row, args):
+            self.reply_position, self.session = 0, session
+            reply: Any = self.run(session, row, args)
+            session.depends_on = max(session.depends_on, self.reply_position)
+        else:
+            if session.needs_checks and session.has_modifiers:
+                self._begin_request(session, args)
+            reply = self._attempt(session, args)
+        if type(reply) is Deferred:
+            if not reply.done:
+                return self._silenced(session, reply)
+            self.depend_on(reply.reply_position)
+            reply = reply.reply
+        return NO_REPLY if session.needs_checks and session.is_silent else reply
 
-    # -- the full path -----------------------------------------------------------------------------
+    def _takes_fast_path(self, session: Session, row: Row, args: list[bytes]) -> bool:
+        """Whether no check could refuse this command, and nothing holds it back."""
+        if session.needs_checks or self.needs_checks or not row.least <= len(args) <= row.most:
+            return False
+        if not row.fast_path:
+            return row.is_script and not self.is_member
+        if row.many_keys:
+            return not self.is_member and self.check_keys(row, args) is None
+        return 0 < len(args[1]) <= self._max_key_bytes and (
+            self._served is None or self._served[slot_of(args[1])] > 0
+        )
 
-    def _execute_script(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
-        """The short form of _execute_fully() for EVAL and FCALL, while no checks are needed."""
-        if len(args) < row.least or self.is_member:
-            return self._execute_fully(session, args)
-        self.reply_position, self.session = 0, session
-        reply = self.run(session, row, args)
-        session.depends_on = max(session.depends_on, self.reply_position)
-        return reply
-
-    def _execute_fully(self, session: Session, args: list[bytes]) -> Reply | Deferred:
-        """The full path of execute()."""
-        if session.needs_checks and session.has_modifiers:
-            self._begin_request(session, args)
-        reply = self._attempt(session, args)
-        if type(reply) is not Deferred:
-            return NO_REPLY if session.needs_checks and session.is_silent else reply
-        return self._silenced(session, reply)
+    # -- the steps ---------------------------------------------------------------------------------
 
     def _begin_request(self, session: Session, args: list[bytes]) -> None:
         """Give a new request the modifiers that are meant for it."""
-        row = self.rows.find(args[0])
-        name = "" if row is None else row.name
-        if row is not None and row.subs and len(args) > 1:
-            row = row.subs.get(args[1].lower())
+        row = self.find(args)
+        name = args[0].lower().decode("latin-1")
         if session.queue is not None:  # they are for the whole transaction
             writes = any(self._may_change(each, words) for each, words in session.queue)
             session.begin_request(name == "exec" and writes, name in ("exec", "discard"))
@@ -263,31 +225,37 @@ class Pipeline:
     def _attempt(self, session: Session, args: list[bytes]) -> Reply | Deferred:
         """Run a request, or run it again after a wait (rule modifiers-stay-with-the-request)."""
         self.reply_position, self.session = 0, session
-        reply = self._check_and_run(session, args)
+        row = self.find(args)
+        if row is None:
+            reply: Reply | Deferred = self._unknown(session, args)
+        elif (refusal := self._check(session, row, args)) is not None:
+            reply = self._reject(session, row, refusal)
+        elif self._is_held(session, row, args):
+            reply = self.clients.hold(session, row, args)
+        elif session.queue is not None and not row.run_in_multi:
+            reply = self.transactions.enqueue(session, row, args)
+        elif session.needs_checks and session.request.acks is not None:
+            reply = self._run_with_acks(session, row, args)
+        else:
+            reply = self.run(session, row, args)
         session.depends_on = max(session.depends_on, self.reply_position)
         self.waiting.serve()
         return reply
 
-    def _check_and_run(self, session: Session, args: list[bytes]) -> Reply | Deferred:
+    def find(self, args: list[bytes]) -> Row | None:
+        """The row of a command, or of its subcommand; None if there is no such one."""
         row = self.rows.find(args[0])
-        if row is None:
-            return self._unknown(session, args)
-        if row.subs and len(args) > 1:
-            sub = row.subs.get(args[1].lower())
-            if sub is None:
-                return self._reject(session, row, unknown_subcommand(args))
-            row = sub
-        refusal = self._check(session, row, args)
-        if refusal is not None:
-            return self._reject(session, row, refusal)
-        if self.clients.holds(session, row, args) or (
+        if row is not None and row.subs and len(args) > 1:
+            return row.subs.get(args[1].lower())
+        return row
+
+    def _is_held(self, session: Session, row: Row, args: list[bytes]) -> bool:
+        """Whether a command must wait: for a pause, a leader, or work on a large collection."""
+        return self.clients.holds(session, row, args) or (
             self.needs_checks and self.large_values.holds(session, row, args)
-        ):
-            return self.clients.hold(session, row, args)
-        if session.queue is not None and not row.run_in_multi:
-            return self.transactions.enqueue(session, row, args)
-        if not session.needs_checks or session.request.acks is None:
-            return self.run(session, row, args)
+        )
+
+    def _run_with_acks(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
         try:
             with self.replication.waits.level_of(session):
                 return self.run(session, row, args)
@@ -372,6 +340,8 @@ class Pipeline:
             _logger.warning("%s speaks HTTP to this port; disconnected", session.address)
             session.close()
             return NO_REPLY
+        if (container := self.rows.find(args[0])) is not None:
+            return self._reject(session, container, unknown_subcommand(args))
         return self._reject(session, None, unknown_command(args))
 
     def _reject(self, session: Session, row: Row | None, refusal: str) -> ErrorReply:
@@ -401,43 +371,18 @@ class Pipeline:
         return self._error(no_longer_permitted(denied))
 
     def run(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
-        """Run a command that passed the checks."""
+        """Call the handler of a command that passed the checks, and write its batch."""
         row.calls += 1
         session.last_row = row
         session.last_ms = self.now_ms
         if self.needs_checks and row.is_script and self.monitors.sessions:
             self.monitors.show(session, args, self._clock.wall_ms())  # before what it calls
         started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
-        reply = self._call(session, row, args)
-        session.last_row = row  # again, because EXEC's queued commands have overwritten it
-        if self.needs_checks and self.tracking.by_session:
-            self.tracking.note_read(session, row, args)
-        if type(reply) is Deferred:
-            self._block(session, row, args, reply, started_ns)
-        elif started_ns:
-            self._measure(session, row, args, started_ns)
-        if self.needs_checks and self.monitors.sessions and row.shown:
-            self.monitors.show(session, args, self._clock.wall_ms())
-        return reply
-
-    def run_in_script(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
-        """Run a script's command that passed the checks."""
-        row.calls += 1
-        session.last_row = row
-        started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
-        reply = self._call(session, row, args)
-        if started_ns:
-            self._measure(session, row, args, started_ns)
-        if self.needs_checks and self.tracking.by_session:
-            self.tracking.note_read(session, row, args)
-        if self.needs_checks and self.monitors.sessions and row.shown:
-            self.monitors.show(session, args, self._clock.wall_ms())
-        return reply
-
-    def _call(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
-        """Call the handler, and write the batch that it returns."""
         view = session.view
-        view.begin(self.now_ms)
+        view.now_ms = self.now_ms  # HOT: view.begin(), whose call is 1 % of a GET
+        view.reads_at = 0
+        if view.expired:
+            view.expired = []
         reply: Any
         try:
             if (row.control and not row.is_script) or (self.needs_checks and self.notices.classes):
@@ -447,29 +392,50 @@ class Pipeline:
             else:
                 reply = row.run(view, args)
                 if isinstance(reply, Batch):
-                    batch: Batch = reply
-                    reply = batch.reply
-                    if not row.writes:
-                        self._write_if_possible(view, batch)
-                    elif type(batch) is not Batch or batch.changes:
-                        self._write(view, batch)
-                    elif row.command.touch is not None and (
-                        self._watched or self.tracking.by_session or self.notices.classes
-                    ):
-                        self._write(view, Batch(None, [row.command.touch(view, args)]))
-                if row.lookup:
+                    reply = self._write_result(view, row, args, reply)
+                if row.lookup and (reply is None or row.many_keys):
                     row.count_misses(reply)
             if view.expired:
                 self._delete_expired(view)
-        except MustWait as found:
-            self.notices.command = row, args
-            reply = self.waiting.wait_for(*found.args)
-        except Postponed as found:
-            return self._postpone(session, row, args, found)
-        except Exception as error:
-            return self._failed(row, view, error)
-        self.depend_on(view.reads_at)
+            self.reply_position = max(self.reply_position, view.reads_at)
+        except Exception as error:  # whatever it is, the client gets a reply and the node goes on
+            reply = self._raised(session, row, args, error)
+        if row.control:  # the commands of EXEC or of a script have overwritten it
+            session.last_row = row
+        if self.needs_checks and self.tracking.by_session:
+            self.tracking.note_read(session, row, args)
+        if type(reply) is Deferred:
+            self._block(session, row, args, reply, started_ns)
+        elif started_ns:
+            self._measure(session, row, args, started_ns)
+        if self.needs_checks and self.monitors.sessions and row.shown:
+            self.monitors.show(session, args, self._clock.wall_ms())
         return reply  # type: ignore[no-any-return]
+
+    def _write_result(self, view: View, row: Row, args: list[bytes], batch: Batch) -> Any:
+        """Write the batch that a data handler has returned, and return its reply."""
+        if not row.writes:
+            self._write_if_possible(view, batch)
+        elif type(batch) is not Batch or batch.changes:
+            self._write(view, batch)
+        elif row.command.touch is not None and (
+            self._watched or self.tracking.by_session or self.notices.classes
+        ):
+            self._write(view, Batch(None, [row.command.touch(view, args)]))
+        return batch.reply
+
+    def _raised(
+        self, session: Session, row: Row, args: list[bytes], error: Exception
+    ) -> Reply | Deferred:
+        """Go on after a handler has raised: it blocks, needs long work, or has failed."""
+        if isinstance(error, Postponed):
+            return self._postpone(session, row, args, error)
+        if not isinstance(error, MustWait):
+            return self._failed(row, session.view, error)
+        self.notices.command = row, args
+        reply: Reply | Deferred = self.waiting.wait_for(*error.args)
+        self.depend_on(session.view.reads_at)
+        return reply
 
     def _postpone(
         self, session: Session, row: Row, args: list[bytes], found: Postponed
@@ -480,14 +446,16 @@ class Pipeline:
             reply = self.large_values.postpone(session, row, args, found)
             if reply is AT_ONCE:
                 with self.store.lock:  # under which nothing is postponed
-                    return self._call(session, row, args)
+                    view.begin(self.now_ms)
+                    reply = row.run(self._context if row.control else view, args)
             if isinstance(reply, Batch):
-                self._write(view, reply)
-                reply = reply.reply
+                reply = self._write_result(view, row, args, reply)
+            if row.lookup:
+                row.count_misses(reply)
             if view.expired:
                 self._delete_expired(view)
         except Exception as error:
-            return self._failed(row, view, error)
+            return self._raised(session, row, args, error)
         self.depend_on(view.reads_at)
         return reply  # type: ignore[no-any-return]
 

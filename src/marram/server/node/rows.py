@@ -7,7 +7,7 @@ A Row wraps a Command with the attributes that dispatch tests on every call, and
 * A row is `fast_path` if the node's fast path may run it, which only data handlers can be. The fast
   path checks the first argument as the key, or all keys if the row has `many_keys`.
 * Timing a command costs as much as running a short one. So a constant-time command is timed only
-  once after each sample(), by sending that call down the slow path. Others are timed on every call.
+  once after each sample(). Others are timed on every call.
 
 Not here: the commands themselves (commands/), and the checks before one runs (pipeline.py).
 Threading: the thread that owns the node.
@@ -138,9 +138,8 @@ class Row:
             self.more_lookups += len(reply) - 1
 
     def sample(self) -> None:
-        """Send the next call down the slow path, where it is timed."""
+        """Have the next call timed."""
         self.timed = True
-        self.fast_path = False
 
     def guard(self, needs_checks: bool) -> None:
         """Send all calls down the slow path, with its full checks, or stop doing so."""
@@ -151,7 +150,6 @@ class Row:
         """Count a timed call."""
         if self.fast:
             self.timed = False
-            self.fast_path = self.may_take_fast_path and not self.needs_checks
         self.timed_calls += 1
         self.usec += elapsed_us
         if not self.histogram_us:

@@ -69,7 +69,6 @@ cdef class Scripts(Host):
     @cython.locals(node=Pipeline, session=Session, row=Row, count=Py_ssize_t)
     cpdef call(self, int protocol, list words)
 
-    cdef Row _find(self, list words)
     @cython.locals(node=Pipeline, execution=Execution, may_exceed=bint)
     cdef str _begin_writing(self, Row row)
 

@@ -332,7 +332,7 @@ class Scripts(Host):
         node, session = self._node, self._session
         row = self._spellings.get(words[0])
         if row is None or row.subs:
-            row = self._find(words)
+            row = self._node.find(words)
             if row is None:
                 return self._refuse(None, "ERR Unknown Redis command called from script")
         count = len(words)
@@ -357,17 +357,11 @@ class Scripts(Host):
             return self._refuse(row, refusal)
         if session.protocol != protocol:
             session.set_protocol(protocol)
-        reply: Any = node.run_in_script(session, row, words)
+        reply: Any = node.run(session, row, words)
         assert type(reply) is not Deferred, f"{row.name} waits, and may run in scripts"
         if type(reply) is ErrorReply:
             self._call_error = reply.text
         return reply  # type: ignore[no-any-return]
-
-    def _find(self, words: list[bytes]) -> Row | None:
-        row = self._node.rows.find(words[0])
-        if row is not None and row.subs and len(words) > 1:
-            return row.subs.get(words[1].lower())
-        return row
 
     def _begin_writing(self, row: Row) -> str:
         """Open the script's batch for its first write. Return the error if it may not write."""
@@ -392,7 +386,7 @@ class Scripts(Host):
 
     def allows(self, words: list[bytes]) -> bool | ErrorReply:
         """redis.acl_check_cmd()."""
-        row = self._find(words)
+        row = self._node.find(words)
         if row is None:
             return ErrorReply("ERR Invalid command passed to redis.acl_check_cmd()")
         return self._session.user.denies(row.command, words) is None
