@@ -214,14 +214,6 @@ class Channel(Protocol):
         ...
 
 
-class ParentChannel(Channel, Protocol):
-    """The channel to the process that started this one."""
-
-    def is_ready(self, wait_s: float = 0.0) -> bool:
-        """Wait up to `wait_s`; return whether there is data to receive or the parent has ended."""
-        ...
-
-
 class Child(Channel, Protocol):
     """A process started by Env.spawn(). It ends when this process does, or at kill()."""
 

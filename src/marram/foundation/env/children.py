@@ -19,7 +19,7 @@ import threading
 from collections.abc import Callable
 from typing import IO, Final
 
-from marram.foundation.env.api import ParentChannel
+from marram.foundation.env.api import Channel
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.polling import READABLE, WRITABLE, new_poll
 
@@ -125,18 +125,13 @@ class _ParentChannel:
 
         return _read_all(self._input, size, _LOOK_S, look)
 
-    def is_ready(self, wait_s: float = 0.0) -> bool:
-        readable = new_poll()
-        readable.register(self._input, READABLE)
-        return bool(readable.poll(wait_s * 1000))
-
     def _check_parent(self) -> None:
         """Notice the parent's end even if a forked process keeps the pipes open."""
         if os.getppid() != self._parent:
             raise EOFError("the parent process is gone")
 
 
-def parent_channel() -> ParentChannel:
+def parent_channel() -> Channel:
     """The channel to the process that started this one with spawn(). Call it once, at startup.
 
     From then on print() goes to stderr. After the parent has ended, the channel's methods raise

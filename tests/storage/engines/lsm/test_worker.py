@@ -25,7 +25,6 @@ from marram.foundation.env.layout import table_path, tables_path
 from marram.storage.engines.lsm import compaction, worker
 from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask, check_table
 from marram.storage.engines.lsm.job import Boundary
-from marram.storage.engines.lsm.read_priority import MOST_S
 from marram.storage.engines.lsm.worker import MergeRunner, serve
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.disk import MemoryEnv
@@ -75,10 +74,6 @@ class Pipe:
         with self._changed:
             return self._changed.wait_for(lambda: len(self._bytes) >= size or self._closed, 0.01)
 
-    def has_some(self, wait_s: float) -> bool:
-        with self._changed:
-            return self._changed.wait_for(lambda: bool(self._bytes) or self._closed, wait_s)
-
     def close(self) -> None:
         with self._changed:
             self._closed = True
@@ -97,9 +92,6 @@ class End:
 
     def receive(self, size: int, idle: Callable[[], None] = lambda: None) -> bytes:
         return self._incoming.read(size, idle)
-
-    def is_ready(self, wait_s: float = 0.0) -> bool:
-        return self._incoming.has_some(wait_s)
 
     def kill(self) -> None:
         self._incoming.close()
@@ -361,66 +353,6 @@ def test_a_helper_that_cannot_be_started_is_tried_again(
         assert runs.pid is None
     assert runs.run(task_of(task.job, first_number=500)).tables
     assert runs.pid == 1
-
-
-def test_a_merge_waits_from_hold_to_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    waits: list[float] = []
-
-    def behave(env: Env, channel: End) -> None:
-        def is_ready(wait_s: float = 0.0) -> bool:
-            """The parent takes back its hold only once it is waited for."""
-            waits.append(wait_s)
-            if wait_s:
-                worker._send(mine, {"go_on": True})
-            return End.is_ready(channel, wait_s)
-
-        channel.is_ready = is_ready  # type: ignore[method-assign]
-        serve(env, channel)
-
-    monkeypatch.setattr(worker, "PROGRESS_MS", 0)
-    disk = Machine(behave)
-    mine = disk.spawn("marram.storage.engines.lsm.worker")
-    assert mine is not None
-    assert "hello" in worker._receive(mine)
-    worker._send(mine, {"task": worker._pack_task(a_task(disk))})
-    worker._send(mine, {"hold": True})
-
-    while "progress" in (message := worker._receive(mine)):
-        pass
-
-    mine.kill()
-    assert "outcome" in message
-    assert [wait_s for wait_s in waits if wait_s] == [MOST_S]
-
-
-def test_a_hold_that_nobody_ends_ends_by_itself(runner: Callable[[Env], MergeRunner]) -> None:
-    def behave(env: Env, channel: End) -> None:
-        channel.is_ready = lambda wait_s=0.0: not wait_s and End.is_ready(channel)  # type: ignore[method-assign]
-        serve(env, channel)
-
-    disk = Machine(behave)
-
-    assert (
-        runner(disk).run(a_task(disk), should_yield=iter([True] * 3 + [False] * 99).__next__).tables
-    )
-
-
-def test_a_merge_is_let_go_on_once_it_makes_no_way(runner: Callable[[Env], MergeRunner]) -> None:
-    def behave(env: Env, channel: End) -> None:
-        worker._send(channel, {"hello": __version__})
-        task = worker._unpack_task(worker._receive(channel)["task"])
-        worker._send(channel, {"progress": [1, 2]})
-        heard.append(worker._receive(channel))
-        heard.append(worker._receive(channel))
-        outcome = compaction.run(env, task)
-        worker._send(channel, {"outcome": worker._pack_outcome(outcome)})
-
-    answers, heard = [False, True, True, True], list[dict[str, Any]]()
-    disk = Machine(behave)
-
-    assert runner(disk).run(a_task(disk), should_yield=answers.pop).tables
-    assert heard == [{"hold": True}, {"go_on": True}]
-    assert not answers
 
 
 # -- cancellation, the end -----------------------------------------------------------------------

@@ -60,7 +60,6 @@ Running compactions
     coverage.py       finds the newest range deletion over a key
     worker.py         the helper process in which it runs
     idle.py           detects that the store is idle, to compact early
-    read_priority.py  decides when a merge pauses for reads
 
 Large values
     blob.py           the format of a blob, and of a pointer into one

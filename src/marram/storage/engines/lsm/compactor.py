@@ -12,8 +12,7 @@ row that a replay needs (rule keep-rows-for-replay). If a write comes to depend 
 the job runs, the job is cancelled.
 
 When nothing is due and the store is idle (idle.py), a memtable that is not small is flushed and
-level 0 is compacted early. A burst of writes cancels that job. A merge that neither writers nor
-compact() wait for pauses for reads (read_priority.py).
+level 0 is compacted early. A burst of writes cancels that job.
 
 Not here: choosing a job (picker.py), the merge (compaction.py), the helper process (worker.py).
 Threading: poke() and the statistics from any thread. Jobs run in one background task; compact()
@@ -46,7 +45,6 @@ from marram.storage.engines.lsm.idle import IdleDetector
 from marram.storage.engines.lsm.job import MERGE, Job
 from marram.storage.engines.lsm.options import LevelOptions
 from marram.storage.engines.lsm.picker import pick, pick_in_range, pick_when_idle
-from marram.storage.engines.lsm.read_priority import ReadPriority
 from marram.storage.engines.lsm.shape import Pressure, pressure
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
 from marram.storage.engines.lsm.worker import PROGRESS_MS, MergeRunner
@@ -99,7 +97,6 @@ class Compactor:
         self._fail = fail
         self._runner = MergeRunner(context.env)
         self._idle = IdleDetector(context, self.poke)
-        self._read_priority = ReadPriority(context.env, self._block_reads)
         self._job_lock = threading.Lock()  # held while a job is picked and run
         self._state_lock = threading.RLock()  # reentrant: a finalizer may poke() during a poke()
         self._task: Task | None = None  # guarded by _state_lock
@@ -433,14 +430,7 @@ class Compactor:
         def is_cancelled() -> bool:
             return self._is_stopped() or (task.job.reason == "rest" and not self._idle.is_idle())
 
-        def should_yield() -> bool:
-            is_awaited = progress is not None or self.throttle() > 0  # compact(), writers
-            return not is_awaited and self._read_priority.should_yield()
-
-        return self._runner.run(task, progress, is_cancelled, self._tidy_a_while, should_yield)
-
-    def _block_reads(self) -> int:
-        return self._engine.tables.block_reads()  # not bound once: a replacement may swap `tables`
+        return self._runner.run(task, progress, is_cancelled, self._tidy_a_while)
 
     def save_counts(self) -> None:
         """Write the tables' counts to the manifest, if possible. Call it within editing()."""

@@ -244,11 +244,6 @@ class Tables:
         """Return the statistics of the block cache and the table cache."""
         return self._blocks.stats(), self._cache.stats()
 
-    def block_reads(self) -> int:
-        """Return how many blocks lookups and short scans have requested."""
-        stats = self._blocks.stats()
-        return stats.hits + stats.misses
-
     # -- reading ---------------------------------------------------------------------------------
 
     def get(self, meta: TableMeta) -> Table:

@@ -21,8 +21,8 @@ merges tables of 32 MB. Beside it, a loop in the parent that reads a dict keeps 
 
 A message is its length (u32, little-endian) followed by JSON. Bytes are sent as Latin-1 strings,
 and tables as version edits (edit.py). The helper begins with *hello*, then answers each task with
-*progress* messages and one *outcome* or *error*. Between *hold* and *go_on* it pauses for reads
-(read_priority.py). Both ends have the same version, so the messages need not stay compatible.
+*progress* messages and one *outcome* or *error*. Both ends have the same version, so the messages
+need not stay compatible.
 
 Not here: the merge itself (compaction.py).
 
@@ -43,13 +43,12 @@ from typing import Any
 
 from marram import errors
 from marram.errors import Closed, Corruption, Error
-from marram.foundation.env.api import Channel, Child, Env, ParentChannel
+from marram.foundation.env.api import Channel, Child, Env
 from marram.storage.engines.lsm import compaction
 from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.flush import remove_tables
 from marram.storage.engines.lsm.job import Boundary, Job
-from marram.storage.engines.lsm.read_priority import MOST_S, STEP_S
 from marram.storage.engines.lsm.version import TableMeta, VersionEdit
 from marram.storage.engines.sstable.writer import TableOptions
 from marram.version import __version__
@@ -104,12 +103,10 @@ class MergeRunner:
         progress: Callable[[int, int], None] | None = None,
         cancelled: Callable[[], bool] = lambda: False,
         meanwhile: Callable[[], None] = lambda: None,
-        should_yield: Callable[[], bool] = lambda: False,
     ) -> MergeResult:
         """Like compaction.run(). With a helper, the callbacks are called every PROGRESS_MS.
 
         meanwhile: called again and again during the merge; without a helper, once before it.
-        should_yield: whether the helper should pause for read_priority.STEP_S; then called again.
 
         Raises Closed if the runner was closed before, Cancelled after cancelled() or close(), and
         what compaction.run() raises.
@@ -117,7 +114,7 @@ class MergeRunner:
         is_second = False
         while (child := self._get_child()) is not None:
             try:
-                answer = self._ask(child, task, progress, cancelled, meanwhile, should_yield)
+                answer = self._ask(child, task, progress, cancelled, meanwhile)
             except _Died as death:
                 self._after_death(child, task, death)
                 continue
@@ -183,7 +180,6 @@ class MergeRunner:
         progress: Callable[[int, int], None] | None,
         cancelled: Callable[[], bool],
         meanwhile: Callable[[], None],
-        should_yield: Callable[[], bool],
     ) -> MergeResult | Exception:
         """Run a task in the helper; return its result or its error. Raises _Died, Cancelled."""
 
@@ -215,13 +211,6 @@ class MergeRunner:
                     raise Cancelled
                 if progress is not None:
                     progress(*amounts)
-                if should_yield():
-                    _send(child, {"hold": True}, wait)
-                    self._env.wait(STEP_S)
-                    while should_yield():
-                        wait()
-                        self._env.wait(STEP_S)
-                    _send(child, {"go_on": True}, wait)
                 continue
             self._deaths = 0
             if "outcome" in message:
@@ -272,18 +261,15 @@ def main() -> None:
         serve(parent_env(), channel)
 
 
-def serve(env: Env, channel: ParentChannel) -> None:
+def serve(env: Env, channel: Channel) -> None:
     """Answer tasks. Raises _Died when the parent has exited; unfinished files then stay."""
     _send(channel, {"hello": __version__})
     while True:
-        while "task" not in (message := _receive(channel)):
-            pass  # a hold or go_on that arrived after the previous merge had ended
-        task = _unpack_task(message["task"])
+        task = _unpack_task(_receive(channel)["task"])
         sent_ns = env.monotonic_ns()
 
         def report(read_bytes: int, written_bytes: int) -> None:
             nonlocal sent_ns
-            _pause_if_asked(env, channel)
             now_ns = env.monotonic_ns()
             if now_ns - sent_ns >= PROGRESS_MS * 1_000_000:
                 sent_ns = now_ns
@@ -305,15 +291,6 @@ def serve(env: Env, channel: ParentChannel) -> None:
         except Exception as error:
             answer = {"error": _pack_error(error)}
         _send(channel, answer)
-
-
-def _pause_if_asked(env: Env, channel: ParentChannel) -> None:
-    """Pause from a *hold* to the next *go_on*; for MOST_S at most, in case the parent is slow."""
-    until_ns = env.monotonic_ns() + int(MOST_S * 1e9)
-    left_s = 0.0
-    while channel.is_ready(left_s):
-        is_paused = "hold" in _receive(channel)
-        left_s = max(0.0, (until_ns - env.monotonic_ns()) / 1e9) if is_paused else 0.0
 
 
 class _Died(Exception):
