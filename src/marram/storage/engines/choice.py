@@ -89,6 +89,4 @@ def write_first(
     if options.engine == LSM:
         write_store(env, directory, options, origin, slices)
     else:
-        compression = options.compression
-        columns = checkpoint.by_column(slices)
-        checkpoint.write_checkpoint(env, directory, 0, origin, columns, compression)
+        checkpoint.write_checkpoint(env, directory, 0, origin, slices, options.compression)

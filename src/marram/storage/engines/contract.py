@@ -337,13 +337,12 @@ class NewGeneration(Protocol):
         """Return the context in which the store switches `version` to this generation.
 
         On entry checkpoint.N is durable. If the block succeeds, the engine continues in the new
-        generation. If it raises OSError, `version` is unchanged. After any other error it is
-        unknown whether the switch happened.
+        generation. If it raises, it is unknown whether the switch happened.
         """
         ...
 
-    def end(self) -> None:
-        """Release the snapshot. Remove the new files, unless they became a generation."""
+    def end(self, is_kept: bool) -> None:
+        """Release the snapshot. Remove the new tables and blobs, unless `version` may need them."""
         ...
 
 
@@ -375,8 +374,8 @@ class Replacement(Protocol):
         """Return the names of the new tables and blobs, which no checkpoint lists yet."""
         ...
 
-    def end(self) -> None:
-        """Remove the new files, unless they became a generation."""
+    def end(self, is_kept: bool) -> None:
+        """Close the new files. Remove the tables and blobs, unless `version` may need them."""
         ...
 
 

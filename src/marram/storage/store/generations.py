@@ -24,6 +24,7 @@ import contextlib
 import logging
 import threading
 from collections.abc import Iterator
+from typing import Protocol, TypeVar
 
 from marram.errors import Closed
 from marram.foundation.env import layout
@@ -42,6 +43,21 @@ _logger = logging.getLogger("marram.store")
 
 # A log up to this size may begin with batches that its checkpoint has too; recovery skips them.
 _SHORT_LOG_BYTES = knob("store.generations.short_log_bytes", 1024 * 1024)
+
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class NextState(Protocol[T_co]):
+    """What a contract.NewGeneration and a contract.Replacement have in common."""
+
+    def switching(self) -> contextlib.AbstractContextManager[T_co]:
+        """Return the context in which `version` is switched."""
+        ...
+
+    def end(self, is_kept: bool) -> None:
+        """Remove the new tables and blobs, unless `version` may need them."""
+        ...
 
 
 class Generations:
@@ -128,27 +144,40 @@ class Generations:
             # A log that ended before the checkpoint's position would continue after a hole.
             self._logs.sync()
             self.check_going_on()
-            # The last step that needs space: a full disk fails here, before anything is final.
-            layout.write_version(self._env, self._directory, number)
-            with work.switching():
-                self.switch_version(number)
+            with self.switching(number, work):
+                pass
         except BaseException as error:
             if self.named == number:  # the disk may have the new generation, and the engine not
                 group_commit.fail(error)
             raise
         finally:
-            work.end()
+            self.end(number, work, is_kept=self.named == number)
         return work.position
 
-    def switch_version(self, number: int) -> None:
-        """Put the `version` in place that layout.write_version() prepared. Raises StoreFailed."""
-        self.named = number
-        try:
-            layout.switch_version(self._env, self._directory)
-        except OSError as error:
-            # It is unknown which generation a crash would leave.
-            self._group_commit.fail(error)
-            self._group_commit.check_not_failed()
+    @contextlib.contextmanager
+    def switching(self, number: int, state: NextState[T_co]) -> Iterator[T_co]:
+        """Step 3. The block runs once `version` names `number`, before the engine goes on.
+
+        Raises OSError if `named` has not changed, so that the old generation goes on; StoreFailed.
+        """
+        # The last step that needs space: a full disk fails here, before anything is final.
+        layout.write_version(self._env, self._directory, number)
+        with state.switching() as result:
+            self.named = number
+            try:
+                layout.switch_version(self._env, self._directory)
+            except OSError as error:
+                # It is unknown which generation a crash would leave.
+                self._group_commit.fail(error)
+                self._group_commit.check_not_failed()
+            yield result
+
+    def end(self, number: int, state: NextState[object], *, is_kept: bool) -> None:
+        """End the making of a generation. Remove its files, unless `version` may name it."""
+        state.end(is_kept)
+        if not is_kept and number != self.named:
+            with contextlib.suppress(OSError):  # there may be none, and recovery removes it as well
+                self._env.remove(layout.checkpoint_path(self._directory, number))
 
     def activate(self, number: int, position: int, store_id: bytes) -> int:
         """Record the generation that `version` was switched to; return the old one's number."""

@@ -55,6 +55,7 @@ class Installation:
         self._is_committed = is_committed
         self._lock = threading.Lock()  # one of add(), finish(), abort() at a time
         self._is_over = False
+        self._is_kept = False  # `version` may name the new generation
         self._room = ExitStack()
         with store.lock:
             if store.installation is not None:
@@ -128,17 +129,15 @@ class Installation:
         try:
             new = LogWriter.create(store.env, store.directory, header, 0)
             store.logs.configure(new)
-            layout.write_version(store.env, store.directory, number)
-            with self._replacement.switching() as take_over:
-                generations.switch_version(number)
-                with (
-                    store.lock, invalidating_all(store.writer.version_writer),
-                    store.history.restarting(header) as old_logs,
-                ):  # fmt: skip
-                    take_over()
-                    group_commit.restart(
-                        new, origin.sequence, header.epoch, is_committed=self._is_committed
-                    )
+            with (
+                generations.switching(number, self._replacement) as take_over,
+                store.lock, invalidating_all(store.writer.version_writer),
+                store.history.restarting(header) as old_logs,
+            ):  # fmt: skip
+                take_over()
+                group_commit.restart(
+                    new, origin.sequence, header.epoch, is_committed=self._is_committed
+                )
             old_number = generations.activate(number, origin.sequence, origin.store_id)
             store.logs.close_ended(old)
             store.env.remove(layout.checkpoint_path(store.directory, old_number))
@@ -152,6 +151,8 @@ class Installation:
                 group_commit.check_not_failed()
             store.logs.abandon(number, new, error)
             raise
+        finally:
+            self._is_kept = generations.named == number  # now: a checkpoint may follow at once
 
     def abort(self) -> None:
         """Remove the new files, and leave the store as it is. Idempotent, also after finish()."""
@@ -171,7 +172,7 @@ class Installation:
         if not self._is_over:
             self._is_over = True
             with self._room:
-                self._replacement.end()
+                self._store.generations.end(self._number, self._replacement, is_kept=self._is_kept)
             self._store.installation = None
 
 

@@ -36,7 +36,7 @@ def freeze(db: DB) -> None:
     """Freeze the active memtable, as a flush does. The next checkpoint flushes it."""
     store = db.store
     with store.lock:
-        engine_of(db).begin_generation(store.checkpointer.context, 0, store.last).end()
+        engine_of(db).begin_generation(store.checkpointer.context, 0, store.last).end(False)
 
 
 def listed(db: DB) -> list[str]:

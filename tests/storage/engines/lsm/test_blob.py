@@ -180,16 +180,6 @@ def test_a_blob_without_values_is_no_file() -> None:
     assert env.list_dir(tables_path(DIR)) == []
 
 
-def test_an_abandoned_blob_is_removed() -> None:
-    env = MemoryEnv()
-    env.make_dir(tables_path(DIR))
-    writer = BlobWriter(env, DIR, lambda: 7, STORE_ID, PLAIN)
-    writer.add(b"x" * 100)
-    writer.abandon()
-
-    assert env.list_dir(tables_path(DIR)) == []
-
-
 def test_verify_compares_with_what_the_footer_says() -> None:
     env = MemoryEnv()
     env.make_dir(tables_path(DIR))

@@ -20,12 +20,11 @@ from marram.storage.engines.lsm.compaction import (
     Cancelled,
     MergeResult,
     MergeTask,
-    check_table,
-    finish_table,
     numbers_needed,
     run,
 )
 from marram.storage.engines.lsm.job import EXPIRED_KEYS_LIMIT, MERGE, MOVE, Boundary, Job
+from marram.storage.engines.lsm.table_meta import check_table, finish_table
 from marram.storage.engines.lsm.version import TableMeta
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion

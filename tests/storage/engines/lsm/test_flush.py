@@ -15,15 +15,10 @@ from marram.foundation.env import layout
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm import manifest
-from marram.storage.engines.lsm.flush import (
-    BlobPolicy,
-    TableFile,
-    flush,
-    remove_tables,
-    table_options,
-)
+from marram.storage.engines.lsm.flush import flush
 from marram.storage.engines.lsm.loading import write_store
 from marram.storage.engines.lsm.memtable import DELETED, Memtable, RangeSet
+from marram.storage.engines.lsm.new_files import NewFiles, NewTable, table_options
 from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 from marram.storage.engines.sstable.ranges import RangeDeletion
@@ -53,6 +48,10 @@ def frozen() -> Memtable:
     return memtable
 
 
+def files_in(env: MemoryEnv) -> NewFiles:
+    return NewFiles(env, DIRECTORY, STORE_ID, table_options(OPTIONS), iter([7, 8]).__next__)
+
+
 def flushed(
     env: MemoryEnv,
     memtable: Memtable,
@@ -62,7 +61,7 @@ def flushed(
     check: Callable[[], None] = lambda: None,
     on_rows: Callable[[int], None] = lambda rows: None,
 ) -> TableMeta | None:
-    file = TableFile(env, DIRECTORY, STORE_ID, 7, table_options(OPTIONS), None)
+    file = NewTable(files_in(env))
     return flush(memtable, file, lock or nullcontext(), check, on_rows, bottom=bottom)
 
 
@@ -130,9 +129,8 @@ def test_a_table_is_the_same_whichever_way_its_rows_went(
     for way in ("compiled", "interpreted"):
         monkeypatch.setattr("marram.storage.engines.lsm.flush.state", lambda way=way: way)
         env, counted = env_with_folder(), list[int]()
-        blob = BlobPolicy(lambda: 8, blob_bytes) if blob_bytes else None
         memtable = varied()
-        table = TableFile(env, DIRECTORY, STORE_ID, 7, table_options(OPTIONS), blob)
+        table = NewTable(files_in(env), blob_bytes)
         flush(memtable, table, nullcontext(), lambda: None, counted.append, bottom=bottom)
         assert sum(counted) == sum(len(space.map) for space in memtable.spaces)
         folder = layout.tables_path(DIRECTORY)
@@ -190,14 +188,13 @@ def test_it_tells_how_many_rows_it_wrote() -> None:
     assert sum(counted) == 3
 
 
-def test_what_a_failed_flush_left_is_replaced_and_can_be_removed() -> None:
+def test_the_files_of_a_flush_can_be_removed() -> None:
     env = env_with_folder()
-    env.put_file(layout.table_path(DIRECTORY, 7), b"half a table")
+    files = files_in(env)
+    flush(frozen(), NewTable(files, 1), nullcontext(), lambda: None, lambda _: None, bottom=False)
+    assert set(env.list_dir(layout.tables_path(DIRECTORY))) == {"7.sst", "8.blob"} <= files.names()
 
-    flushed(env, frozen())
-    assert len(rows_of(env)) == 3
-
-    remove_tables(env, DIRECTORY, [6, 7])  # 6 was never begun
+    files.remove()
     assert env.list_dir(layout.tables_path(DIRECTORY)) == []
 
 

@@ -218,3 +218,13 @@ def test_a_generation_of_nothing_new_makes_no_table() -> None:
 
     assert listed(db) == ["1.sst"]
     assert engine_of(db).editor.generation == 2
+
+
+def test_a_flush_replaces_a_file_that_an_earlier_owner_left_under_its_number() -> None:
+    env = MemoryEnv()
+    with open_lsm(env) as db:
+        env.put_file(f"{TABLES}/{engine_of(db).editor.next_table}.sst", b"half a table")
+        db.put(b"k", b"v")
+        db.checkpoint()
+    with open_lsm(env) as db:
+        assert (db.get(b"k"), len(engine_of(db).tree.version)) == (b"v", 1)

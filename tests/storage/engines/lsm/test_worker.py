@@ -23,8 +23,9 @@ from marram.errors import Closed, Corruption, InvalidArgument, UnsupportedFormat
 from marram.foundation.env import Env, PosixEnv
 from marram.foundation.env.layout import table_path, tables_path
 from marram.storage.engines.lsm import compaction, worker
-from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask, check_table
+from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask
 from marram.storage.engines.lsm.job import Boundary
+from marram.storage.engines.lsm.table_meta import check_table
 from marram.storage.engines.lsm.worker import MergeRunner, serve
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.disk import MemoryEnv

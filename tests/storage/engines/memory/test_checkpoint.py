@@ -16,7 +16,7 @@ from marram.foundation.native.elements import step
 from marram.foundation.options import Options
 from marram.storage.engines.contract import SLICE_KEYS, Origin, rows_of
 from marram.storage.engines.memory import checkpoint
-from marram.storage.engines.memory.checkpoint import by_column, load_checkpoint, write_checkpoint
+from marram.storage.engines.memory.checkpoint import load_checkpoint, write_checkpoint
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.pins import Snapshot
 from marram.storage.engines.sstable.block import Row
@@ -38,7 +38,7 @@ def load(env: MemoryEnv) -> MemoryEngine:
 def write(rows: Iterable[list[Row]]) -> MemoryEnv:
     env = MemoryEnv()
     env.make_dir("/db")
-    write_checkpoint(env, "/db", 5, ORIGIN, by_column(rows))
+    write_checkpoint(env, "/db", 5, ORIGIN, rows)
     return env
 
 
@@ -163,7 +163,10 @@ def test_a_checkpoint_has_the_state_it_pinned_whatever_is_written_meanwhile(
     env = MemoryEnv()
     found = checkpoint._slices_of(pin, 0, nullcontext(), come_between, None, copies=seed % 2 == 1)
     env.make_dir("/db")
-    write_checkpoint(env, "/db", 5, ORIGIN, found)
+    writer = checkpoint.CheckpointWriter(env, "/db", 5, ORIGIN, "none")
+    for keyspace, rows in found:
+        writer.add_slice(keyspace, rows)
+    writer.finish()
     engine.release(pin)
 
     loaded = load(env)

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
 from marram.errors import Corruption, UnsupportedFormat
@@ -126,13 +125,11 @@ class BlobWriter:
         self._env = env
         self._directory = directory
         self._allocate = allocate
-        self._path = ""
         self._place = FileId(0, store_id)
         self._compressor = options.compressor()
         self._wrapped = wrapped
         self._file: File | None = None
         self._output: Output | None = None
-        self._is_made = False
         self._records = 0
         self._value_bytes = 0
 
@@ -175,19 +172,10 @@ class BlobWriter:
         if file is not None:
             file.close()
 
-    def abandon(self) -> None:
-        """Close and remove the file. Never raises: a file that stays is only an orphan."""
-        with suppress(OSError):
-            self.close()
-        if self._is_made:
-            with suppress(OSError):
-                self._env.remove(self._path)
-
     def _open(self) -> Output:
         self._place = FileId(self._allocate(), self._place.store_id)
-        self._path = blob_path(self._directory, self._place.number)
-        file = self._env.open(self._path, write=True, create=True, exclusive=True)
-        self._is_made = True
+        path = blob_path(self._directory, self._place.number)
+        file = self._env.open(path, write=True, create=True, exclusive=True)
         self._file = self._wrapped(file)
         self._output = Output(self._file)
         self._output.append([pack_header(self._place, MAGIC)])

@@ -27,14 +27,14 @@ after the other, because a sync takes a third as long as writing the table.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.env.api import Env, File, Task
-from marram.foundation.env.layout import table_path, tables_path
+from marram.foundation.env.layout import table_path
 from marram.foundation.env.wrappers import FileWrapper
 from marram.foundation.knobs import knob
 from marram.storage.engines.lsm.blob import BlobWriter
@@ -43,15 +43,14 @@ from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.coverage import clip, stored_stop
 from marram.storage.engines.lsm.job import EXPIRED_KEYS_LIMIT, MERGE, Job, OutputCuts
 from marram.storage.engines.lsm.merge import Retention, compact, kept_ranges
-from marram.storage.engines.lsm.version import BlobRef, TableMeta, stop_after
+from marram.storage.engines.lsm.new_files import NewFiles, NewTable
+from marram.storage.engines.lsm.table_meta import check_table
+from marram.storage.engines.lsm.version import BlobRef, TableMeta
 from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
-
-STAMP = "stamp"
-"""The property that holds a table's stamp: TableMeta.stamp, u64, little-endian."""
 
 # How much larger than the inputs numbers_needed() lets outputs be: compression may be off now.
 _GROWTH = 4
@@ -63,7 +62,6 @@ _BURST_NS = 200_000_000
 _UNSENT_BYTES = knob("lsm.compaction.unsent_bytes", 8 * 1024 * 1024)
 # How often a merge that waits for its rate limit checks whether it was cancelled, in seconds.
 _WAIT_S = 0.1
-_STAMP_BYTES = 8
 # How many blobs a merge keeps open to collect their values.
 _OPEN_BLOBS = knob("lsm.compaction.open_blobs", 64)
 
@@ -144,8 +142,6 @@ def run(
         merge = _Merge(env, task, pace)
         merge.check_inputs()
         expired_keys = merge.write_to(outputs)
-        if outputs.tables:
-            env.sync_dir(tables_path(task.directory))  # or a crash may lose an output's name
     except BaseException:
         if not abandoned():
             outputs.remove()
@@ -168,81 +164,6 @@ def numbers_needed(job: Job) -> int:
     if not job.target_bytes:
         return 1 + blobs
     return 2 + blobs + len(job.boundaries) + 3 * _GROWTH * job.input_bytes // (2 * job.target_bytes)
-
-
-def finish_table(
-    env: Env, writer: TableWriter, number: int, ranges: Sequence[RangeDeletion]
-) -> TableMeta | None:
-    """Finish table `number` with a new stamp, and return its description; None if it is empty.
-
-    Its covered_bytes is 0; see Version.enclosed_bytes(). The caller has to sync the file.
-    Raises what TableWriter.finish() raises; and InvalidArgument for a range deletion without an end
-    in the last keyspace, which no range of stored keys can cover.
-    """
-    stamp = env.random_bytes(_STAMP_BYTES)
-    info = writer.finish({STAMP: stamp}, ranges)
-    if not info.rows and not info.range_deletions:
-        return None
-    start, stop = _extent(info.smallest, info.largest, ranges)
-    lowest, highest = _sequences(
-        (info.min_sequence, info.max_sequence) if info.rows else None,
-        (info.min_range_sequence, info.max_range_sequence) if info.range_deletions else None,
-    )
-    return TableMeta(
-        number=number,
-        size_bytes=info.size_bytes,
-        start=start,
-        stop=stop,
-        rows=info.rows,
-        tombstones=info.tombstones,
-        min_sequence=lowest,
-        max_sequence=highest,
-        expirable_rows=info.expirable_rows,
-        expirable_bytes=info.expirable_bytes,
-        earliest_deadline_ms=info.earliest_deadline_ms,
-        latest_deadline_ms=info.latest_deadline_ms,
-        range_deletions=info.range_deletions,
-        stamp=int.from_bytes(stamp, "little"),
-    )
-
-
-def check_table(table: Table, meta: TableMeta, path: str | None = None) -> None:
-    """Check that an open table is the one that `meta` describes, without reading its rows.
-
-    This detects an older file in its place, or a file from a copy of the store that has diverged:
-    if all else agrees, their stamps differ. path: for the message. Raises Corruption.
-    """
-    try:
-        start, stop = _extent(table.smallest, table.largest, table.ranges)
-    except InvalidArgument as error:
-        raise Corruption(str(error), path) from error
-    properties = table.properties
-    deletions = [deletion.sequence for deletion in table.ranges]
-    rows = (properties.get("table.min_sequence"), properties.get("table.max_sequence"))
-    if not (isinstance(rows[0], int) and isinstance(rows[1], int)):
-        raise Corruption("the table does not say its sequence numbers", path)
-    lowest, highest = _sequences(
-        (rows[0], rows[1]) if table.row_count else None,
-        (min(deletions), max(deletions)) if deletions else None,
-    )
-    for what, found, expected in (
-        ("number", table.number, meta.number),
-        ("size", table.size_bytes, meta.size_bytes),
-        ("rows", table.row_count, meta.rows),
-        ("tombstones", properties.get("table.tombstones"), meta.tombstones),
-        ("lowest sequence", lowest, meta.min_sequence),
-        ("highest sequence", highest, meta.max_sequence),
-        ("range deletions", len(deletions), meta.range_deletions),
-        ("first key", start, meta.start),
-        ("end of the keys", stop, meta.stop),
-        ("stamp", properties.get(STAMP), meta.stamp.to_bytes(_STAMP_BYTES, "little")),
-    ):
-        if found != expected:
-            raise Corruption(
-                f"not the table {meta.number} that is listed: {what} {_brief(found)}, listed"
-                f" {_brief(expected)}",
-                path,
-            )
 
 
 class _Pacer:
@@ -394,13 +315,6 @@ class _OutputFile(_MeteredFile):
                 self._sending.wait()
         self._file.close()
 
-    def finish(self) -> None:
-        """Make it durable, and close it."""
-        try:
-            self.sync()
-        finally:
-            self.close()
-
 
 class _Merge:
     """Opens the inputs of a merge, and passes their merged rows to the outputs."""
@@ -493,7 +407,8 @@ class _Outputs:
         self._marks: list[bytes] = []
         self._next_mark = 0
         self._asked = b""  # the last key that _ask() got
-        self._made: list[str] = []  # the paths of all tables it made
+        numbers = iter(task.outputs).__next__
+        self._files = NewFiles(env, task.directory, task.store_id, task.options, numbers)
         self._blobs = {ref.number: ref for table in task.job.tables for ref in table.blobs}
         self._references: list[BlobReferences] = []  # of each output, where there are blobs
         self._blob: BlobWriter | None = None
@@ -503,9 +418,8 @@ class _Outputs:
             self._begin_collecting()
         self.tables: list[TableMeta] = []
         # The current output.
-        self._file: _OutputFile | None = None
+        self._table: NewTable | None = None
         self._syncing: _BackgroundCall | None = None  # the sync of the previous output
-        self._writer: TableWriter | None = None
         self._start = b""  # the key it begins at
         self._range_bytes = 0
 
@@ -538,8 +452,8 @@ class _Outputs:
             self._pass_marks(first)
             if self._asked != first:
                 self._ask(first)
-            writer = self._writer
-            assert writer is not None
+            assert self._table is not None
+            writer = self._table.writer
             stop = self._stretch(window, start, writer)
             window.write(writer, start, stop)
             if self._blobs and not isinstance(window, CopiedWindow):  # that one has no pointers
@@ -547,9 +461,9 @@ class _Outputs:
             start = stop
 
     def end(self) -> None:
-        """Finish the last output and the blob, and wait until they are synced."""
+        """Finish the last output and the blob, and wait until they are durable."""
         self._pass_marks(None)
-        if self._writer is not None:
+        if self._table is not None:
             self._finish(None)
         self._await_synced()
         if self._blob is not None:
@@ -558,6 +472,8 @@ class _Outputs:
                 self._blobs[made.number] = made
         if self._sources is not None:
             self._sources.close()
+        if self.tables:
+            self._files.sync_names()
         if self._blobs:
             self.tables = [
                 replace(table, blobs=references.refs(self._blobs))
@@ -566,19 +482,13 @@ class _Outputs:
 
     def remove(self) -> None:
         """Remove every file that was made."""
-        if self._file is not None:
-            with suppress(OSError):
-                self._file.close()
+        for each in (self._table, self._blob, self._sources):
+            with suppress(OSError):  # which must not hide the error that led here
+                if each is not None:
+                    each.close()
         with suppress(Exception):
             self._await_synced()
-        if self._sources is not None:
-            self._sources.close()
-        if self._blob is not None:
-            self._blob.abandon()
-        for path in self._made:
-            # A file that stays is only an orphan. That must not hide the error that led here.
-            with suppress(OSError):
-                self._env.remove(path)
+        self._files.remove()
 
     def _pass_marks(self, until: bytes | None) -> None:
         """Call _ask() for the marks up to a stored key; None for all of them."""
@@ -594,11 +504,11 @@ class _Outputs:
         """Make sure that an output is open for the next stored key; cut the current one if due."""
         self._asked = key
         size_bytes = 0
-        if self._writer is not None:
-            size_bytes = self._writer.size_bytes + self._range_bytes
+        if self._table is not None:
+            size_bytes = self._table.writer.size_bytes + self._range_bytes
         if self._cuts.cut_before(key, size_bytes) and not self._is_last():
             self._finish(key)
-        if self._writer is None:
+        if self._table is None:
             self._open(key)
 
     def _is_last(self) -> bool:
@@ -619,13 +529,9 @@ class _Outputs:
 
     def _open(self, key: bytes) -> None:
         """Begin an output at a stored key."""
-        number = self._task.first_number + len(self.tables)
         assert len(self.tables) < self._table_numbers, "the last number takes all the rest"
-        path = table_path(self._task.directory, number)
-        file = self._env.open(path, write=True, create=True, exclusive=True)
-        self._made.append(path)
-        self._file = _OutputFile(self._env, file, self._pace)
-        self._writer = TableWriter(self._file, number, self._task.store_id, self._task.options)
+        wrapped = partial(_OutputFile, self._env, pace=self._pace)
+        self._table = NewTable(self._files, wrapped=wrapped)
         self._start = key
         self._range_bytes = 0
         if self._blobs:
@@ -643,7 +549,8 @@ class _Outputs:
         def metered(file: File) -> File:
             return _MeteredFile(file, self._pace)
 
-        number = task.first_number + task.numbers - 1
+        number = task.outputs[-1]
+        self._files.numbers.append(number)
         self._blob = BlobWriter(
             self._env, task.directory, lambda: number, task.store_id, task.options, metered
         )
@@ -652,16 +559,13 @@ class _Outputs:
 
     def _finish(self, stop: bytes | None) -> None:
         """End the current output before a stored key; None if it is the last output."""
-        assert self._writer is not None
-        assert self._file is not None
-        ranges = clip(self._ranges, self._start, stop)
-        number = self._task.first_number + len(self.tables)
-        meta = finish_table(self._env, self._writer, number, ranges)
+        assert self._table is not None
+        meta = self._table.finish(clip(self._ranges, self._start, stop))
         assert meta is not None, "an output begins at a row or a range deletion"
         self._pace.step()  # building the filter took a while, and so may the wait for the sync
         self._await_synced()
-        self._syncing = _BackgroundCall(self._env, self._file.finish)
-        self._file = self._writer = None
+        self._syncing = _BackgroundCall(self._env, self._table.sync)
+        self._table = None
         self.tables.append(meta)
 
     def _await_synced(self) -> None:
@@ -669,33 +573,3 @@ class _Outputs:
         syncing, self._syncing = self._syncing, None
         if syncing is not None:
             syncing.wait()
-
-
-def _extent(
-    smallest: bytes, largest: bytes, ranges: Sequence[RangeDeletion]
-) -> tuple[bytes, bytes]:
-    """Return a table's range [start, stop) of stored keys, over its rows and range deletions.
-
-    smallest, largest: stored keys of the first and the last row, b"" where there is none.
-    """
-    starts = [stored_key(deletion.keyspace, deletion.start) for deletion in ranges]
-    stops = [stored_stop(deletion) for deletion in ranges]
-    if largest:
-        starts.append(smallest)
-        stops.append(stop_after(largest))
-    ends = [stop for stop in stops if stop is not None]
-    if not starts:
-        raise InvalidArgument("a table with nothing in it")
-    if len(ends) < len(stops):
-        raise InvalidArgument("a range deletion to the end of keyspace 255")
-    return min(starts), max(ends)
-
-
-def _sequences(*parts: tuple[int, int] | None) -> tuple[int, int]:
-    """Combine some (lowest, highest) sequence numbers into one such pair; skip None."""
-    there = [part for part in parts if part is not None]
-    return min(part[0] for part in there), max(part[1] for part in there)
-
-
-def _brief(value: object) -> str:
-    return repr(value[:32]) if isinstance(value, bytes) else str(value)

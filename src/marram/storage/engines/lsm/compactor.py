@@ -40,9 +40,9 @@ from marram.errors import (
 from marram.foundation.env.api import Task
 from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
 from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask, numbers_needed
-from marram.storage.engines.lsm.flush import remove_tables, table_options
 from marram.storage.engines.lsm.idle import IdleDetector
 from marram.storage.engines.lsm.job import MERGE, Job
+from marram.storage.engines.lsm.new_files import remove_tables, table_options
 from marram.storage.engines.lsm.options import LevelOptions
 from marram.storage.engines.lsm.picker import pick, pick_in_range, pick_when_idle
 from marram.storage.engines.lsm.shape import Pressure, pressure

@@ -24,6 +24,7 @@ from marram.storage.engines.contract import Lock
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.manifest import Listing, LoadedManifest, Manifest, Record
 from marram.storage.engines.lsm.memtable import Tree
+from marram.storage.engines.lsm.new_files import NewFiles, remove_tables, table_options
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
 
 if TYPE_CHECKING:
@@ -88,6 +89,20 @@ class TreeEditor:
             del found
             if engine.compactor is not None:
                 engine.compactor.poke()  # to remove the files that became obsolete meanwhile
+
+    def new_files(self, store_id: bytes) -> NewFiles:
+        """Return the files of a flush or a replacement, none of which is begun yet."""
+        engine = self._engine
+
+        def allocate() -> int:
+            with self._lock:
+                number = self.allocate(1)
+            # The merge process of an owner that was killed may have left a file with this number.
+            remove_tables(engine.env, engine.directory, [number])
+            return number
+
+        options = table_options(engine.options)
+        return NewFiles(engine.env, engine.directory, store_id, options, allocate)
 
     # -- within editing() --------------------------------------------------------------------------
 

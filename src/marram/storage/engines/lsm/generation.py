@@ -24,15 +24,10 @@ from marram.foundation.coding.entry import Stored, entry_of
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.engines.lsm.census import look_up_unsure
-from marram.storage.engines.lsm.flush import (
-    TableFile,
-    blob_policy,
-    flush,
-    remove_tables,
-    table_options,
-)
+from marram.storage.engines.lsm.flush import flush
 from marram.storage.engines.lsm.manifest import Listing, new_manifest
 from marram.storage.engines.lsm.memtable import Memtable
+from marram.storage.engines.lsm.new_files import NewTable
 from marram.storage.engines.lsm.version import TableMeta, VersionEdit
 
 if TYPE_CHECKING:
@@ -65,9 +60,8 @@ class LsmGeneration:
         self._spaces = spaces
         self._count_asked = count_asked
         self._origin: Origin | None = None
-        self._numbers: list[int] = []  # of the tables and blobs begun
+        self._files = engine.editor.new_files(engine.store_id)
         self._tables: list[TableMeta] = []  # oldest first
-        self._attempted = False
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Flush the memtables, oldest first. Raises OSError."""
@@ -85,12 +79,8 @@ class LsmGeneration:
         for at in range(len(self._memtables) - 1, -1, -1):
             memtable = self._memtables[at]
             hidden = set[int]().union(*(newer.cleared() for newer in self._memtables[:at]))
-            number = self._allocate()
             bottom = memtable is self._memtables[-1] and not len(engine.tree.version)
-            file = TableFile(
-                context.env, context.directory, engine.store_id, number,
-                table_options(engine.options), blob_policy(engine.options, self._allocate),
-            )  # fmt: skip
+            file = NewTable(self._files, engine.options.blob_bytes)
             table = flush(
                 memtable, file, context.lock, check, on_rows, self._keep_large,
                 bottom=bottom, hidden=hidden,
@@ -117,20 +107,15 @@ class LsmGeneration:
                 self._origin, self._spaces, version, engine.editor.next_table, table_counts
             )
             with new_manifest(context, self._number, listing) as new:
-                self._attempted = True
-                try:
-                    yield
-                except OSError:  # `version` is unchanged
-                    self._attempted = False
-                    raise
+                yield
             engine.editor.install_flush(self._number, new, listing, self._tables, context.lock)
         if engine.compactor is not None:
             engine.compactor.retry()
 
-    def end(self) -> None:
-        """Remove the tables that did not become part of a generation."""
-        if not self._attempted:
-            remove_tables(self._context.env, self._context.directory, self._numbers)
+    def end(self, is_kept: bool) -> None:
+        """See contract.NewGeneration."""
+        if not is_kept:
+            self._files.remove()
 
     def _keep_large(self, keyspace: int, key: bytes, entry: Stored, pointer: bytes) -> None:
         """Keep a flushed collection in memory, unless the key has been written again."""
@@ -142,13 +127,6 @@ class LsmGeneration:
                     engine.tables.large.put(pointer, entry_of(entry).value)
                 if newest is not None:
                     return
-
-    def _allocate(self) -> int:
-        """Allocate the number for a table or a blob, and remember it for end()."""
-        with self._engine.editor.editing():
-            number = self._engine.editor.allocate(1)
-        self._numbers.append(number)
-        return number
 
     def _resolve_unsure(self, check: Callable[[], None]) -> None:
         """Look up the unsure keys, if they are few or the count is in use (counts.py)."""

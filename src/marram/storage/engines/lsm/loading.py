@@ -2,14 +2,14 @@
 
 It cuts the rows into tables and counts the keys. write_store() creates a new store this way.
 
-Not here: writing a table (flush.py), and replacing the data of a running store (replacement.py).
+Not here: writing a table (new_files.py), and replacing a running store's data (replacement.py).
 
 Threading: one thread.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import count, groupby
 from operator import itemgetter
 
@@ -19,8 +19,8 @@ from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm.budget import Budget
-from marram.storage.engines.lsm.flush import TableFile, blob_policy, table_options
 from marram.storage.engines.lsm.manifest import Listing, write_manifest
+from marram.storage.engines.lsm.new_files import NewFiles, NewTable, table_options
 from marram.storage.engines.lsm.options import LevelOptions
 from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta, Version, VersionEdit
 from marram.storage.engines.lsm.window import RowWindow
@@ -40,11 +40,11 @@ def write_store(
     for name in env.list_dir(folder):  # left by a creation that a crash cut short
         env.remove(f"{folder}/{name}")
     numbers = count(1)
-    loader = BulkLoader(env, directory, options, origin.store_id, origin.sequence, numbers.__next__)
+    files = NewFiles(env, directory, origin.store_id, table_options(options), numbers.__next__)
+    loader = BulkLoader(files, options, origin.sequence)
     try:
         for rows in slices:
             loader.add(rows)
-            env.pause()
         version = loader.finish()
     finally:
         loader.close()
@@ -56,46 +56,29 @@ def write_store(
 class BulkLoader:
     """Writes sorted rows to a series of tables. End with finish() or close().
 
-    tables: the completed ones. counts: (keys, keys with a deadline) so far, by keyspace.
-    numbers: of all files that were begun.
+    counts: (keys, keys with a deadline) so far, by keyspace.
     """
 
-    def __init__(
-        self,
-        env: Env,
-        directory: str,
-        options: Options,
-        store_id: bytes,
-        sequence: int,
-        allocate: Callable[[], int],
-    ) -> None:
-        """sequence: the rows' sequence number. allocate: returns ascending file numbers."""
-        self.tables: list[TableMeta] = []
+    def __init__(self, files: NewFiles, options: Options, sequence: int) -> None:
+        """sequence: the rows' sequence number."""
         self.counts: list[tuple[int, int]] = [(0, 0)] * KEYSPACES
-        self.numbers: list[int] = []
-        self._env = env
-        self._directory = directory
-        self._options = options
-        self._store_id = store_id
+        self._files = files
+        self._blob_bytes = options.blob_bytes
         self._sequence = sequence
-        self._allocate = allocate
-        self._table: TableFile | None = None
+        self._tables: list[TableMeta] = []
+        self._table: NewTable | None = None
         self._size_bytes = 0  # about the size of the rows in _table
-        self._target_bytes = LevelOptions.for_memtable(
-            Budget.of(options).memtable_bytes
-        ).table_bytes
+        memtable_bytes = Budget.of(options).memtable_bytes
+        self._target_bytes = LevelOptions.for_memtable(memtable_bytes).table_bytes
 
     def add(self, rows: Sequence[Row]) -> None:
-        """Take the next rows. Raises InvalidArgument: they are out of order; OSError."""
-        if not rows:
-            return
-        if self._table is None:
-            self._table = TableFile(
-                self._env, self._directory, self._store_id, self._numbered(),
-                table_options(self._options), blob_policy(self._options, self._numbered),
-            )  # fmt: skip
-            self._size_bytes = 0
+        """Take the next rows, then let other threads run.
+
+        Raises InvalidArgument: they are out of order; OSError.
+        """
         for _, group in groupby(rows, itemgetter(0)):
+            if self._table is None:
+                self._table, self._size_bytes = NewTable(self._files, self._blob_bytes), 0
             self._table.add(RowWindow.of([(*row, self._sequence) for row in group]))
         for keyspace, key, value, deadline_ms, _ in rows:
             keys, volatile = self.counts[keyspace]
@@ -103,27 +86,21 @@ class BulkLoader:
             self._size_bytes += len(key) + len(value) + 8
         if self._size_bytes >= self._target_bytes:
             self._end_table()
+        self._files.env.pause()
 
     def finish(self) -> Version:
-        """Make the last table durable, and return the version with all tables. Raises OSError."""
+        """Make the tables durable, and return the version with all of them. Raises OSError."""
         self._end_table()
-        return Version().apply(VersionEdit(tuple((LAST_LEVEL, table) for table in self.tables)))
+        self._files.sync_names()
+        return Version().apply(VersionEdit(tuple((LAST_LEVEL, table) for table in self._tables)))
 
     def close(self) -> None:
         """Close the file of an unfinished table; idempotent."""
-        table, self._table = self._table, None
-        if table is not None:
-            table.close()
+        if self._table is not None:
+            self._table.close()
 
     def _end_table(self) -> None:
-        table = self._table
-        if table is not None:
-            made = table.finish(())
-            self._table = None
-            if made is not None:
-                self.tables.append(made)
-
-    def _numbered(self) -> int:
-        number = self._allocate()
-        self.numbers.append(number)
-        return number
+        if self._table is not None and (meta := self._table.finish()) is not None:
+            self._table.sync()
+            self._tables.append(meta)
+        self._table = None

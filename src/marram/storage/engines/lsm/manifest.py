@@ -318,21 +318,13 @@ def write_manifest(env: Env, directory: str, number: int, listing: Listing) -> M
 def new_manifest(context: EngineContext, number: int, listing: Listing) -> Iterator[Manifest]:
     """Call write_manifest(), then let the caller switch the file `version` to the new manifest.
 
-    If the switch fails, the manifest is closed. After an OSError, which means that `version` is
-    unchanged (contract.NewGeneration.switching), it is also removed.
+    If the switch fails, the manifest is closed. The store removes it if that is safe.
     """
-    manifest: Manifest | None = None
+    manifest = write_manifest(context.env, context.directory, number, listing)
     try:
-        manifest = write_manifest(context.env, context.directory, number, listing)
         yield manifest
-    except BaseException as error:
-        if manifest is not None:
-            manifest.close()
-        if manifest is None or isinstance(error, OSError):
-            path = checkpoint_path(context.directory, number)
-            with contextlib.suppress(OSError):  # recovery removes it as well
-                if context.env.exists(path):
-                    context.env.remove(path)
+    except BaseException:
+        manifest.close()
         raise
 
 

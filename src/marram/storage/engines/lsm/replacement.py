@@ -17,9 +17,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from marram.foundation.coding.batch import KEYSPACES
-from marram.foundation.env import layout
 from marram.storage.engines.contract import EngineContext, Origin
-from marram.storage.engines.lsm.flush import remove_tables
 from marram.storage.engines.lsm.loading import BulkLoader
 from marram.storage.engines.lsm.manifest import Listing, Manifest, new_manifest
 from marram.storage.engines.lsm.version import Version
@@ -39,21 +37,13 @@ class LsmReplacement:
         self._context = context
         self._number = number
         self._origin = origin
-        self._loader = BulkLoader(
-            context.env,
-            context.directory,
-            context.options,
-            origin.store_id,
-            origin.sequence,
-            self._allocate,
-        )
+        self._files = engine.editor.new_files(origin.store_id)
+        self._loader = BulkLoader(self._files, context.options, origin.sequence)
         self._version = Version()
-        self._is_attempted = False
 
     def add(self, rows: list[Row]) -> None:
         """Write the next rows. Raises InvalidArgument, OSError."""
         self._loader.add(rows)
-        self._context.env.pause()
 
     def finish(self) -> None:
         """Make the last table durable. Raises OSError."""
@@ -75,31 +65,17 @@ class LsmReplacement:
                 old = engine.editor.install_replacement(self._number, new, listing)
 
             with new_manifest(context, self._number, listing) as new:
-                self._is_attempted = True
-                try:
-                    yield take_over
-                except OSError:  # `version` is unchanged
-                    self._is_attempted = False
-                    raise
+                yield take_over
             if old is not None:
                 old.close()
 
     def files(self) -> frozenset[str]:
         """Return the names of the files that were begun."""
-        numbers = list(self._loader.numbers)
-        return frozenset(
-            path(self._context.directory, number).rpartition("/")[2]
-            for number in numbers
-            for path in (layout.table_path, layout.blob_path)
-        )
+        return self._files.names()
 
-    def end(self) -> None:
-        """Remove the files, unless they may have become part of a generation."""
+    def end(self, is_kept: bool) -> None:
+        """See contract.Replacement."""
         with contextlib.suppress(OSError):
             self._loader.close()
-        if not self._is_attempted:
-            remove_tables(self._context.env, self._context.directory, self._loader.numbers)
-
-    def _allocate(self) -> int:
-        with self._engine.editor.editing():
-            return self._engine.editor.allocate(1)
+        if not is_kept:
+            self._files.remove()

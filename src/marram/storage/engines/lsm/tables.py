@@ -43,11 +43,11 @@ from marram.storage.engines.lsm.cache import (
     TableCache,
 )
 from marram.storage.engines.lsm.chain import Part
-from marram.storage.engines.lsm.compaction import check_table
 from marram.storage.engines.lsm.coverage import clip
 from marram.storage.engines.lsm.kept_files import KeptFiles
 from marram.storage.engines.lsm.key_ranges import KeyRanges
 from marram.storage.engines.lsm.memtable import DELETED, stored_of
+from marram.storage.engines.lsm.table_meta import check_table
 from marram.storage.engines.lsm.version import TableMeta, Version, stop_after
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import Probe, probe_of

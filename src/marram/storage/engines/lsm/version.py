@@ -98,7 +98,7 @@ class TableMeta:
     range_deletions: how many; covered_bytes: about how much of deeper levels they hide
         (Version.enclosed_bytes).
     stamp: a random number that is also in the file. It distinguishes this table from any other
-        that was ever written under its number (compaction.check_table).
+        that was ever written under its number (table_meta.check_table).
     blobs: the blobs that its rows point into, by ascending number.
     """
 

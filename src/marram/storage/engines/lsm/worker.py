@@ -47,8 +47,8 @@ from marram.foundation.env.api import Channel, Child, Env
 from marram.storage.engines.lsm import compaction
 from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
-from marram.storage.engines.lsm.flush import remove_tables
 from marram.storage.engines.lsm.job import Boundary, Job
+from marram.storage.engines.lsm.new_files import remove_tables
 from marram.storage.engines.lsm.version import TableMeta, VersionEdit
 from marram.storage.engines.sstable.writer import TableOptions
 from marram.version import __version__

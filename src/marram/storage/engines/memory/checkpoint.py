@@ -6,16 +6,14 @@ time, and a large collection one slice of elements at a time. It holds the GIL f
 most, so writes continue meanwhile.
 
 Not here: the table format (sstable/), and switching generations (store/generations.py).
-Threading: write_checkpoint() runs in the background. load_checkpoint() fills spaces that no other
+Threading: a checkpoint is written in the background. load_checkpoint() fills spaces that no other
 thread uses yet.
 """
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import groupby
-from operator import itemgetter
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from typing import Any
 
 from marram.compiled import state
@@ -31,8 +29,9 @@ from marram.storage.engines.memory.pins import RowColumns, Snapshot
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import Row, stored_key
 from marram.storage.engines.sstable.frozen import FrozenRows
+from marram.storage.engines.sstable.output import TableOutput
 from marram.storage.engines.sstable.reader import Table
-from marram.storage.engines.sstable.writer import TableOptions, TableWriter
+from marram.storage.engines.sstable.writer import TableOptions
 
 Slice = tuple[int, RowColumns | FrozenRows]
 """Consecutive rows of one keyspace: (keyspace, rows)."""
@@ -66,7 +65,6 @@ class MemoryGeneration:
         self._number = number
         self._pin = pin
         self._release = release
-        self._must_remove = False  # whether end() has to remove checkpoint.N
         self._check: Callable[[], None] = lambda: None  # from write() on, the store's
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
@@ -77,27 +75,18 @@ class MemoryGeneration:
         copies = compression == "none" and state() == "compiled"
         # Include expired rows (now_ms 0): a command that began earlier may still remove a deadline.
         slices = _slices_of(self._pin, 0, lock, check, progress, copies=copies)
-        self._must_remove = True
-        write_checkpoint(env, directory, self._number, origin, slices, compression)
+        with closing(CheckpointWriter(env, directory, self._number, origin, compression)) as writer:
+            for keyspace, rows in slices:
+                writer.add_slice(keyspace, rows)
+            writer.finish()
 
-    @contextlib.contextmanager
-    def switching(self) -> Iterator[None]:
-        """Keep the checkpoint if the switch of `version` happened, or may have happened."""
-        self._must_remove = False
-        try:
-            yield
-        except OSError:  # only this error means that `version` is unchanged
-            self._must_remove = True
-            raise
+    def switching(self) -> AbstractContextManager[None]:
+        """Nothing in this engine depends on which generation is the active one."""
+        return nullcontext()
 
-    def end(self) -> None:
-        """Release the snapshot. Remove the checkpoint, unless it became a generation."""
-        env, directory, _, lock, *_ = self._context
-        if self._must_remove:
-            path = checkpoint_path(directory, self._number)
-            with contextlib.suppress(OSError):  # recovery removes it as well
-                if env.exists(path):
-                    env.remove(path)
+    def end(self, is_kept: bool) -> None:
+        """Release the snapshot."""
+        env, lock = self._context.env, self._context.lock
         with lock:
             retired = self._release(self._pin)
         _free(env, retired)
@@ -134,7 +123,6 @@ class MemoryReplacement:
         self._origin = origin
         self._into = into
         self._take_over = take_over
-        self._must_remove = True  # whether end() has to remove checkpoint.N
         self._writer = CheckpointWriter(
             context.env, context.directory, number, origin, context.options.compression
         )
@@ -151,32 +139,24 @@ class MemoryReplacement:
         for space in self._into:
             space.map.end_loading()
 
-    @contextlib.contextmanager
-    def switching(self) -> Iterator[Callable[[], None]]:
+    def switching(self) -> AbstractContextManager[Callable[[], None]]:
         """See contract.Replacement."""
-        self._must_remove = False
-        try:
-            yield self._take_over
-        except OSError:
-            self._must_remove = True
-            raise
+        return nullcontext(self._take_over)
 
     def files(self) -> frozenset[str]:
         """Return no names: the checkpoint is the only file."""
         return frozenset()
 
-    def end(self) -> None:
-        """Remove the checkpoint, unless it became a generation."""
-        with contextlib.suppress(OSError):  # recovery removes it as well
+    def end(self, is_kept: bool) -> None:
+        """Close the checkpoint."""
+        with suppress(OSError):
             self._writer.close()
-            if self._must_remove:
-                self._context.env.remove(checkpoint_path(self._context.directory, self._number))
 
 
-class CheckpointWriter:
+class CheckpointWriter(TableOutput):
     """Writes checkpoint.N from rows in table order, until finish() or close().
 
-    On an error the file is left for the caller (or the next recovery) to remove.
+    On an error the file is left for the store (or the next recovery) to remove.
     """
 
     def __init__(
@@ -189,47 +169,35 @@ class CheckpointWriter:
         path = checkpoint_path(directory, generation)
         if env.exists(path):  # left by a checkpoint that failed or that a crash cut short
             env.remove(path)
-        self._file = env.open(path, write=True, create=True, exclusive=True)
-        try:
-            options = TableOptions(_BLOCK_BYTES, compression)
-            self._table = TableWriter(self._file, generation, origin.store_id, options)
-        except BaseException:
-            self._file.close()
-            raise
+        options = TableOptions(_BLOCK_BYTES, compression)
+        super().__init__(env, path, generation, origin.store_id, options)
 
     def add(self, rows: list[Row]) -> None:
         """Write the next rows, then let other threads run. Raises InvalidArgument, OSError."""
         if rows:
-            self._table.add_many(rows)
+            self.writer.add_many(rows)
         self._env.pause()
 
-    def add_columns(
-        self,
-        keyspace: int,
-        keys: list[bytes],
-        values: list[bytes],
-        deadlines: Sequence[int] | None,
-        types: Sequence[int] | None,
-    ) -> None:
-        """Like add(), for rows of one keyspace that are given by column. Raises OSError.
+    def add_slice(self, keyspace: int, rows: RowColumns | FrozenRows) -> None:
+        """Like add(), for rows of one keyspace; frozen ones mostly without the GIL.
 
-        values: bytes, or live collections that don't change meanwhile.
+        Values may be live collections that don't change meanwhile.
         """
+        if isinstance(rows, FrozenRows):
+            at = 0
+            while at < rows.count:
+                at = self.writer.add_frozen(keyspace, rows, at, rows.count)
+            return
+        keys, values, deadlines, types = rows
         if types is not None:
             values = flat_values(values, self._env.pause)
-        self._table.add_columns(keyspace, keys, values, deadlines, types)
+        self.writer.add_columns(keyspace, keys, values, deadlines, types)
         self._env.pause()
 
-    def add_frozen(self, keyspace: int, rows: FrozenRows) -> None:
-        """Like add(), for plain rows of one keyspace; mostly without the GIL. Raises OSError."""
-        at = 0
-        while at < rows.count:
-            at = self._table.add_frozen(keyspace, rows, at, rows.count)
-
-    def finish(self) -> int:
-        """Make it durable; returns its size in bytes. Raises OSError."""
+    def finish(self) -> None:
+        """Make the checkpoint durable. Raises OSError."""
         origin = self._origin
-        info = self._table.finish(
+        self.writer.finish(
             {
                 "engine": _ENGINE,
                 "epoch": origin.epoch,
@@ -238,49 +206,19 @@ class CheckpointWriter:
                 "chain": origin.chain,
             }
         )
-        self._file.sync()
+        self.sync()
         self._env.sync_dir(self._directory)
-        self._file.close()
-        return info.size_bytes
-
-    def close(self) -> None:
-        """Close the file; idempotent. Raises OSError."""
-        self._file.close()
 
 
 def write_checkpoint(
-    env: Env,
-    directory: str,
-    generation: int,
-    origin: Origin,
-    slices: Iterable[Slice],
+    env: Env, directory: str, generation: int, origin: Origin, slices: Iterable[list[Row]],
     compression: str = "none",
-) -> int:
-    """Write checkpoint.N and make it durable; returns its size in bytes. Raises OSError.
-
-    slices: the map's rows, in table order. The GIL is held for one slice at most.
-    On an error the file is left for the caller (or the next recovery) to remove.
-    """
-    writer = CheckpointWriter(env, directory, generation, origin, compression)
-    try:
-        for keyspace, rows in slices:
-            if isinstance(rows, FrozenRows):
-                writer.add_frozen(keyspace, rows)
-            else:
-                writer.add_columns(keyspace, *rows)
-        return writer.finish()
-    finally:
-        writer.close()
-
-
-def by_column(slices: Iterable[list[Row]]) -> Iterator[Slice]:
-    """Convert lists of rows in table order to the slices that write_checkpoint() takes."""
-    for rows in slices:
-        for keyspace, group in groupby(rows, key=itemgetter(0)):
-            _, keys, values, deadlines, types = (
-                list(column) for column in zip(*group, strict=True)
-            )
-            yield keyspace, (keys, values, deadlines, types)
+) -> None:  # fmt: skip
+    """Write checkpoint.N from lists of rows in table order. Raises InvalidArgument, OSError."""
+    with closing(CheckpointWriter(env, directory, generation, origin, compression)) as writer:
+        for rows in slices:
+            writer.add(rows)
+        writer.finish()
 
 
 def _slices_of(
