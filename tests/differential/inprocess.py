@@ -19,7 +19,7 @@ from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp import encode as encode_reply
 from marram.foundation.protocol.resp_client import ReplyParser
 from marram.server.commands.table import lookup
-from marram.storage.engines.contract import Engine
+from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.expiry import Expiry
 from marram.storage.store.random_numbers import Random

@@ -15,10 +15,9 @@ from typing import Any
 import pytest
 
 import marram
-from marram.foundation.coding.batch import Batch
 from marram.foundation.env import posix_env
-from marram.storage.engines.engine import EngineBase
 from tests.server.serving import DEADLINE_S, GatedEnv
+from tests.simulated.engines import ForwardingEngine
 from tests.simulated.faulty import Fault, FaultyEnv
 
 
@@ -267,21 +266,12 @@ def test_a_handle_is_not_pickled(tmp_path):
     run(main)
 
 
-class Pressed(EngineBase):
+class Pressed(ForwardingEngine):
     """An engine that is as late as it is told."""
 
     def __init__(self, inner: Any, pressure: list[float]) -> None:
-        self._inner = inner
+        super().__init__(inner)
         self._pressure = pressure
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)
-
-    def prepare(self, batch: Batch) -> None:
-        self._inner.prepare(batch)
-
-    def apply(self, batch: Batch, sequence: int) -> None:
-        self._inner.apply(batch, sequence)
 
     def throttle(self) -> float:
         return self._pressure.pop() if self._pressure else 0.0

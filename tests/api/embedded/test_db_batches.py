@@ -12,28 +12,22 @@ import marram
 from marram.compiled import state
 from marram.foundation.coding.batch import Batch, delete_range, put
 from marram.foundation.options import ENGINES
-from marram.storage.engines.engine import EngineBase
 from tests.simulated.disk import MemoryEnv
+from tests.simulated.engines import ForwardingEngine
 
 DIRECTORY = "/data/db"
 
 
-class Stepped(EngineBase):
+class Stepped(ForwardingEngine):
     """An engine that applies a change at a time, and is held up behind each."""
 
     def __init__(self, inner: Any, between: Callable[[], None]) -> None:
-        self._inner = inner
+        super().__init__(inner)
         self._between = between
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)
-
-    def prepare(self, batch: Batch) -> int:
-        return self._inner.prepare(batch)
 
     def apply(self, batch: Batch, sequence: int) -> None:
         for change in batch.changes:
-            self._inner.apply(Batch(None, [change]), sequence)
+            self.inner.apply(Batch(None, [change]), sequence)
             self._between()
 
 

@@ -4,38 +4,28 @@ from __future__ import annotations
 
 import pytest
 
-from marram.foundation.coding.batch import Batch
 from marram.foundation.protocol.replies import OK, Simple
 from marram.server.node.stalls import LOOK_S
-from marram.storage.engines.engine import EngineBase
 from marram.storage.store.store import Store
 from tests.server.node.harness import PENDING, World
+from tests.simulated.engines import ForwardingEngine
 
 LOOK_MS = int(LOOK_S * 1000)
 
 
-class Pressed(EngineBase):
+class Pressed(ForwardingEngine):
     """An engine's figures, set by hand: throttle, and what its flush or its compactions failed of.
 
     Everything else is the engine's own.
     """
 
     def __init__(self, store: Store) -> None:
-        self._engine = store.engine
+        super().__init__(store.engine)
         self.level = 0.0
         store.writer.engine = store.checkpointer.engine = self
 
-    def prepare(self, batch: Batch) -> int:
-        return self._engine.prepare(batch)
-
-    def apply(self, batch: Batch, sequence: int) -> None:
-        self._engine.apply(batch, sequence)
-
     def throttle(self) -> float:
         return self.level
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._engine, name)
 
 
 @pytest.fixture

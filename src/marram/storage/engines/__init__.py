@@ -1,7 +1,7 @@
 """Storage engines, which keep the map from keys to values: in memory, or in sorted tables on disk.
 
-contract.py  what the store asks of an engine; read this first
-engine.py    the base class of both engines, for fast calls from compiled code
+engine.py    what the store asks of an engine, as the base class of both; read this first
+contract.py  what it asks of an engine's keyspaces, snapshots and generations
 memory/      the memory engine: the whole map in memory, and checkpoints of it on disk
 sstable/     sorted tables, the file format that both engines write
 lsm/         the lsm engine: a log-structured merge tree, for data larger than memory

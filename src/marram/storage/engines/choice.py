@@ -15,7 +15,8 @@ from marram.errors import InvalidArgument
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
-from marram.storage.engines.contract import Engine, Origin
+from marram.storage.engines.contract import Origin
+from marram.storage.engines.engine import Engine
 from marram.storage.engines.lsm import manifest
 from marram.storage.engines.lsm import verify as tree
 from marram.storage.engines.lsm.engine import LsmEngine

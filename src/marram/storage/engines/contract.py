@@ -1,46 +1,27 @@
-"""The interface between the store and its engine: the memory engine (memory/) or the lsm engine.
+"""The parts of an engine (engine.py) that the store uses, and the values that the two exchange.
 
-The store owns the log and decides the order of writes. The engine owns the map from keys to values,
-and the files from which that map is loaded. Code outside engines/ relies only on what is said here.
-
-    Engine          the whole map: it applies batches, and is the way to everything below
     Space           reads the newest state of one keyspace
     Pin             reads a snapshot: the state at one position, the sequence number of a batch
     NewGeneration   saves a snapshot to disk, so that recovery no longer needs the older logs
     Replacement     replaces the whole map by another store's, as in a replica's full sync
     BackgroundWork  controls compactions
 
-A *generation* N is a saved state, checkpoint.N, and the logs after it. The file `version` names the
-current one. Recovery loads its checkpoint (choice.py), passes the logs to replay(), and calls
-end_replay(), resume() and open(). From then on each write is a prepare() and an apply(). Whenever
-generation_due() says so, the store calls begin_generation(). Last comes close(), or
-hand_over().
-
-Every engine keeps these rules:
-
-* Its state depends only on the batches that were applied, and their order; it reads no clock. So an
-  expired key stays in the map until it is removed, and a reader must check the deadline.
-* apply() applies a whole batch and must not fail. All that can fail is done by prepare(), which
-  changes nothing. The store's rule refuse-before-apply depends on this.
-* A pin shows the state at its position until it is released, whatever is written meanwhile.
-
 In these protocols a *deadline* is an expiry time in ms since 1970, or 0 for none. *Table order* is
 by keyspace, then by key.
 
-Threading: apply(), snapshot() and release() are called under the store's lock. Space.get() and
-Pin.get() need no lock.
+Threading: Space.get() and Pin.get() need no lock.
 """
 
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from types import EllipsisType
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from marram.errors import Error
-from marram.foundation.coding.batch import KEYSPACES, Batch
+from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.collections import HASH, Hash, remaining
 from marram.foundation.coding.entry import Pause, Stored, flat_values
 from marram.foundation.coding.live import decoded, live_in
@@ -413,206 +394,6 @@ class BackgroundWork(Protocol):
 
     def begin_close(self) -> None:
         """Cancel the running work for good. The engine's close() waits until it has ended."""
-        ...
-
-
-class Engine(Protocol):
-    """The map from keys to values, in all keyspaces, and the files from which it is loaded."""
-
-    @property
-    def name(self) -> str:
-        """The value of options.engine that selects it."""
-        ...
-
-    @property
-    def spaces(self) -> Sequence[Space]:
-        """The keyspaces, by number. Don't keep one: SWAP and clearing replace the items."""
-        ...
-
-    def prepare(self, batch: Batch) -> int:
-        """Do the part of apply() that can fail. Called before the batch gets its sequence number.
-
-        Returns an estimate of the bytes that apply() will allocate at once, beyond the batch's own.
-        Raises Corruption, OSError; nothing has changed then.
-        """
-        ...
-
-    @property
-    def compactor(self) -> BackgroundWork | None:
-        """The engine's compactions; None if it has none."""
-        ...
-
-    def apply(self, batch: Batch, sequence: int) -> None:
-        """Apply a batch that passed prepare(). sequence: the batch's number, or a later one."""
-        ...
-
-    def replay(self, batches: list[Batch], sequence: int) -> None:
-        """Apply batches that recovery read from a log. sequence: the last one's number."""
-        ...
-
-    def end_replay(self) -> None:
-        """Do the work that replay() deferred. Called after the last log."""
-        ...
-
-    def keep_expired(self, since_ms: int) -> None:
-        """Forbid the engine to drop, on its own, rows whose deadline is later than since_ms."""
-        ...
-
-    def snapshot(self, position: int) -> Any:
-        """Return a Pin of the current state, which is the state at `position`."""
-        ...
-
-    def release(self, snapshot: Any) -> list[dict[bytes, Any]]:
-        """Release a Pin. Returns old versions of values, so the caller can free them later."""
-        ...
-
-    def changed_since(
-        self,
-        snapshot: Any,
-        keys: Sequence[tuple[int, bytes]],
-        ranges: Sequence[Range],
-        has_expired: Callable[[int, bytes], bool],
-    ) -> bool:
-        """Whether any of the keys, or any key in the ranges, was written after the snapshot.
-
-        has_expired(keyspace, key): whether the key's only change is that it expired and was
-        deleted. Such a change does not count.
-        """
-        ...
-
-    def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
-        """Whether the keys that have not expired at now_ms can be counted without a long scan.
-
-        now_ms: 0 to count expired keys, too.
-        """
-        ...
-
-    def counting_step(self, snapshot: Any, keyspace: int, now_ms: int) -> CountingStep | None:
-        """Return work that brings counts_at_once() nearer; None if there is no such work.
-
-        snapshot: of the newest state. Keep it until the step has ended.
-        """
-        ...
-
-    def scan_keys(self, snapshot: Any, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
-        """Like Pin.scan(), for counting: a value that takes an extra read may be left empty."""
-        ...
-
-    def resume(self) -> list[str]:
-        """Start changing files, once recovery has succeeded. Returns the orphans it removed."""
-        ...
-
-    def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
-        """Start the background work. On a fatal error it calls fail(), to stop the store (P4)."""
-        ...
-
-    def begin_generation(self, context: EngineContext, number: int, position: int) -> NewGeneration:
-        """Take a snapshot of the current state, from which generation `number` will start."""
-        ...
-
-    def roll_back_to(self, earlier: Any) -> None:
-        """Roll back: take over the state of `earlier`, an engine loaded from the same directory.
-
-        Call it within hold_files() and under the store's lock, and close `earlier` afterwards.
-        Existing snapshots keep their contents, but changed_since() reports all of their keys as
-        changed.
-        """
-        ...
-
-    def begin_replacement(self, context: EngineContext, number: int, origin: Origin) -> Replacement:
-        """Start writing generation `number` from the rows of another store. Raises OSError.
-
-        The effect on existing snapshots is that of roll_back_to().
-        """
-        ...
-
-    def generation_bytes(self) -> int:
-        """Return an estimate of how many bytes a new generation would write."""
-        ...
-
-    def growth_bytes(self) -> int:
-        """Return the most memory that its indexes may allocate at once when keys are added."""
-        ...
-
-    def reserve_bytes(self) -> int:
-        """Return the most disk space that a new generation and a compaction need to free more."""
-        ...
-
-    def size_for(self, limit_bytes: int) -> None:
-        """Size the log and the files so that they take at most three times this limit; 0 for none.
-
-        If the engine has more data than that, it sizes them for its data. Called now and then.
-        """
-        ...
-
-    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
-        """Whether it is time for a new generation. log_bytes: the size of the live logs."""
-        ...
-
-    def compact(self, where: Range | None, progress: Progress | None) -> None:
-        """Drop deleted and overwritten data from its files: in the range `where`, or everywhere.
-
-        Raises Interrupted if compactions are paused; StoreFailed, Corruption, OSError, Closed.
-        """
-        ...
-
-    def wait(self, timeout_s: float) -> None:
-        """Wait for the background work, for timeout_s seconds at most."""
-        ...
-
-    @property
-    def log_step_bytes(self) -> int:
-        """How much the log may grow before the store asks generation_due() again."""
-        ...
-
-    @property
-    def replay_bytes(self) -> int:
-        """How many bytes of a log recovery collects for one call of replay()."""
-        ...
-
-    @property
-    def key_bytes(self) -> int:
-        """The overhead that bounded_bytes() counts for a key, besides the key and its value."""
-        ...
-
-    def bounded_bytes(self) -> int:
-        """Return the size that options.max_bytes limits."""
-        ...
-
-    def throttle(self) -> float:
-        """Return how much to slow writers down: from 0.0, not at all, to 1.0, stop them."""
-        ...
-
-    def data_bytes(self) -> int:
-        """Return the size of all keys and values, without overhead; an estimate for tables."""
-        ...
-
-    def memory_bytes(self) -> int:
-        """Return an estimate of the memory that it uses."""
-        ...
-
-    def hold_files(self) -> AbstractContextManager[None]:
-        """Return a context during which none of the engine's files change. The log still may."""
-        ...
-
-    def files(self) -> Set[str]:
-        """Return the names of files that no generation lists, but that are still in use."""
-        ...
-
-    def stats(self) -> dict[str, Any]:
-        """Return this engine's own statistics, as nested dicts with units in the names."""
-        ...
-
-    def close(self) -> None:
-        """Stop the background work, close the files, and break all reference cycles; idempotent."""
-        ...
-
-    def hand_over(self) -> None:
-        """Like close(), but live pins stay readable, whatever happens to the directory afterwards.
-
-        Call it while the directory is locked. A read that overlaps it returns the right value, or
-        raises Closed. Afterwards the engine and each pin are freed with their last reference.
-        """
         ...
 
 

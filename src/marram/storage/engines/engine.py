@@ -1,18 +1,46 @@
-"""The base class of both engines, through which compiled code calls prepare() and apply() in C.
+"""The base class of both engines: the map from keys to values, and the files it is loaded from.
 
-It is a module of its own because a store imports only the engine that it uses (choice.py).
+The store owns the log and decides the order of writes. Code outside engines/ relies only on what is
+said here and in contract.py. The defaults are those of an engine that has no files but checkpoints.
 
-Not here: the rest of an engine's interface (contract.py).
-Threading: under the store's lock.
+A *generation* N is a saved state, checkpoint.N, and the logs after it. The file `version` names the
+current one. Recovery loads its checkpoint (choice.py), passes the logs to replay(), and calls
+end_replay(), resume() and open(). From then on each write is a prepare() and an apply(). Whenever
+generation_due() says so, the store calls begin_generation(). Last comes close(), or
+hand_over().
+
+Every engine keeps these rules:
+
+* Its state depends only on the batches that were applied, and their order; it reads no clock. So an
+  expired key stays in the map until it is removed, and a reader must check the deadline.
+* apply() applies a whole batch and must not fail. All that can fail is done by prepare(), which
+  changes nothing. The store's rule refuse-before-apply depends on this.
+* A pin shows the state at its position until it is released, whatever is written meanwhile.
+
+Threading: apply(), snapshot() and release() are called under the store's lock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence, Set
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 from marram.foundation.coding.batch import Batch
-from marram.storage.engines.contract import COUNTED_KEYS, CountingStep, Lock, Range, Rows
+from marram.storage.engines.contract import (
+    COUNTED_KEYS,
+    BackgroundWork,
+    CountingStep,
+    EngineContext,
+    Lock,
+    NewGeneration,
+    Origin,
+    Progress,
+    Range,
+    Replacement,
+    Rows,
+    Space,
+)
 
 GROWTH_BYTES: Final = 40 * 1024 * 1024
 """What an engine may allocate at once as it grows: a region of native/slabs.pxd, and some more."""
@@ -21,42 +49,202 @@ LARGE_BYTES: Final = 1024 * 1024
 """apply() may allocate less than this unannounced: store/writer.py checks for it ahead of time."""
 
 
-class EngineBase:
-    """The base class of the engines, with defaults for some of contract.Engine's methods."""
+class Engine:
+    """The map, in all keyspaces. Compiled code calls prepare() and apply() in C.
+
+    name: the value of options.engine that selects it.
+    replay_bytes: how many bytes of a log recovery collects for one call of replay().
+    key_bytes: the overhead that bounded_bytes() counts for a key, besides the key and its value.
+    """
 
     __slots__ = ()
 
+    name = ""
+    replay_bytes = 0
+    key_bytes = 0
+
+    @property
+    def spaces(self) -> Sequence[Space]:
+        """The keyspaces, by number. Don't keep one: SWAP and clearing replace the items."""
+        raise NotImplementedError
+
+    @property
+    def compactor(self) -> BackgroundWork | None:
+        """The engine's compactions; None if it has none."""
+        return None
+
+    # -- changing ----------------------------------------------------------------------------------
+
     def prepare(self, batch: Batch) -> int:
-        """See contract.Engine; nothing can fail here."""
+        """Do the part of apply() that can fail. Called before the batch gets its sequence number.
+
+        Returns an estimate of the bytes that apply() will allocate at once, beyond the batch's own.
+        Raises Corruption, OSError; nothing has changed then.
+        """
         return 0
 
-    def growth_bytes(self) -> int:
-        """See contract.Engine."""
-        return GROWTH_BYTES
-
     def apply(self, batch: Batch, sequence: int) -> None:
-        """See contract.Engine."""
+        """Apply a batch that passed prepare(). sequence: the batch's number, or a later one."""
+        raise NotImplementedError
 
     def replay(self, batches: list[Batch], sequence: int) -> None:
-        """See contract.Engine."""
+        """Apply batches that recovery read from a log. sequence: the last one's number."""
         for batch in batches:
             self.apply(batch, sequence)
 
     def end_replay(self) -> None:
-        """See contract.Engine; nothing is left to do."""
+        """Do the work that replay() deferred. Called after the last log."""
+        raise NotImplementedError
 
     def keep_expired(self, since_ms: int) -> None:
-        """See contract.Engine; by default, an engine never drops expired rows by itself."""
+        """Forbid the engine to drop, on its own, rows whose deadline is later than since_ms."""
+
+    # -- snapshots and counts ----------------------------------------------------------------------
+
+    def snapshot(self, position: int) -> Any:
+        """Return a Pin of the current state, which is the state at `position`."""
+        raise NotImplementedError
+
+    def release(self, snapshot: Any) -> list[dict[bytes, Any]]:
+        """Release a Pin. Returns old versions of values, so the caller can free them later."""
+        raise NotImplementedError
+
+    def changed_since(
+        self,
+        snapshot: Any,
+        keys: Sequence[tuple[int, bytes]],
+        ranges: Sequence[Range],
+        has_expired: Callable[[int, bytes], bool],
+    ) -> bool:
+        """Whether any of the keys, or any key in the ranges, was written after the snapshot.
+
+        has_expired(keyspace, key): whether the key's only change is that it expired and was
+        deleted. Such a change does not count.
+        """
+        raise NotImplementedError
 
     def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
-        """See contract.Engine."""
+        """Whether the keys that have not expired at now_ms can be counted without a long scan.
+
+        now_ms: 0 to count expired keys, too.
+        """
         return True
 
     def counting_step(self, snapshot: Any, keyspace: int, now_ms: int) -> CountingStep | None:
-        """See contract.Engine."""
+        """Return work that brings counts_at_once() nearer; None if there is no such work.
+
+        snapshot: of the newest state. Keep it until the step has ended.
+        """
         return None
 
     def scan_keys(self, snapshot: Any, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
-        """See contract.Engine."""
+        """Like Pin.scan(), for counting: a value that takes an extra read may be left empty."""
         found: Iterator[Rows] = snapshot.scan(*where, now_ms, chunk=COUNTED_KEYS, lock=lock)
         return found
+
+    # -- generations and files ---------------------------------------------------------------------
+
+    def resume(self) -> list[str]:
+        """Start changing files, once recovery has succeeded. Returns the orphans it removed."""
+        return []
+
+    def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
+        """Start the background work. On a fatal error it calls fail(), to stop the store (P4)."""
+        raise NotImplementedError
+
+    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
+        """Whether it is time for a new generation. log_bytes: the size of the live logs."""
+        raise NotImplementedError
+
+    def begin_generation(self, context: EngineContext, number: int, position: int) -> NewGeneration:
+        """Take a snapshot of the current state, from which generation `number` will start."""
+        raise NotImplementedError
+
+    def begin_replacement(self, context: EngineContext, number: int, origin: Origin) -> Replacement:
+        """Start writing generation `number` from the rows of another store. Raises OSError.
+
+        The effect on existing snapshots is that of roll_back_to().
+        """
+        raise NotImplementedError
+
+    def roll_back_to(self, earlier: Any) -> None:
+        """Roll back: take over the state of `earlier`, an engine loaded from the same directory.
+
+        Call it within hold_files() and under the store's lock, and close `earlier` afterwards.
+        Existing snapshots keep their contents, but changed_since() reports all of their keys as
+        changed.
+        """
+        raise NotImplementedError
+
+    def compact(self, where: Range | None, progress: Progress | None) -> None:
+        """Drop deleted and overwritten data from its files: in the range `where`, or everywhere.
+
+        Raises Interrupted if compactions are paused; StoreFailed, Corruption, OSError, Closed.
+        """
+
+    def wait(self, timeout_s: float) -> None:
+        """Wait for the background work, for timeout_s seconds at most."""
+
+    def hold_files(self) -> AbstractContextManager[None]:
+        """Return a context during which none of the engine's files change. The log still may."""
+        return nullcontext()
+
+    def files(self) -> Set[str]:
+        """Return the names of files that no generation lists, but that are still in use."""
+        return frozenset()
+
+    def close(self) -> None:
+        """Stop the background work, close the files, and break all reference cycles; idempotent."""
+
+    def hand_over(self) -> None:
+        """Like close(), but live pins stay readable, whatever happens to the directory afterwards.
+
+        Call it while the directory is locked. A read that overlaps it returns the right value, or
+        raises Closed. Afterwards the engine and each pin are freed with their last reference.
+        """
+
+    # -- sizes -------------------------------------------------------------------------------------
+
+    def size_for(self, limit_bytes: int) -> None:
+        """Size the log and the files so that they take at most three times this limit; 0 for none.
+
+        If the engine has more data than that, it sizes them for its data. Called now and then.
+        """
+        raise NotImplementedError
+
+    @property
+    def log_step_bytes(self) -> int:
+        """How much the log may grow before the store asks generation_due() again."""
+        raise NotImplementedError
+
+    def generation_bytes(self) -> int:
+        """Return an estimate of how many bytes a new generation would write."""
+        raise NotImplementedError
+
+    def growth_bytes(self) -> int:
+        """Return the most memory that its indexes may allocate at once when keys are added."""
+        raise NotImplementedError
+
+    def reserve_bytes(self) -> int:
+        """Return the most disk space that a new generation and a compaction need to free more."""
+        raise NotImplementedError
+
+    def data_bytes(self) -> int:
+        """Return the size of all keys and values, without overhead; an estimate for tables."""
+        raise NotImplementedError
+
+    def memory_bytes(self) -> int:
+        """Return an estimate of the memory that it uses."""
+        raise NotImplementedError
+
+    def bounded_bytes(self) -> int:
+        """Return the size that options.max_bytes limits."""
+        return self.memory_bytes()
+
+    def throttle(self) -> float:
+        """Return how much to slow writers down: from 0.0, not at all, to 1.0, stop them."""
+        raise NotImplementedError
+
+    def stats(self) -> dict[str, Any]:
+        """Return this engine's own statistics, as nested dicts with units in the names."""
+        return {}

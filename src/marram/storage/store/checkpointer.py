@@ -23,7 +23,8 @@ from typing import Any, Final
 from marram.errors import Closed, Error, ReadOnly, StoreFull
 from marram.foundation.env.api import Env, Task
 from marram.foundation.options import Options
-from marram.storage.engines.contract import SPACE_ERRORS, Engine, EngineContext, Progress
+from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
+from marram.storage.engines.engine import Engine
 from marram.storage.store.expiry import Expiry
 from marram.storage.store.generations import Generations
 from marram.storage.store.group_commit import GroupCommit

@@ -31,7 +31,7 @@ from typing import Final
 
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.storage.engines.contract import Engine
+from marram.storage.engines.engine import Engine
 from marram.storage.log.writer import GROW_MAX, GROW_MIN, RESERVE, LogWriter
 
 _LOW_BYTES: Final = 2 * GROW_MAX

@@ -50,7 +50,8 @@ from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
-from marram.storage.engines.contract import ANY, VOLATILE, Engine
+from marram.storage.engines.contract import ANY, VOLATILE
+from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.freeing import QUEUES, frees_room
 from marram.storage.store.key_usage import KeyUsage

@@ -22,7 +22,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.env.layout import OWNER_TOUCHES
 from marram.foundation.knobs import knob
-from marram.storage.engines.contract import Engine
+from marram.storage.engines.engine import Engine
 
 _MANY_KEYS = knob("store.invalidation.many_keys", 4096)
 """A batch of this many puts invalidates all keys: a few such batches reach most counters anyway."""

@@ -11,8 +11,7 @@ from collections.abc import Callable
 
 from marram.errors import OutOfMemory
 from marram.foundation.coding.batch import Batch, adds_data
-from marram.storage.engines.contract import Engine
-from marram.storage.engines.engine import LARGE_BYTES
+from marram.storage.engines.engine import LARGE_BYTES, Engine
 
 
 def check_memory(

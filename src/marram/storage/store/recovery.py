@@ -28,7 +28,8 @@ from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
-from marram.storage.engines.contract import Engine, Origin
+from marram.storage.engines.contract import Origin
+from marram.storage.engines.engine import Engine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.format import FILE_HEADER_SIZE, LogHeader
 from marram.storage.log.reader import LogReader, ends_before, read_header

@@ -39,7 +39,8 @@ from marram.foundation.knobs import knob
 from marram.foundation.native.guard import Guard
 from marram.foundation.options import Options
 from marram.storage.engines.closed import ClosedEngine
-from marram.storage.engines.contract import Absent, Engine, Origin, Pin, Progress, Range, rows_of
+from marram.storage.engines.contract import Absent, Origin, Pin, Progress, Range, rows_of
+from marram.storage.engines.engine import Engine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
 from marram.storage.store import recovery

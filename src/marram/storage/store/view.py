@@ -34,7 +34,8 @@ from marram.foundation.coding.live import decoded
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
-from marram.storage.engines.contract import Engine, Lock
+from marram.storage.engines.contract import Lock
+from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 from marram.storage.store.key_usage import KeyUsage

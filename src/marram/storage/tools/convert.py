@@ -28,7 +28,8 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.options import AUTO, Options
 from marram.storage.engines import choice as engines
-from marram.storage.engines.contract import Engine, Origin, Progress, rows_of
+from marram.storage.engines.contract import Origin, Progress, rows_of
+from marram.storage.engines.engine import Engine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.store import recovery
 from marram.storage.store.clock import StoreClock, read_ahead, write_ahead

@@ -12,9 +12,9 @@ from marram.storage.engines.lsm.recent cimport MemtableSpace
 from marram.foundation.coding.batch cimport stored_by
 from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
 from marram.foundation.coding.collections cimport first_due_of
-from marram.storage.engines.engine cimport EngineBase
+from marram.storage.engines.engine cimport Engine
 
-cdef class LsmEngine(EngineBase):
+cdef class LsmEngine(Engine):
     cdef public object table_counts, budget, compactor, count_asked, counting, directory, editor
     cdef public object env, incarnation, now_ms, options, store_id
     cdef public list spaces

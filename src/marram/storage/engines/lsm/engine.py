@@ -79,7 +79,7 @@ from marram.storage.engines.contract import (
     Range,
     Rows,
 )
-from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
+from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, Engine
 from marram.storage.engines.lsm import census, counts, manifest
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compactor import Compactor
@@ -108,8 +108,8 @@ _RESERVE_MIN = 256 * 1024
 _ROW_BYTES = 100  # what a dict allocates at once for each of its keys when it grows
 
 
-class LsmEngine(EngineBase):
-    """A contract.Engine: a tree of tables, and the memtables that were not flushed to it yet."""
+class LsmEngine(Engine):
+    """An Engine: a tree of tables, and the memtables that were not flushed to it yet."""
 
     __slots__ = (
         "_backlog_bytes",
@@ -136,7 +136,6 @@ class LsmEngine(EngineBase):
     )  # fmt: skip
 
     name = "lsm"
-    key_bytes = 0
     replay_bytes = 2**26  # a replay sorts once for each portion, so large ones are faster
 
     def __init__(
@@ -205,7 +204,7 @@ class LsmEngine(EngineBase):
         self._break_cycles(Closed("the store is closed"))
 
     def hand_over(self) -> None:
-        """See contract.Engine."""
+        """See Engine."""
         if self.compactor is not None:
             self.compactor.close()
         is_pinned = bool(self.tree.active.pins) or any(pins for _, pins in self._pinned)
@@ -224,7 +223,7 @@ class LsmEngine(EngineBase):
     # -- changing ----------------------------------------------------------------------------------
 
     def prepare(self, batch: Batch) -> int:
-        """Read the old values that apply() will need; see contract.Engine.
+        """Read the old values that apply() will need; see Engine.
 
         Raises Corruption, OSError.
         """
@@ -262,7 +261,7 @@ class LsmEngine(EngineBase):
         return edit_bytes(live, len(value), self.tree.active.shared_until())
 
     def growth_bytes(self) -> int:
-        """See contract.Engine."""
+        """See Engine."""
         return GROWTH_BYTES + _ROW_BYTES * max(len(space) for space in self.tree.active.spaces)
 
     def apply(self, batch: Batch, sequence: int) -> None:
@@ -303,12 +302,12 @@ class LsmEngine(EngineBase):
         self.tables.large.replace(value, None)
 
     def replay(self, batches: list[Batch], sequence: int) -> None:
-        """See contract.Engine. New keys are put in order by one sort, not one by one."""
+        """See Engine. New keys are put in order by one sort, not one by one."""
         for batch in by_column(batches):
             self.apply(batch, sequence)
 
     def end_replay(self) -> None:
-        """See contract.Engine. Sorts the keys that were loaded."""
+        """See Engine. Sorts the keys that were loaded."""
         for space in self.tree.active.spaces:
             space.order.sort_in()
 
@@ -374,7 +373,7 @@ class LsmEngine(EngineBase):
         ranges: Sequence[Range],
         has_expired: Callable[[int, bytes], bool],
     ) -> bool:
-        """See contract.Engine."""
+        """See Engine."""
         if pin.incarnation != self.incarnation:
             return bool(keys or ranges)
         return any(
@@ -432,21 +431,21 @@ class LsmEngine(EngineBase):
             )
 
     def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
-        """See contract.Engine."""
+        """See Engine."""
         space = self.spaces[keyspace]
         with self.counting:
             found, unsure = counts.provisional(self.tree.memtables, self.table_counts, space.number)
         return found is not None and unsure <= census.FEW_UNSURE and not space.has_expired(now_ms)
 
     def counting_step(self, snapshot: LsmPin, keyspace: int, now_ms: int) -> CountingStep | None:
-        """See contract.Engine."""
+        """See Engine."""
         space = self.spaces[keyspace]
         if space.has_expired(now_ms):
             return None  # only a scan can tell how many
         return census.next_step(self, snapshot, space.number)
 
     def scan_keys(self, snapshot: LsmPin, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
-        """See contract.Engine."""
+        """See Engine."""
         return snapshot.scan_keys(*where, now_ms, lock)
 
     def counts_after_flush(self, frozen: Sequence[Memtable]) -> tuple[Counts, ...]:
@@ -482,7 +481,7 @@ class LsmEngine(EngineBase):
         return 2 * self.generation_bytes() + merged_bytes
 
     def size_for(self, limit_bytes: int) -> None:
-        """See contract.Engine. The last level stands for the data: it has nearly all of it."""
+        """See Engine. The last level stands for the data: it has nearly all of it."""
         if limit_bytes:
             tables = self.tree.version.levels[LAST_LEVEL].tables
             data_bytes = sum([table.size_bytes + table.blob_bytes for table in tables])
@@ -561,7 +560,7 @@ class LsmEngine(EngineBase):
     # -- compactions -------------------------------------------------------------------------------
 
     def keep_expired(self, since_ms: int) -> None:
-        """See contract.Engine."""
+        """See Engine."""
         self._kept_since_ms = since_ms
 
     def purge_before_ms(self, now_ms: int) -> int:

@@ -5,10 +5,10 @@ from marram.storage.engines.memory.pins cimport Pins
 from marram.storage.engines.memory.space cimport Space
 from marram.foundation.coding.batch cimport stored_by
 from marram.foundation.coding.batch cimport Batch, Delete, Edit, Put, Puts, FramedPuts
-from marram.storage.engines.engine cimport EngineBase
+from marram.storage.engines.engine cimport Engine
 
 
-cdef class MemoryEngine(EngineBase):
+cdef class MemoryEngine(Engine):
     cdef public list spaces
     cdef public int64_t pinned
     cdef readonly Pins _pins

@@ -1,4 +1,4 @@
-"""The memory engine: sixteen keyspaces in memory, and snapshots of them. See contract.Engine.
+"""The memory engine: sixteen keyspaces in memory, and snapshots of them. See Engine.
 
 apply() passes each change to the Space of its keyspace, with the newest snapshot's position, from
 which the space decides whether to keep the old value. The state depends only on the batches applied
@@ -11,8 +11,7 @@ Threading: changes, snapshot() and release() under the store's lock; Snapshot.ge
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence, Set
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Collection, Sequence
 
 from marram.compiled import state
 from marram.foundation.coding.batch import (
@@ -40,10 +39,9 @@ from marram.storage.engines.contract import (
     SMALLEST_LIMIT_BYTES,
     EngineContext,
     Origin,
-    Progress,
     Range,
 )
-from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
+from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, Engine
 from marram.storage.engines.memory.checkpoint import MemoryGeneration, MemoryReplacement
 from marram.storage.engines.memory.keyspace import Link
 from marram.storage.engines.memory.pins import Pins, Snapshot
@@ -63,13 +61,12 @@ _STOP_SHARE = 0.7  # with this much, writers wait for its end
 _STEPS = 32  # the log grows by this fraction
 
 
-class MemoryEngine(EngineBase):
+class MemoryEngine(Engine):
     """The whole map in memory. pinned: the newest live snapshot's position, or -1."""
 
     __slots__ = ("_backlog_bytes", "_pins", "_sized_bytes", "pinned", "spaces")
 
     name = "memory"
-    compactor = None
     key_bytes = KEY_BYTES
     replay_bytes = 2**18  # small enough to be still in the CPU cache when it is applied
 
@@ -83,7 +80,7 @@ class MemoryEngine(EngineBase):
     # -- changing --------------------------------------------------------------------------------
 
     def prepare(self, batch: Batch) -> int:
-        """See contract.Engine."""
+        """See Engine."""
         if type(batch) is Edit:
             edited: Space = self.spaces[batch.keyspace]
             return edited.edit_bytes(batch.key, batch.type, len(batch.value), self.pinned)
@@ -103,7 +100,7 @@ class MemoryEngine(EngineBase):
         return sum(needed.values())
 
     def growth_bytes(self) -> int:
-        """See contract.Engine."""
+        """See Engine."""
         return GROWTH_BYTES + _ROW_BYTES * max(map(len, self.spaces))
 
     def apply(self, batch: Batch, sequence: int) -> None:
@@ -140,7 +137,7 @@ class MemoryEngine(EngineBase):
             self.spaces[keyspace].keep_decoded(key, value or b"", batch.live.copy(sequence))
 
     def end_replay(self) -> None:
-        """See contract.Engine. Sorts the keys that were loaded."""
+        """See Engine. Sorts the keys that were loaded."""
         for space in self.spaces:
             space.map.end_loading()
 
@@ -207,7 +204,7 @@ class MemoryEngine(EngineBase):
         ranges: Sequence[Range],
         has_expired: Callable[[int, bytes], bool],
     ) -> bool:
-        """See contract.Engine."""
+        """See Engine."""
         spaces = self.spaces
         position = snapshot.position
         return any(
@@ -225,12 +222,8 @@ class MemoryEngine(EngineBase):
 
     # -- generations -----------------------------------------------------------------------------
 
-    def resume(self) -> list[str]:
-        """Remove nothing: this engine has no files but checkpoints."""
-        return []
-
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
-        """See contract.Engine. This engine has no background work of its own."""
+        """See Engine. This engine has no background work of its own."""
         self._backlog_bytes = context.backlog_bytes
 
     def begin_generation(
@@ -266,7 +259,7 @@ class MemoryEngine(EngineBase):
         return self.data_bytes() + _STORED_BYTES * sum(map(len, self.spaces))
 
     def size_for(self, limit_bytes: int) -> None:
-        """See contract.Engine."""
+        """See Engine."""
         self._sized_bytes = limit_bytes and max(
             limit_bytes, self.data_bytes(), SMALLEST_LIMIT_BYTES
         )
@@ -293,12 +286,6 @@ class MemoryEngine(EngineBase):
         free_bytes = context.env.free_bytes(context.directory)
         return log_bytes >= data_bytes + GROW_MIN and free_bytes < data_bytes + 2 * GROW_MAX
 
-    def close(self) -> None:
-        """Do nothing: no file is open."""
-
-    def hand_over(self) -> None:
-        """Do nothing: snapshots read no file."""
-
     # -- figures ---------------------------------------------------------------------------------
 
     def data_bytes(self) -> int:
@@ -309,34 +296,12 @@ class MemoryEngine(EngineBase):
         """Return an estimate of the memory that the map uses."""
         return self.data_bytes() + KEY_BYTES * sum(len(space) for space in self.spaces)
 
-    def compact(self, where: Range | None, progress: Progress | None) -> None:
-        """Do nothing: there are no tables to compact."""
-
-    def wait(self, timeout_s: float) -> None:
-        """Return at once: this engine has no background work of its own."""
-
     @property
     def log_step_bytes(self) -> int:
         """The log's largest step, which is the cheapest for it, unless the store has a limit."""
         return min(self._sized_bytes // _STEPS or GROW_MAX, GROW_MAX)
 
-    def bounded_bytes(self) -> int:
-        """Return memory_bytes(), because all data is in memory."""
-        return self.memory_bytes()
-
     def throttle(self) -> float:
         """Return 1.0 while the log of a store with a limit is too long to grow further."""
         is_long = self._sized_bytes and self._backlog_bytes() >= _STOP_SHARE * self._sized_bytes
         return 1.0 if is_long else 0.0
-
-    def hold_files(self) -> AbstractContextManager[None]:
-        """Do nothing: its files change only with a new generation."""
-        return nullcontext()
-
-    def files(self) -> Set[str]:
-        """Return no names: it has no files but checkpoints."""
-        return frozenset()
-
-    def stats(self) -> dict[str, object]:
-        """Return nothing: this engine has no statistics of its own."""
-        return {}
