@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t
 from marram.foundation.coding.batch cimport adds_data, encoded
 from marram.foundation.coding.batch cimport Batch, Put, Single
 from marram.foundation.native.guard cimport Guard
-from marram.storage.engines.engine cimport EngineBase
+from marram.storage.engines.engine cimport Engine
 from marram.storage.log.writer cimport LogWriter
 from marram.storage.store.eviction cimport Eviction
 from marram.storage.store.group cimport Group, Unit
@@ -19,6 +19,10 @@ cdef bint _IS_COMPILED
 cdef Batch _DELETIONS
 
 
+@cython.locals(count="long long")
+cdef long long _deadlines_in(Batch batch) except -1
+
+
 @cython.final
 cdef class Writer:
     cdef readonly GroupCommit group_commit
@@ -27,7 +31,7 @@ cdef class Writer:
     cdef public bint may_block
     cdef object _checkpoints
     cdef object _env
-    cdef public EngineBase engine
+    cdef public Engine engine
     cdef readonly object expiry
     cdef readonly Eviction eviction
     cdef readonly KeyUsage usage
@@ -45,8 +49,22 @@ cdef class Writer:
     cdef bint _is_behind
     cdef bint _has_log_grown
 
-    @cython.locals(data=bytes, end="long long", sequence=int64_t)
+    @cython.locals(data=bytes, sequence=int64_t)
     cpdef int64_t write(self, Batch batch) except -1
+
+    cdef int _admit(self, Batch batch) except -1
+
+    cdef int _begin_change(self) except -1
+
+    @cython.locals(data=bytes)
+    cdef bytes _prepare(self, Batch batch)
+
+    @cython.locals(end="long long")
+    cdef bint _is_reserved(self, Py_ssize_t size_bytes) except -1
+
+    cdef bint _may_write_through(self, Batch batch) noexcept
+
+    cdef int _clean_up(self, Batch batch) except -1
 
     @cython.locals(sequence=int64_t)
     cdef int64_t _number_and_apply(self, Batch batch, bytes data) except -1

@@ -43,6 +43,8 @@ from marram.compiled import state
 from marram.errors import Closed, ReadOnly, Reentered, StoreFull
 from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.coding.batch import (
+    PATCH,
+    SWAP,
     Batch,
     Put,
     Single,
@@ -54,8 +56,8 @@ from marram.foundation.coding.batch import (
 from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.native.guard import Guard
-from marram.storage.engines.contract import SLICE_KEYS, SPACE_ERRORS, Engine, Pin
-from marram.storage.engines.engine import LARGE_BYTES
+from marram.storage.engines.contract import SLICE_KEYS, SPACE_ERRORS, Pin
+from marram.storage.engines.engine import LARGE_BYTES, Engine
 from marram.storage.log.format import FRAME_HEADER_SIZE
 from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LAST_RESERVE, RESERVE, LogWriter
@@ -78,8 +80,6 @@ _RESERVE, _LARGE_BYTES = RESERVE, LARGE_BYTES
 _DEADLINES_PER_SWEEP = PAID_KEYS // 2
 _IS_COMPILED = state() == "compiled"
 _DELETIONS = Batch(None, [])  # stands for any batch that adds no data
-
-_REENTERED = "the store cannot be changed in the middle of another change"
 
 CLOSING: Final = "the store is being closed"
 """The reason for refuse() with which writes raise Closed."""
@@ -178,39 +178,17 @@ class Writer:
             self.hold_back()
         self.lock.enter()  # not `with`, which costs a tenth of a put
         try:
-            if self._needs_admission():
-                self.wait_if_locked()
-                self.check_writable(batch)
-            if self.dropped:
-                self.release_dropped()
-            if self._is_applying:
-                raise Reentered(_REENTERED)
-            self._is_applying = True
+            self._admit(batch)
+            self._begin_change()
             try:
-                data = batch.data if isinstance(batch, Single) else encoded(batch)
-                if type(batch) is not Put:
-                    self._need_memory(self.engine.prepare(batch), batch)
+                data = self._prepare(batch)
                 if data is None:
-                    sequence = self._write_long(batch)  # type: ignore[arg-type]
+                    sequence = self._write_long(batch)
                 else:
-                    end = self.group_commit.log.end + self.positions.open.size_bytes + len(data)
-                    if (
-                        end > self.group_commit.log.roomy_until
-                        or self.positions.in_flight is not None
-                    ):
-                        self.reserve(len(data), batch)
                     sequence = self._number_and_apply(batch, data)
             finally:
                 self._is_applying = False
-            if self._is_limited and self.eviction.planned:
-                self.eviction.carry_out(self)
-            if isinstance(batch, Single):
-                self._new_deadlines += batch.deadline_ms > 0
-            elif type(batch) is Batch:
-                for change in batch.changes:
-                    self._new_deadlines += change[4] > 0
-            if self._new_deadlines >= _DEADLINES_PER_SWEEP and self._unit is None:
-                self._sweep()
+            self._clean_up(batch)
         finally:
             self.lock.leave()
         if self._has_log_grown:
@@ -222,6 +200,34 @@ class Writer:
         group_commit = self.group_commit
         return group_commit.is_idle() and not (self._is_behind or group_commit.must_sync())
 
+    def _admit(self, batch: Batch) -> None:
+        """Step 1."""
+        if self._needs_admission():
+            self.wait_if_locked()
+            self.check_writable(batch)
+
+    def _begin_change(self) -> None:
+        """Let no finalizer or signal handler write until `_is_applying` is reset."""
+        if self.dropped:
+            self.release_dropped()
+        if self._is_applying:
+            raise Reentered("the store cannot be changed in the middle of another change")
+        self._is_applying = True
+
+    def _prepare(self, batch: Batch) -> bytes | None:
+        """Step 2. Return the batch's bytes for the log; None if it is one long value."""
+        data = batch.data if isinstance(batch, Single) else encoded(batch)
+        if type(batch) is not Put:  # which needs nothing of the engine
+            self._need_memory(self.engine.prepare(batch), batch)
+        if data is not None and not self._is_reserved(len(data)):
+            self.reserve(len(data), batch)
+        return data
+
+    def _is_reserved(self, size_bytes: int) -> bool:
+        """The short cut of reserve(): whether its last call has made room for this, too."""
+        end = self.group_commit.log.end + self.positions.open.size_bytes + size_bytes
+        return end <= self.group_commit.log.roomy_until and self.positions.in_flight is None
+
     def _number_and_apply(self, batch: Batch, data: bytes) -> int:
         """Steps 3 and 4, for a batch and its encoding; return its sequence number."""
         try:
@@ -229,12 +235,7 @@ class Writer:
                 invalidate(self.version_writer, batch)
             if self._unit is not None:
                 sequence = self.positions.append_part(self._unit, data)
-            elif (
-                self.may_block  # an event loop writes all batches of a turn as one frame
-                # No key is marked, so no reader may run between two changes of the batch.
-                and (_IS_COMPILED or isinstance(batch, Single))
-                and self.group_commit.write_through(data)
-            ):
+            elif self._may_write_through(batch) and self.group_commit.write_through(data):
                 self.engine.apply(batch, self.positions.last + 1)
                 self.positions.skip_stages(self.group_commit.log)
                 return self.positions.last
@@ -247,8 +248,17 @@ class Writer:
             raise
         return sequence
 
-    def _write_long(self, batch: Put) -> int:
+    def _may_write_through(self, batch: Batch) -> bool:
+        """Whether a batch that needs no sync may skip the commit group.
+
+        An event loop writes all batches of a turn as one frame instead. And no key is marked, so no
+        reader may run between two changes of the batch, which only compiled code makes sure of.
+        """
+        return self.may_block and (_IS_COMPILED or isinstance(batch, Single))
+
+    def _write_long(self, batch: Batch) -> int:
         """Steps 2 to 4 for a long value. An event loop does not copy it: that takes 1 ms a MB."""
+        assert type(batch) is Put
         head, value = head_of(batch), batch.value
         self.reserve(len(head) + len(value), batch)
         if self.may_block or self._unit is not None:
@@ -260,6 +270,14 @@ class Writer:
             self.group_commit.fail(error)
             raise
         return sequence
+
+    def _clean_up(self, batch: Batch) -> None:
+        """Step 5."""
+        if self._is_limited and self.eviction.planned:
+            self.eviction.carry_out(self)
+        self._new_deadlines += _deadlines_in(batch)
+        if self._new_deadlines >= _DEADLINES_PER_SWEEP and self._unit is None:
+            self._sweep()
 
     def _sweep(self) -> None:
         """Delete two expired keys for each deadline that was set, so that they don't pile up."""
@@ -290,14 +308,11 @@ class Writer:
         self.hold_back()
         with self.lock:
             self.group_commit.check_open()
-            self.release_dropped()
             check_follows(frame, self.positions.last, self.positions.newest_epoch)
             # A replica has no memory limit of its own, unless the engine cannot flush.
             if self._is_behind:
                 self._check_flushes(largest(batches))
-            if self._is_applying:
-                raise Reentered(_REENTERED)
-            self._is_applying = True
+            self._begin_change()
             try:
                 for batch in batches:
                     self._need_memory(self.engine.prepare(batch), None)
@@ -490,3 +505,14 @@ class Writer:
         if self._is_behind:
             checkpoints = self._checkpoints
             self._is_behind = checkpoints.hold_back() if self.may_block else checkpoints.is_behind()
+
+
+def _deadlines_in(batch: Batch) -> int:
+    """Return how many changes of a batch set a deadline."""
+    if isinstance(batch, Single):
+        return 1 if batch.deadline_ms > 0 else 0
+    count = 0
+    if type(batch) is Batch:  # the other kinds have no deadlines
+        for kind, _, _, _, deadline_ms, _ in batch.changes:
+            count += deadline_ms > 0 and kind not in (PATCH, SWAP)  # theirs is another number
+    return count
