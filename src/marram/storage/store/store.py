@@ -1,7 +1,7 @@
 """The store: one directory, one owner, one order of batches.
 
-Store opens a directory, puts the parts together, takes snapshots, and closes. Everything above it,
-the embedded DB and the server's node, reads and changes data through it alone.
+Store opens a directory, puts the parts together, makes checkpoints, and closes. Everything above
+it, the embedded DB and the server's node, reads and changes data through it alone.
 
 After close(), every read and write raises Closed, also through a view or a snapshot. A store that
 is garbage-collected while open is closed, with a ResourceWarning.
@@ -9,9 +9,9 @@ is garbage-collected while open is closed, with a ResourceWarning.
 hand_over() closes a store that other threads are using, so that another process can open it. They
 get Moved, and only from calls that have changed nothing. Snapshots go on in the old state.
 
-Not here: the write path (writer.py, group_commit.py), and checkpoints (checkpointer.py).
-Threading: any thread; `lock` guards the engine and the write path. write_frame(), follow() and
-lead() are called by one thread at a time, the one that follows the primary.
+Not here: reads, snapshots and writes (core.py), and when a checkpoint is due (checkpointer.py).
+Threading: any thread. follow() and lead() are called by the one thread that follows the primary.
+This module is not compiled: a caller on a program's main thread has to be `shielded`.
 """
 
 from __future__ import annotations
@@ -20,47 +20,40 @@ import contextlib
 import logging
 import sys
 import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 from weakref import WeakSet
 
-from marram.errors import BackupFailed, Closed, Forked, Moved, OutOfMemory, StoreFailed, StoreFull
-from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, expire_delete
-from marram.foundation.coding.entry import NEVER_MS, entry_of, is_expired
-from marram.foundation.coding.live import is_gone
-from marram.foundation.coding.position import Position
+from marram.errors import BackupFailed, Closed, Forked, Moved, OutOfMemory, StoreFailed
+from marram.foundation.coding.batch import OWN_KEYSPACE, Batch
+from marram.foundation.coding.entry import NEVER_MS, entry_of
 from marram.foundation.env.api import Env
-from marram.foundation.env.forks import fork_count, in_child, notice_fork
+from marram.foundation.env.forks import fork_count, in_child
 from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import CloseNote, DirectoryLock
-from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.foundation.knobs import knob
-from marram.foundation.native.guard import Guard
 from marram.foundation.options import Options
 from marram.storage.engines.closed import ClosedEngine
-from marram.storage.engines.contract import Absent, Origin, Pin, Progress, Range, rows_of
+from marram.storage.engines.contract import Absent, Origin, Progress, Range
 from marram.storage.engines.engine import Engine
-from marram.storage.engines.sstable.block import Row
-from marram.storage.log.tail import Frame
 from marram.storage.store import recovery
 from marram.storage.store.checkpointer import Checkpointer
 from marram.storage.store.clock import StoreClock, watch_clocks
 from marram.storage.store.compression import with_compression, write_compression
+from marram.storage.store.core import StoreCore
 from marram.storage.store.directory import prepare_directory
-from marram.storage.store.eviction import Eviction, Rules, rules_of
+from marram.storage.store.eviction import Eviction, rules_of
 from marram.storage.store.expiry import Expiry
 from marram.storage.store.generations import Generations
 from marram.storage.store.group_commit import GroupCommit
-from marram.storage.store.history import History, Mark, mark_of
+from marram.storage.store.history import History
 from marram.storage.store.invalidation import version_writer_for
 from marram.storage.store.log_files import LogFiles
 from marram.storage.store.positions import LogPositions
-from marram.storage.store.random_numbers import Random
 from marram.storage.store.retention import Retention
 from marram.storage.store.stats import stats_of
 from marram.storage.store.upgrade import readable, upgrade
-from marram.storage.store.view import View
 from marram.storage.store.writer import Writer
 
 if TYPE_CHECKING:
@@ -89,7 +82,7 @@ class Arrival(Protocol):
         ...
 
 
-class Store:
+class Store(StoreCore):
     """An open store."""
 
     def __init__(
@@ -103,39 +96,30 @@ class Store:
         """Use Store.open()."""
         self._forks = fork_count()
         self.directory = directory
-        self.env = self._env = env
         self.options = options
         self.store_id: bytes = recovered.store_id
-        self.clock: StoreClock = StoreClock(env, recovered.time_ms, recovered.ahead_ms)
-        self.now_ms: Callable[[], int] = self.clock.now_ms
-        self.watch_clocks: partial[None] = partial(watch_clocks, env, directory, self.clock)
         self.recovered = recovered
-        engine, clock = recovered.engine, self.clock
         # Each part is built from those before it.
-        self.positions = LogPositions(recovered.log, recovered.last_sequence, recovered.epoch)
-        self.group_commit = group_commit = GroupCommit(
-            env, recovered.log, self.positions, clock,
+        engine, clock = recovered.engine, StoreClock(env, recovered.time_ms, recovered.ahead_ms)
+        self.watch_clocks: partial[None] = partial(watch_clocks, env, directory, clock)
+        positions = LogPositions(recovered.log, recovered.last_sequence, recovered.epoch)
+        group_commit = GroupCommit(
+            env, recovered.log, positions, clock,
             sync_each=options.durability == "sync", sync_within_ns=options.sync_within_ns,
         )  # fmt: skip
-        self.history = History(env, directory, options, self.positions, recovered.kept)
+        self.history = History(env, directory, options, positions, recovered.kept)
         self.logs = LogFiles(env, directory, options, group_commit, clock, self.history, recovered)
         retention = Retention(env, directory, clock, self.history)
         self.generations = Generations(
             env, directory, group_commit, clock, self.logs, retention, recovered
         )
-        self.expiry = Expiry(clock.now_ms, self.watch_clocks)
-        self.eviction = Eviction(clock.now_ms)
-        self.checkpointer = Checkpointer(
-            env, directory, options, engine, group_commit, self.expiry, self.generations,
-            self.logs, retention,
+        expiry, eviction = Expiry(clock.now_ms, self.watch_clocks), Eviction(clock.now_ms)
+        checkpointer = Checkpointer(
+            env, directory, options, engine, group_commit, expiry, self.generations, self.logs,
+            retention,
         )  # fmt: skip
-        self.writer = Writer(
-            env, engine, group_commit, self.expiry, self.eviction, self.checkpointer
-        )
-        self.lock: Guard = group_commit.lock
-        # HOT: the parts' own methods, without a call in between.
-        self.write: Callable[[Batch], int] = self.writer.write
-        self.check_open: Callable[[], None] = group_commit.check_open
+        writer = Writer(env, engine, group_commit, expiry, eviction, checkpointer)
+        super().__init__(env, clock, writer, checkpointer)
         self.limit(rules_of(options, recovered.engine.name))
         self.installation: Arrival | None = None
         self.served: bytes | None = None
@@ -143,7 +127,6 @@ class Store:
         self.backup: ContinuousBackup | None = None
         """A backup that belongs to the store: it is in stats(), and close() finishes it."""
         self._directory_lock = lock
-        self._shared_views: dict[int, View] = {}  # by keyspace; guarded by the lock
 
     def serve(self, slots: bytes | None, arrives_since_ms: int) -> None:
         """Show only the keys of these slots; None shows all.
@@ -225,231 +208,6 @@ class Store:
         """
         self.writer.version_writer = version_writer_for(self.env, self.directory, self.engine)
 
-    @property
-    def engine(self) -> Engine:
-        """The engine, which has the map. After close(), a stand-in that raises Closed."""
-        notice_fork()
-        return self.writer.engine
-
-    @property
-    def closed(self) -> Closed | None:
-        """What every use of it raises, Closed, Forked or Moved; None while it is open."""
-        notice_fork()
-        return self.group_commit.closed
-
-    @property
-    def has_moved(self) -> bool:
-        """Whether hand_over() has begun."""
-        return type(self.group_commit.closed) is Moved
-
-    @property
-    def read_only(self) -> str:
-        """Why writes are refused; "" if they are not. A primary's frames are taken either way."""
-        return self.writer.read_only
-
-    # -- positions -------------------------------------------------------------------------------
-
-    @property
-    def last(self) -> int:
-        """The sequence number of the newest batch applied."""
-        return self.positions.last
-
-    @property
-    def committed(self) -> int:
-        """The sequence number of the newest batch that is committed."""
-        return self.positions.committed
-
-    @property
-    def epoch(self) -> int:
-        """The epoch new batches are written in."""
-        return self.positions.epoch
-
-    @property
-    def position(self) -> Position:
-        """The newest committed position."""
-        return self.position_at(self.positions.committed)
-
-    def position_at(self, sequence: int) -> Position:
-        """Return the position of a batch of this store.
-
-        Its epoch is the newest batch's. The store's own epoch may be higher: a replica can learn of
-        an epoch before any of its batches arrive.
-        """
-        return Position(self.positions.newest_epoch, sequence)
-
-    @property
-    def failure(self) -> BaseException | None:
-        """What made the store fail (P4), or None."""
-        return self.group_commit.failure
-
-    @property
-    def has_uncommitted(self) -> bool:
-        """Whether any batch is not committed yet."""
-        return self.positions.committed != self.positions.last
-
-    def committed_at(self, key: bytes) -> int:
-        """Return the position that commits the key's newest value; 0 if that is committed."""
-        return self.positions.committed_at(key)
-
-    @shielded_if_plain
-    def wait(self, sequence: int, timeout_s: float | None = None) -> None:
-        """Block until `sequence` is committed. Raises OutcomeUnknown, also past the timeout."""
-        if self.positions.committed < sequence:
-            self.writer.look_ahead()
-            self.group_commit.wait(sequence, timeout_s)
-
-    def wait_durable(self, sequence: int) -> None:
-        """Block until `sequence` is durable here, whatever replicas have. Raises OutcomeUnknown."""
-        self.writer.look_ahead()
-        self.group_commit.wait(sequence, None, True)
-
-    # -- reading ---------------------------------------------------------------------------------
-
-    def view(self, keyspace: int) -> View:
-        """Return a view of a keyspace's newest state. Call its begin() for every command."""
-        random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
-        return View(self.engine, self.writer, keyspace, random)
-
-    def shared_view(self, keyspace: int) -> View:
-        """Return the view() that all callers share. Use it only until the lock is released.
-
-        A view of its own would keep the map in memory for as long as a handle lives.
-        """
-        view = self._shared_views.get(keyspace)
-        if view is None:
-            view = self._shared_views[keyspace] = self.view(keyspace)
-        return view
-
-    @shielded_if_plain
-    def snapshot(self) -> Pin:
-        """Pin the newest state. It may be shown to a client once its position is committed.
-
-        Raises Reentered.
-        """
-        self.group_commit.check_outermost()
-        with self.lock:
-            self.check_open()
-            self.writer.release_dropped()
-            pin: Pin = self.engine.snapshot(self.positions.last)
-            return pin
-
-    def marked_snapshot(self) -> tuple[Pin, Mark]:
-        """Return a snapshot() and its mark in the history, once its position is durable here.
-
-        Raises OutcomeUnknown.
-        """
-        with self.lock:
-            self.check_open()
-            self.writer.release_dropped()
-            pin: Pin = self.engine.snapshot(self.positions.last)
-            not_durable = self.positions.not_durable()
-        try:
-            self.wait_durable(pin.position)
-            return pin, mark_of(not_durable, pin.position)
-        except BaseException:
-            self.release(pin)
-            raise
-
-    def rows(self, pin: Pin, now_ms: int, progress: Progress | None = None) -> Iterator[list[Row]]:
-        """Yield a snapshot's rows that are not expired at `now_ms`, in table order, in slices.
-
-        Raises Closed.
-        """
-        return rows_of(pin, now_ms, self.lock, self.check_open, progress, self.env.pause)
-
-    @shielded_if_plain
-    def release(self, snapshot: Pin) -> None:
-        """Unpin a snapshot. This never blocks.
-
-        The garbage collector may call it anywhere, even in a section that has the lock. So if the
-        lock is taken, the next write unpins the snapshot.
-        """
-        if self.closed is not None:
-            return  # everything it pinned is gone
-        lock = self.lock
-        self.writer.dropped.append(snapshot)
-        if lock.is_mine():
-            return
-        try:
-            if lock.acquire(blocking=False) and self.closed is None:
-                self.writer.release_dropped()
-            elif self.has_moved:  # just now, so no write will come
-                self.writer.dropped.clear()
-        finally:
-            if lock.is_mine():
-                lock.release()
-
-    def changed_since(
-        self,
-        snapshot: Pin,
-        keys: Sequence[tuple[int, bytes]],
-        ranges: Sequence[Range],
-    ) -> bool:
-        """Whether any of the keys, or any key in the ranges, was written after the snapshot.
-
-        The deletion of an expired key is no change, because a reader of the key knew its deadline.
-        Call this under the lock, or on the one thread that writes.
-        """
-        has_expired = partial(self._has_expired, snapshot)
-        return self.engine.changed_since(snapshot, keys, ranges, has_expired)
-
-    def _has_expired(self, snapshot: Pin, keyspace: int, key: bytes) -> bool:
-        """Whether a key of the snapshot has expired by now, and is no longer in the map."""
-        now_ms = self.now_ms()
-        then, value = snapshot.get(keyspace, key), self.engine.spaces[keyspace].get(key)
-        return then is not None and is_expired(then, now_ms) and value is None
-
-    # -- writing ---------------------------------------------------------------------------------
-
-    def limit(self, rules: Rules) -> None:
-        """Use this memory limit and these eviction rules from now on."""
-        with self.lock:
-            self.eviction.follow(rules)
-            self.checkpointer.max_bytes = rules.max_bytes
-            self.writer.refuse(self.read_only)
-
-    def evict(self) -> bool:
-        """Evict some keys if the store is over its limit; return whether more should follow.
-
-        Raises StoreFull, StoreFailed.
-        """
-        with self.lock:
-            self.eviction.keep_up(self.engine)
-            return not self.read_only and self.eviction.shrink(self.writer)
-
-    def why_full(self, size_bytes: int) -> str:
-        """Return why the log has no room for a batch of this size; "" if it has."""
-        with self.lock:
-            try:
-                if self.closed is None and self.failure is None:
-                    self.writer.reserve(size_bytes, None)
-            except (StoreFull, StoreFailed) as error:
-                return str(error)
-        return ""
-
-    def expire_due(self, limit: int) -> int:
-        """Delete up to `limit` expired keys in one batch; return how many.
-
-        Raises StoreFull, StoreFailed.
-        """
-        with self.lock:
-            return self.expiry.delete_due(self.writer, limit)
-
-    @shielded_if_plain
-    def expire_key(self, keyspace: int, key: bytes) -> int:
-        """Delete a key if it has expired; return the position to wait for, or 0.
-
-        Raises Reentered.
-        """
-        self.group_commit.check_outermost()
-        with self.lock:
-            value = self.engine.spaces[keyspace].get(key)
-            if value is None or not is_gone(value, self.now_ms()) or self.read_only:
-                return 0
-            sequence = self.write(Batch(None, [expire_delete(keyspace, key)]))
-            self.expiry.count += 1
-            return sequence
-
     # -- replication -------------------------------------------------------------------------------
 
     def follow(self) -> None:
@@ -492,12 +250,6 @@ class Store:
         self.clock.hear_now(time_ms)
         self.clock.ahead_ms = ahead_ms
         self.watch_clocks()
-
-    def write_frame(self, frame: Frame) -> int:
-        """Write a primary's frame (Writer.write_frame()), and advance the clock to its time."""
-        sequence = self.writer.write_frame(frame)
-        self.clock.hear(frame.time_ms)
-        return sequence
 
     def raise_epoch(self, epoch: int) -> None:
         """Write in a higher epoch from now on; durable when this returns.
@@ -728,7 +480,7 @@ class Store:
     def __del__(self) -> None:
         # No background work refers to the Store itself. So a store without a handle gets here,
         # even in the middle of a checkpoint.
-        if not hasattr(self, "group_commit") or self.closed is not None:
+        if not hasattr(self, "_directory_lock") or self.closed is not None:
             return
         if self._forks != fork_count():  # the parent's; as garbage, it is not in _open_stores
             return

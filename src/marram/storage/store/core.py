@@ -1,0 +1,294 @@
+"""What an open store does for every call: positions, reading, snapshots and writing.
+
+This half of Store is compiled, so no signal handler runs in the middle of its methods. The other
+half (store.py) puts the parts together, and has all that happens once or rarely.
+
+Not here: the write path itself (writer.py, group_commit.py).
+Threading: any thread; `lock` guards the engine and the write path. write_frame() is called by one
+thread at a time, the one that follows the primary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+from marram.errors import Closed, Moved, StoreFailed, StoreFull
+from marram.foundation.coding.batch import Batch, expire_delete
+from marram.foundation.coding.entry import is_expired
+from marram.foundation.coding.live import is_gone
+from marram.foundation.coding.position import Position
+from marram.foundation.env.api import Env
+from marram.foundation.env.forks import notice_fork
+from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.native.guard import Guard
+from marram.storage.engines.contract import Pin, Progress, Range, rows_of
+from marram.storage.engines.engine import Engine
+from marram.storage.engines.sstable.block import Row
+from marram.storage.log.tail import Frame
+from marram.storage.store.checkpointer import Checkpointer
+from marram.storage.store.clock import StoreClock
+from marram.storage.store.eviction import Eviction, Rules
+from marram.storage.store.expiry import Expiry
+from marram.storage.store.group_commit import GroupCommit
+from marram.storage.store.history import Mark, mark_of
+from marram.storage.store.positions import LogPositions
+from marram.storage.store.random_numbers import Random
+from marram.storage.store.view import View
+from marram.storage.store.writer import Writer
+
+
+class StoreCore:
+    """The base class of Store.
+
+    write: Writer.write(). check_open: GroupCommit.check_open(). now_ms: StoreClock.now_ms().
+    """
+
+    def __init__(
+        self, env: Env, clock: StoreClock, writer: Writer, checkpointer: Checkpointer
+    ) -> None:
+        self.env = self._env = env
+        self.clock = clock
+        self.writer = writer
+        self.checkpointer = checkpointer
+        self.group_commit: GroupCommit = writer.group_commit
+        self.positions: LogPositions = writer.positions
+        self.expiry: Expiry = writer.expiry
+        self.eviction: Eviction = writer.eviction
+        self.lock: Guard = writer.lock
+        # HOT: the parts' own methods, without a call in between.
+        self.now_ms: Callable[[], int] = clock.now_ms
+        self.write: Callable[[Batch], int] = writer.write
+        self.check_open: Callable[[], None] = self.group_commit.check_open
+        self._shared_views: dict[int, View] = {}  # by keyspace; guarded by the lock
+
+    @property
+    def engine(self) -> Engine:
+        """The engine, which has the map. After close(), a stand-in that raises Closed."""
+        notice_fork()
+        return self.writer.engine
+
+    @property
+    def closed(self) -> Closed | None:
+        """What every use of it raises, Closed, Forked or Moved; None while it is open."""
+        notice_fork()
+        return self.group_commit.closed
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether hand_over() has begun."""
+        return type(self.group_commit.closed) is Moved
+
+    @property
+    def read_only(self) -> str:
+        """Why writes are refused; "" if they are not. A primary's frames are taken either way."""
+        return self.writer.read_only
+
+    # -- positions -------------------------------------------------------------------------------
+
+    @property
+    def last(self) -> int:
+        """The sequence number of the newest batch applied."""
+        return self.positions.last
+
+    @property
+    def committed(self) -> int:
+        """The sequence number of the newest batch that is committed."""
+        return self.positions.committed
+
+    @property
+    def epoch(self) -> int:
+        """The epoch new batches are written in."""
+        return self.positions.epoch
+
+    @property
+    def position(self) -> Position:
+        """The newest committed position."""
+        return self.position_at(self.positions.committed)
+
+    def position_at(self, sequence: int) -> Position:
+        """Return the position of a batch of this store.
+
+        Its epoch is the newest batch's. The store's own epoch may be higher: a replica can learn of
+        an epoch before any of its batches arrive.
+        """
+        return Position(self.positions.newest_epoch, sequence)
+
+    @property
+    def failure(self) -> BaseException | None:
+        """What made the store fail (P4), or None."""
+        return self.group_commit.failure
+
+    @property
+    def has_uncommitted(self) -> bool:
+        """Whether any batch is not committed yet."""
+        return self.positions.committed != self.positions.last
+
+    def committed_at(self, key: bytes) -> int:
+        """Return the position that commits the key's newest value; 0 if that is committed."""
+        return self.positions.committed_at(key)
+
+    @shielded_if_plain
+    def wait(self, sequence: int, timeout_s: float | None = None) -> None:
+        """Block until `sequence` is committed. Raises OutcomeUnknown, also past the timeout."""
+        if self.positions.committed < sequence:
+            self.writer.look_ahead()
+            self.group_commit.wait(sequence, timeout_s)
+
+    def wait_durable(self, sequence: int) -> None:
+        """Block until `sequence` is durable here, whatever replicas have. Raises OutcomeUnknown."""
+        self.writer.look_ahead()
+        self.group_commit.wait(sequence, None, True)
+
+    # -- reading ---------------------------------------------------------------------------------
+
+    def view(self, keyspace: int) -> View:
+        """Return a view of a keyspace's newest state. Call its begin() for every command."""
+        random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
+        return View(self.engine, self.writer, keyspace, random)
+
+    def shared_view(self, keyspace: int) -> View:
+        """Return the view() that all callers share. Use it only until the lock is released.
+
+        A view of its own would keep the map in memory for as long as a handle lives.
+        """
+        view = self._shared_views.get(keyspace)
+        if view is None:
+            view = self._shared_views[keyspace] = self.view(keyspace)
+        return view
+
+    @shielded_if_plain
+    def snapshot(self) -> Pin:
+        """Pin the newest state. It may be shown to a client once its position is committed.
+
+        Raises Reentered.
+        """
+        self.group_commit.check_outermost()
+        with self.lock:
+            self.check_open()
+            self.writer.release_dropped()
+            pin: Pin = self.engine.snapshot(self.positions.last)
+            return pin
+
+    def marked_snapshot(self) -> tuple[Pin, Mark]:
+        """Return a snapshot() and its mark in the history, once its position is durable here.
+
+        Raises OutcomeUnknown.
+        """
+        with self.lock:
+            self.check_open()
+            self.writer.release_dropped()
+            pin: Pin = self.engine.snapshot(self.positions.last)
+            not_durable = self.positions.not_durable()
+        try:
+            self.wait_durable(pin.position)
+            return pin, mark_of(not_durable, pin.position)
+        except BaseException:
+            self.release(pin)
+            raise
+
+    def rows(self, pin: Pin, now_ms: int, progress: Progress | None = None) -> Iterator[list[Row]]:
+        """Yield a snapshot's rows that are not expired at `now_ms`, in table order, in slices.
+
+        Raises Closed.
+        """
+        return rows_of(pin, now_ms, self.lock, self.check_open, progress, self.env.pause)
+
+    @shielded_if_plain
+    def release(self, snapshot: Pin) -> None:
+        """Unpin a snapshot. This never blocks.
+
+        The garbage collector may call it anywhere, even in a section that has the lock. So if the
+        lock is taken, the next write unpins the snapshot.
+        """
+        if self.closed is not None:
+            return  # everything it pinned is gone
+        lock = self.lock
+        self.writer.dropped.append(snapshot)
+        if lock.is_mine():
+            return
+        try:
+            if lock.acquire(blocking=False) and self.closed is None:
+                self.writer.release_dropped()
+            elif self.has_moved:  # just now, so no write will come
+                self.writer.dropped.clear()
+        finally:
+            if lock.is_mine():
+                lock.release()
+
+    def changed_since(
+        self,
+        snapshot: Pin,
+        keys: Sequence[tuple[int, bytes]],
+        ranges: Sequence[Range],
+    ) -> bool:
+        """Whether any of the keys, or any key in the ranges, was written after the snapshot.
+
+        The deletion of an expired key is no change, because a reader of the key knew its deadline.
+        Call this under the lock, or on the one thread that writes.
+        """
+        has_expired = partial(self._has_expired, snapshot)
+        return self.engine.changed_since(snapshot, keys, ranges, has_expired)
+
+    def _has_expired(self, snapshot: Pin, keyspace: int, key: bytes) -> bool:
+        """Whether a key of the snapshot has expired by now, and is no longer in the map."""
+        now_ms = self.now_ms()
+        then, value = snapshot.get(keyspace, key), self.engine.spaces[keyspace].get(key)
+        return then is not None and is_expired(then, now_ms) and value is None
+
+    # -- writing ---------------------------------------------------------------------------------
+
+    def limit(self, rules: Rules) -> None:
+        """Use this memory limit and these eviction rules from now on."""
+        with self.lock:
+            self.eviction.follow(rules)
+            self.checkpointer.max_bytes = rules.max_bytes
+            self.writer.refuse(self.read_only)
+
+    def evict(self) -> bool:
+        """Evict some keys if the store is over its limit; return whether more should follow.
+
+        Raises StoreFull, StoreFailed.
+        """
+        with self.lock:
+            self.eviction.keep_up(self.engine)
+            return not self.read_only and self.eviction.shrink(self.writer)
+
+    def why_full(self, size_bytes: int) -> str:
+        """Return why the log has no room for a batch of this size; "" if it has."""
+        with self.lock:
+            try:
+                if self.closed is None and self.failure is None:
+                    self.writer.reserve(size_bytes, None)
+            except (StoreFull, StoreFailed) as error:
+                return str(error)
+        return ""
+
+    def expire_due(self, limit: int) -> int:
+        """Delete up to `limit` expired keys in one batch; return how many.
+
+        Raises StoreFull, StoreFailed.
+        """
+        with self.lock:
+            return self.expiry.delete_due(self.writer, limit)
+
+    @shielded_if_plain
+    def expire_key(self, keyspace: int, key: bytes) -> int:
+        """Delete a key if it has expired; return the position to wait for, or 0.
+
+        Raises Reentered.
+        """
+        self.group_commit.check_outermost()
+        with self.lock:
+            value = self.engine.spaces[keyspace].get(key)
+            if value is None or not is_gone(value, self.now_ms()) or self.read_only:
+                return 0
+            sequence = self.write(Batch(None, [expire_delete(keyspace, key)]))
+            self.expiry.count += 1
+            return sequence
+
+    def write_frame(self, frame: Frame) -> int:
+        """Write a primary's frame (Writer.write_frame()), and advance the clock to its time."""
+        sequence = self.writer.write_frame(frame)
+        self.clock.hear(frame.time_ms)
+        return sequence
