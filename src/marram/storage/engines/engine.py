@@ -48,6 +48,8 @@ GROWTH_BYTES: Final = 40 * 1024 * 1024
 LARGE_BYTES: Final = 1024 * 1024
 """apply() may allocate less than this unannounced: store/writer.py checks for it ahead of time."""
 
+_ABSTRACT: Final = "each engine has its own"
+
 
 class Engine:
     """The map, in all keyspaces. Compiled code calls prepare() and apply() in C.
@@ -66,7 +68,7 @@ class Engine:
     @property
     def spaces(self) -> Sequence[Space]:
         """The keyspaces, by number. Don't keep one: SWAP and clearing replace the items."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     @property
     def compactor(self) -> BackgroundWork | None:
@@ -85,7 +87,7 @@ class Engine:
 
     def apply(self, batch: Batch, sequence: int) -> None:
         """Apply a batch that passed prepare(). sequence: the batch's number, or a later one."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def replay(self, batches: list[Batch], sequence: int) -> None:
         """Apply batches that recovery read from a log. sequence: the last one's number."""
@@ -94,7 +96,7 @@ class Engine:
 
     def end_replay(self) -> None:
         """Do the work that replay() deferred. Called after the last log."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def keep_expired(self, since_ms: int) -> None:
         """Forbid the engine to drop, on its own, rows whose deadline is later than since_ms."""
@@ -103,11 +105,11 @@ class Engine:
 
     def snapshot(self, position: int) -> Any:
         """Return a Pin of the current state, which is the state at `position`."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def release(self, snapshot: Any) -> list[dict[bytes, Any]]:
         """Release a Pin. Returns old versions of values, so the caller can free them later."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def changed_since(
         self,
@@ -121,7 +123,7 @@ class Engine:
         has_expired(keyspace, key): whether the key's only change is that it expired and was
         deleted. Such a change does not count.
         """
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
         """Whether the keys that have not expired at now_ms can be counted without a long scan.
@@ -150,22 +152,22 @@ class Engine:
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
         """Start the background work. On a fatal error it calls fail(), to stop the store (P4)."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
         """Whether it is time for a new generation. log_bytes: the size of the live logs."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def begin_generation(self, context: EngineContext, number: int, position: int) -> NewGeneration:
         """Take a snapshot of the current state, from which generation `number` will start."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def begin_replacement(self, context: EngineContext, number: int, origin: Origin) -> Replacement:
         """Start writing generation `number` from the rows of another store. Raises OSError.
 
         The effect on existing snapshots is that of roll_back_to().
         """
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def roll_back_to(self, earlier: Any) -> None:
         """Roll back: take over the state of `earlier`, an engine loaded from the same directory.
@@ -174,7 +176,7 @@ class Engine:
         Existing snapshots keep their contents, but changed_since() reports all of their keys as
         changed.
         """
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def compact(self, where: Range | None, progress: Progress | None) -> None:
         """Drop deleted and overwritten data from its files: in the range `where`, or everywhere.
@@ -210,32 +212,32 @@ class Engine:
 
         If the engine has more data than that, it sizes them for its data. Called now and then.
         """
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     @property
     def log_step_bytes(self) -> int:
         """How much the log may grow before the store asks generation_due() again."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def generation_bytes(self) -> int:
         """Return an estimate of how many bytes a new generation would write."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def growth_bytes(self) -> int:
         """Return the most memory that its indexes may allocate at once when keys are added."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def reserve_bytes(self) -> int:
         """Return the most disk space that a new generation and a compaction need to free more."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def data_bytes(self) -> int:
         """Return the size of all keys and values, without overhead; an estimate for tables."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def memory_bytes(self) -> int:
         """Return an estimate of the memory that it uses."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def bounded_bytes(self) -> int:
         """Return the size that options.max_bytes limits."""
@@ -243,7 +245,7 @@ class Engine:
 
     def throttle(self) -> float:
         """Return how much to slow writers down: from 0.0, not at all, to 1.0, stop them."""
-        raise NotImplementedError
+        raise AssertionError(_ABSTRACT)
 
     def stats(self) -> dict[str, Any]:
         """Return this engine's own statistics, as nested dicts with units in the names."""

@@ -1,7 +1,7 @@
 """The durable store: one directory, one owner, one order of batches.
 
     store.py           Store: opens the directory and puts the parts together; start reading here
-    core.py            its compiled half: positions, reads, snapshots and writes
+    access.py          its compiled half: positions, reads, snapshots and writes
 
 A write:
 

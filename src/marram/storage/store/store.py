@@ -9,7 +9,7 @@ is garbage-collected while open is closed, with a ResourceWarning.
 hand_over() closes a store that other threads are using, so that another process can open it. They
 get Moved, and only from calls that have changed nothing. Snapshots go on in the old state.
 
-Not here: reads, snapshots and writes (core.py), and when a checkpoint is due (checkpointer.py).
+Not here: reads, snapshots and writes (access.py), and when a checkpoint is due (checkpointer.py).
 Threading: any thread. follow() and lead() are called by the one thread that follows the primary.
 This module is not compiled: a caller on a program's main thread has to be `shielded`.
 """
@@ -38,10 +38,10 @@ from marram.storage.engines.closed import ClosedEngine
 from marram.storage.engines.contract import Absent, Origin, Progress, Range
 from marram.storage.engines.engine import Engine
 from marram.storage.store import recovery
+from marram.storage.store.access import StoreAccess
 from marram.storage.store.checkpointer import Checkpointer
 from marram.storage.store.clock import StoreClock, watch_clocks
 from marram.storage.store.compression import with_compression, write_compression
-from marram.storage.store.core import StoreCore
 from marram.storage.store.directory import prepare_directory
 from marram.storage.store.eviction import Eviction, rules_of
 from marram.storage.store.expiry import Expiry
@@ -82,7 +82,7 @@ class Arrival(Protocol):
         ...
 
 
-class Store(StoreCore):
+class Store(StoreAccess):
     """An open store."""
 
     def __init__(

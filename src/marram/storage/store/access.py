@@ -38,7 +38,7 @@ from marram.storage.store.view import View
 from marram.storage.store.writer import Writer
 
 
-class StoreCore:
+class StoreAccess:
     """The base class of Store.
 
     write: Writer.write(). check_open: GroupCommit.check_open(). now_ms: StoreClock.now_ms().
