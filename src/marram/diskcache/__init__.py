@@ -16,7 +16,8 @@ The files, from the top down:
     aio.py          AsyncCache
     recipes.py      locks, a throttle, and the like
     memo.py         memoize(), which computes a coroutine's result once
-    core.py         Disk and JSONDisk: keys and values as bytes or files
+    disk.py         Disk and JSONDisk: keys and values as bytes or files
+    core.py         the names that diskcache has in this module
     policy.py       which values may be stored and loaded; the only use of pickle
     items.py        an item as rows of the store
     rows.py         the store: reads, commits and transactions
@@ -39,7 +40,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from marram.diskcache import core, policy
 from marram.diskcache.cache import Cache, Info
-from marram.diskcache.core import Disk, JSONDisk
+from marram.diskcache.disk import Disk, JSONDisk
 from marram.diskcache.fanout import FanoutCache
 from marram.diskcache.importing import ImportReport
 from marram.diskcache.names import (

@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterator
 from glob import glob
 
-from marram.diskcache.core import is_inside
+from marram.diskcache.disk import is_inside
 from marram.diskcache.items import COUNT, ITEMS, SIZE, Change, after, item_of, size_of
 from marram.diskcache.names import UnknownFileWarning
 from marram.diskcache.old_files import all_old_rows, old_folders

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from marram.diskcache.cache import Cache, Info
-from marram.diskcache.core import Disk
+from marram.diskcache.disk import Disk
 from marram.diskcache.importing import ImportReport
 from marram.diskcache.key_methods import shaped
 from marram.diskcache.memo import Decorator

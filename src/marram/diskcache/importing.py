@@ -21,7 +21,7 @@ import warnings
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from marram.diskcache.core import Disk
+from marram.diskcache.disk import Disk
 from marram.diskcache.items import USES, Change, Item, from_row, item_key, spelling_of, to_row
 from marram.diskcache.names import (
     BY_FREQUENCY,

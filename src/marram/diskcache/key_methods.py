@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from marram.api.recipes.plain import NotAllowed
-from marram.diskcache.core import Disk, is_inside
+from marram.diskcache.disk import Disk, is_inside
 from marram.diskcache.items import (
     USES,
     Change,

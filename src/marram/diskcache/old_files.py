@@ -17,7 +17,7 @@ from contextlib import closing
 from itertools import count, takewhile
 from typing import Any, NamedTuple
 
-from marram.diskcache.core import is_inside
+from marram.diskcache.disk import is_inside
 from marram.diskcache.names import DBNAME
 from marram.errors import InvalidArgument
 

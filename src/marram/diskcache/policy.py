@@ -11,7 +11,7 @@ Neither it nor the key is stored, so nothing in a cache's directory can widen it
 A signature shows that the program wrote the pickle, but not for which key. So write access to the
 directory still allows exchanging the program's own values for each other.
 
-Not here: where the bytes are kept (core.py).
+Not here: where the bytes are kept (disk.py).
 Threading: any thread.
 """
 

@@ -34,7 +34,7 @@ from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakSet
 
 from marram.api.handles.pending import Overlay, PendingWrites
-from marram.diskcache.core import is_inside
+from marram.diskcache.disk import is_inside
 from marram.diskcache.items import (
     FORM_AT,
     ORDER,

@@ -17,8 +17,8 @@ from contextlib import suppress
 from typing import Any, Final, Self
 
 from marram.diskcache import importing, policy
-from marram.diskcache.core import Disk
 from marram.diskcache.culling import HANDS, Culler
+from marram.diskcache.disk import Disk
 from marram.diskcache.ends import Order
 from marram.diskcache.importing import ImportReport
 from marram.diskcache.items import SETTINGS, USES, Change, after, from_row, to_row
