@@ -28,7 +28,7 @@ from marram.errors import Corruption
 from marram.foundation.env.api import Env
 from marram.foundation.env.paths import expand_home
 from marram.storage.bucket.bucket import Body, Bucket, read_key
-from marram.storage.bucket.objects import open_objects
+from marram.storage.bucket.objects import DirectoryObjects, Objects, locate
 from marram.storage.bucket.segment import End, Segment, unpack
 from marram.storage.tools.restore import RestorePoint
 
@@ -117,6 +117,16 @@ class Listing(NamedTuple):
     def has(self, number: int) -> bool:
         """Whether a segment is listed, by itself or in its block."""
         return number in self.singles or -(-number // BLOCK) * BLOCK in self.blocks
+
+
+def open_objects(env: Env, url: str) -> Objects:
+    """Return the objects at a URL or in a directory. No request is made. Raises InvalidArgument."""
+    place = locate(url)
+    if place.startswith("/"):
+        return DirectoryObjects(env, place)
+    from marram.storage.bucket.cloud import CloudObjects
+
+    return CloudObjects(env, place)
 
 
 class Archive:

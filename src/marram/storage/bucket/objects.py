@@ -75,16 +75,6 @@ def locate(url: str) -> str:
     return url.rstrip("/")
 
 
-def open_objects(env: Env, url: str) -> Objects:
-    """Return the objects at a URL or in a directory. No request is made. Raises InvalidArgument."""
-    place = locate(url)
-    if place.startswith("/"):
-        return DirectoryObjects(env, place)
-    from marram.storage.bucket.cloud import CloudObjects
-
-    return CloudObjects(env, place)
-
-
 def check_apart(place: str, directory: str, name: str) -> None:
     """Raise InvalidArgument if one of a located place and a directory is within the other."""
     if place.startswith("/"):

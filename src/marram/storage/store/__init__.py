@@ -20,7 +20,6 @@ A read, and time:
 
     view.py            what command handlers read
     counting.py        counts keys, without keeping writers waiting
-    stats.py           the figures that `stats()` reports
     feed.py            the change feed
     clock.py           the clock that deadlines are measured by
     expiry.py          deletes expired keys

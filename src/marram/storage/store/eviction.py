@@ -26,7 +26,7 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from marram.errors import StoreFull
 from marram.foundation.coding.batch import (
@@ -53,12 +53,10 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import ANY, VOLATILE
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.store.expiry import Deleter, Expiry
 from marram.storage.store.freeing import QUEUES, frees_room
 from marram.storage.store.key_usage import KeyUsage
 from marram.storage.store.random_numbers import Random
-
-if TYPE_CHECKING:
-    from marram.storage.store.writer import Writer
 
 KEYS_MAX: Final = 1000
 FEW: Final = knob("store.eviction.few", 1000)
@@ -127,6 +125,16 @@ def rules_of(options: Options, engine: str) -> Rules:
     )
 
 
+class Evictor(Deleter, Protocol):
+    """What evicting keys needs of the store's Writer."""
+
+    expiry: Expiry
+
+    def refuse(self, reason: str) -> None:
+        """Apply new limits."""
+        ...
+
+
 class Eviction:
     """Keeps one store within its memory limit.
 
@@ -190,7 +198,7 @@ class Eviction:
             self.usage.log_factor = rules.lfu_log_factor
             self.usage.decay_minutes = rules.lfu_decay_minutes
 
-    def remember(self, writer: Writer) -> KeyUsage:
+    def remember(self, writer: Evictor) -> KeyUsage:
         """Return the keys' scores. If no policy needs them, start recording times of use now."""
         if self.usage is None:
             self.usage = KeyUsage(self._now_ms(), by_frequency=False)
@@ -203,7 +211,7 @@ class Eviction:
 
     # -- writing ---------------------------------------------------------------------------------
 
-    def admit(self, writer: Writer, batch: Batch, is_part: bool) -> None:
+    def admit(self, writer: Evictor, batch: Batch, is_part: bool) -> None:
         """Check that a batch may be written, plan its evictions, and record the use of its keys.
 
         is_part: it is a part of a unit. Raises LimitReached.
@@ -221,7 +229,7 @@ class Eviction:
         if self.usage is not None:
             self.note(batch)
 
-    def admit_unit(self, writer: Writer) -> None:
+    def admit_unit(self, writer: Evictor) -> None:
         """Check that a unit which may add data may begin. Raises LimitReached."""
         if self.is_stuck(writer.engine):
             raise LimitReached(self._refusal(0))
@@ -231,12 +239,12 @@ class Eviction:
         is_over = self.max_bytes > 0 and self._missing(engine, 0) > 0
         return is_over and not self._choose(engine, 1, 1)[0]
 
-    def carry_out(self, writer: Writer) -> None:
+    def carry_out(self, writer: Evictor) -> None:
         """Delete the planned keys, after the batch that they make room for was written."""
         planned, self.planned = self.planned, []
         self._delete(writer, planned)
 
-    def shrink(self, writer: Writer) -> bool:
+    def shrink(self, writer: Evictor) -> bool:
         """Evict some keys if the store is over its limit; return whether more should follow."""
         if not self.max_bytes or self._policy is None:
             return False
@@ -275,7 +283,7 @@ class Eviction:
             self.usage.set_time(self._now_ms())
             self.usage.fit(keys)
 
-    def _plan(self, writer: Writer, batch: Batch, size_bytes: int) -> None:
+    def _plan(self, writer: Evictor, batch: Batch, size_bytes: int) -> None:
         """Count the store's size, and plan evictions if the batch does not fit."""
         engine, limit = writer.engine, self.max_bytes
         self._granted = 0
@@ -306,7 +314,7 @@ class Eviction:
             self.planned = victims
         self._granted = max(0, min(-missing, limit >> _GRANT_SHIFT))
 
-    def _delete(self, writer: Writer, changes: list[Change]) -> bool:
+    def _delete(self, writer: Evictor, changes: list[Change]) -> bool:
         """Write the deletions, if there are any and the log has room; return whether it did."""
         if not changes:
             return False

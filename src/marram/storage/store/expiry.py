@@ -16,7 +16,7 @@ Threading: under the store's lock.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from marram.foundation.coding.batch import Batch, Change, edit, expire_delete
 from marram.foundation.coding.collections import HASH, REMOVE
@@ -24,12 +24,23 @@ from marram.foundation.coding.entry import NEVER_MS, Entry, is_expired
 from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
 from marram.storage.engines.contract import DueFields, Space
-
-if TYPE_CHECKING:
-    from marram.storage.store.writer import Writer
+from marram.storage.engines.engine import Engine
+from marram.storage.store.group_commit import GroupCommit
 
 PAID_KEYS: Final = knob("store.expiry.paid_keys", 64)
 """How many deletions writers pay for before a batch makes them: one by one they cost far more."""
+
+
+class Deleter(Protocol):
+    """What deleting keys needs of the store's Writer."""
+
+    engine: Engine
+    group_commit: GroupCommit
+    read_only: str
+
+    def write(self, batch: Batch) -> int:
+        """Write one batch."""
+        ...
 
 
 class Expiry:
@@ -66,7 +77,7 @@ class Expiry:
         return min(self._now_ms(), self.began_ms())
 
     def delete_due(
-        self, writer: Writer, limit: int, now_ms: int = 0, but: Collection[bytes] = ()
+        self, writer: Deleter, limit: int, now_ms: int = 0, but: Collection[bytes] = ()
     ) -> int:
         """Delete up to `limit` expired keys and fields in one batch; return how many.
 

@@ -22,11 +22,11 @@ import sys
 import warnings
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from marram.errors import BackupFailed, Closed, Forked, Moved, OutOfMemory, StoreFailed
-from marram.foundation.coding.batch import OWN_KEYSPACE, Batch
+from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch
 from marram.foundation.coding.entry import NEVER_MS, entry_of
 from marram.foundation.env.api import Env
 from marram.foundation.env.forks import fork_count, in_child
@@ -52,12 +52,8 @@ from marram.storage.store.invalidation import version_writer_for
 from marram.storage.store.log_files import LogFiles
 from marram.storage.store.positions import LogPositions
 from marram.storage.store.retention import Retention
-from marram.storage.store.stats import stats_of
 from marram.storage.store.upgrade import readable, upgrade
 from marram.storage.store.writer import Writer
-
-if TYPE_CHECKING:
-    from marram.storage.bucket.continuous import ContinuousBackup
 
 ARRIVES_KEY: Final = b"arrives"
 """The row of the store's own keyspace that says since when slots are imported: Store.serve()."""
@@ -79,6 +75,18 @@ class Arrival(Protocol):
 
     def abort(self) -> None:
         """Give it up; idempotent."""
+        ...
+
+
+class Backup(Protocol):
+    """A continuous backup of the store (bucket/continuous.py)."""
+
+    def figures(self) -> dict[str, Any]:
+        """Return its statistics."""
+        ...
+
+    def close_with_store(self) -> str:
+        """End the store's writes and upload the rest; return what the bucket may lack, or ""."""
         ...
 
 
@@ -124,7 +132,7 @@ class Store(StoreAccess):
         self.installation: Arrival | None = None
         self.served: bytes | None = None
         """The slots whose keys are shown (Slots.flags); None if the store is not a shard's."""
-        self.backup: ContinuousBackup | None = None
+        self.backup: Backup | None = None
         """A backup that belongs to the store: it is in stats(), and close() finishes it."""
         self._directory_lock = lock
 
@@ -493,7 +501,56 @@ class Store(StoreAccess):
 
     def stats(self) -> dict[str, Any]:
         """Return figures about the store, as nested plain values with units in their names."""
-        return stats_of(self)
+        engine = self.engine  # once: a hand-over may replace it meanwhile
+        positions, spaces = self.positions, engine.spaces
+        with self.lock:
+            eviction = self.eviction.stats(engine)
+        figures = self.group_commit.figures
+        return {
+            "engine": engine.name,
+            "durability": self.options.durability,
+            "directory": self.directory,
+            "num_keys": sum(space.estimate_count() for space in spaces[:DATABASES]),
+            "data_bytes": engine.data_bytes(),
+            "position": self.position._asdict(),
+            "unsettled_batches": positions.last - positions.committed,
+            "durable_sequence": positions.durable,
+            "read_only": self.read_only,
+            "keyspaces": {
+                str(number): {
+                    "keys": space.estimate_count(),
+                    "volatile_keys": space.volatile,
+                    "data_bytes": space.data_bytes,
+                }
+                for number, space in enumerate(spaces)
+                if space.estimate_count()
+            },
+            "expired_keys": self.expiry.count,
+            "eviction": eviction,
+            "generation": self.generations.number,
+            "log": {
+                "number": self.group_commit.log.number,
+                "bytes": self.logs.live_bytes(),
+                "groups": self.positions.group_count,
+                "batches": positions.committed - self.recovered.last_sequence,
+            },
+            "history": self.history.stats(),
+            "stalls": {"count": figures.stalls, "ms": figures.stall_ns // 1_000_000},
+            "sync": {
+                "count": figures.syncs,
+                "mean_us": figures.sync_sum_ns // max(1, figures.syncs) // 1000,
+                "max_us": figures.sync_max_ns // 1000,
+            },
+            "checkpoint": self.checkpointer.stats(),
+            "recovery": {
+                "replayed_batches": self.recovered.replayed_batches,
+                "cut_bytes": self.recovered.cut_bytes,
+            },
+            "failure": None if self.failure is None else str(self.failure),
+            "failed_threads": dict(self.env.failed_threads),
+            **({} if self.backup is None else {"backup": self.backup.figures()}),
+            **engine.stats(),
+        }
 
 
 _open_stores: WeakSet[Store] = WeakSet()
