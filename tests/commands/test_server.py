@@ -78,6 +78,19 @@ def test_info_counts_commands_and_errors(client: Client) -> None:
     assert "cmdstat_get" not in info(client, "commandstats")
 
 
+@pytest.mark.parametrize("small_us", [[], [3], [3, 3, 900]])
+def test_one_large_call_does_not_stand_for_the_untimed_ones(
+    world: World, client: Client, small_us: list[int]
+) -> None:
+    (row,) = [each for each in world.node.rows.statistics() if each.name == "hset"]
+    for elapsed_us in (40_000, *small_us):
+        row.record(elapsed_us)
+    row.calls = 50_000
+    figures = info(client, "commandstats")["cmdstat_hset"]
+    untimed_us = (50_000 - 1 - len(small_us)) * 3 if small_us else 0
+    assert f",usec={40_000 + sum(small_us) + untimed_us}," in figures
+
+
 def test_info_says_how_fast_commands_come(world: World, client: Client) -> None:
     for _ in range(5):
         world.node.tick()

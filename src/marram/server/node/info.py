@@ -15,6 +15,7 @@ import json
 import platform
 import sys
 from collections.abc import Callable, Sequence
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.foundation.coding.batch import DATABASES
@@ -28,8 +29,11 @@ from marram.version import __version__
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node
+    from marram.server.node.rows import Row
 
 Fields = dict[str, Any]
+
+_SHORT_BUCKETS: Final = 11  # those of a histogram that are below 1024 us
 
 
 def text(node: Node, wanted: Sequence[bytes]) -> bytes:
@@ -351,12 +355,26 @@ def _command_stats(node: Node) -> Fields:
     found = {}
     for row in node.rows.statistics():
         if row.calls or row.rejected:
-            mean_us = row.usec / row.timed_calls if row.timed_calls else 0
+            total_us = row.usec + (row.calls - row.timed_calls) * _typical_us(row)
+            mean_us = total_us / row.calls if row.calls else 0
             found[f"cmdstat_{row.name}"] = (
-                f"calls={row.calls},usec={round(mean_us * row.calls)},usec_per_call={mean_us:.2f},"
+                f"calls={row.calls},usec={round(total_us)},usec_per_call={mean_us:.2f},"
                 f"rejected_calls={row.rejected},failed_calls={row.failed}"
             )
     return found
+
+
+def _typical_us(row: Row) -> float:
+    """Estimate how long a call took that was not timed: the median of the short timed ones.
+
+    Their mean would let one HSET of 100,000 fields stand for thousands of small ones.
+    """
+    counts = row.histogram_us[:_SHORT_BUCKETS]
+    for bucket, so_far in enumerate(accumulate(counts)):
+        if so_far and 2 * so_far >= sum(counts):
+            middle_us = 0.75 * (1 << bucket)  # a bucket is [2**(bucket - 1), 2**bucket)
+            return min(middle_us, row.usec / row.timed_calls)
+    return 0
 
 
 def _error_stats(node: Node) -> Fields:
