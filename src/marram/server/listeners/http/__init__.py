@@ -7,6 +7,7 @@ The routes, each declared above its handler:
 
     keys.py         /v1/kv and /v1/batch
     command.py      /v1/command: any Redis command
+    shards.py       /v1/shards: a cluster's shards, and commands relayed to one of them
     watch.py        /v1/watch: the change feed as server-sent events
     admin.py        health checks, statistics, checkpoint, compaction, /openapi.json
     console.py      the files of the web console

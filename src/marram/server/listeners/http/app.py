@@ -32,7 +32,7 @@ from marram.server.commit import Committer
 from marram.server.config import ServerConfig
 from marram.server.listeners.ack_headers import read_ack_headers
 from marram.server.listeners.calls import Call, Calls
-from marram.server.listeners.http import admin, command, console, keys, watch
+from marram.server.listeners.http import admin, command, console, keys, shards, watch
 from marram.server.listeners.http.access import Access
 from marram.server.listeners.http.bodies import Limits, read_nothing
 from marram.server.listeners.http.json_steps import PIECE, Document, Steps
@@ -47,7 +47,9 @@ from marram.storage.store.store import Store
 
 T = TypeVar("T")
 
-ROUTES: Final = (*keys.routes, *command.routes, *watch.routes, *admin.routes, *console.routes)
+ROUTES: Final = tuple(
+    route for module in (keys, command, shards, watch, admin, console) for route in module.routes
+)
 
 
 class Api:
@@ -72,6 +74,7 @@ class Api:
         recent: Recent,
     ) -> None:
         self.store = store
+        self.replication = node.replication
         self.routes: tuple[Route, ...] = ROUTES
         self.calls: Calls = Calls("http", node, committer)
         self.limits: Limits = Limits(config.max_key_bytes, config.max_value_bytes)
@@ -132,6 +135,10 @@ class Api:
 
     async def read_body(self, request: Request, reader: Callable[[Document], Steps[T]]) -> T:
         """Return what a reader (bodies.py) makes of a body declared as JSON. Raises Refused."""
+        return await Document(await self.read_json_bytes(request)).read(reader)
+
+    async def read_json_bytes(self, request: Request) -> deque[bytes]:
+        """Return a body declared as JSON, in chunks and unparsed. Raises Refused."""
         content_type = request.headers.get("content-type")
         kind = (content_type or "").partition(";")[0].strip().lower()
         if kind != JSON:
@@ -141,7 +148,7 @@ class Api:
                 415, "unsupported_media_type",
                 f"{given}; send the body as JSON, with the header 'Content-Type: application/json'",
             )  # fmt: skip
-        return await Document(await _read_all(request, self._max_body_bytes)).read(reader)
+        return await _read_all(request, self._max_body_bytes)
 
     async def read_no_body(self, request: Request) -> None:
         """Raise Refused unless the body is missing, or is an empty JSON object."""

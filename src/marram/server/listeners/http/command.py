@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
@@ -27,6 +27,8 @@ from marram.server.listeners.refused import Refused, bad_request
 
 if TYPE_CHECKING:
     from marram.server.listeners.http.app import Api
+
+T = TypeVar("T")
 
 routes: Final = Routes()
 
@@ -71,13 +73,13 @@ _REPLIES: Final = {
     "type": "object",
     "properties": {"reply": _REPLY, "replies": {"type": "array", "items": _REPLY}},
 }
+BODY: Final = Body(NamedSchema("Commands", _COMMANDS))
+RESPONSES: Final = {200: ("The replies.", NamedSchema("Replies", _REPLIES)), 409: CHECK_FAILED}
 
 
 @routes.add(
     "POST", "/v1/command", name="command", summary="Runs any Redis command, or several in a row.",
-    writes=True,
-    body=Body(NamedSchema("Commands", _COMMANDS)),
-    responses={200: ("The replies.", NamedSchema("Replies", _REPLIES)), 409: CHECK_FAILED},
+    writes=True, body=BODY, responses=RESPONSES,
 )  # fmt: skip
 async def _post_command(api: Api, request: Request) -> Response:
     calls = api.calls
@@ -91,7 +93,7 @@ async def _post_command(api: Api, request: Request) -> Response:
             (selected,) = await call.execute([b"SELECT", b"%d" % body.database])
             calls.raise_for(selected)
         work = _run_checked(calls, call, body) if body.checks else call.execute(*body.commands)
-        replies = await _until_disconnect(request, work)
+        replies = await until_disconnect(request, work)
     await calls.wait_committed(call, replies[0] if body.is_one else None)
     values = await in_turns(json_of(replies, calls.refusal_of))
     members = {"reply": values[0]} if body.is_one else {"replies": values}
@@ -130,17 +132,18 @@ async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Any]:
     return list(replies)
 
 
-async def _until_disconnect(request: Request, work: Coroutine[Any, Any, list[Any]]) -> list[Any]:
+async def until_disconnect(request: Request, work: Coroutine[Any, Any, T]) -> T:
     """Return the result of `work`, or cancel it if the client closes its end while it blocks.
 
     Otherwise BLPOP would pop an element for a client that has left. Raises ClientDisconnect.
     """
-    tasks = [asyncio.ensure_future(each) for each in (work, request.scope[CLIENT_EOF].wait())]
+    working = asyncio.ensure_future(work)
+    tasks = [working, asyncio.ensure_future(request.scope[CLIENT_EOF].wait())]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if not tasks[0].done():
+        if not working.done():
             raise ClientDisconnect
-        return await tasks[0]
+        return await working
     finally:
         for task in tasks:
             task.cancel()

@@ -46,6 +46,9 @@ CLIENT_EOF: Final = "marram.client_eof"
 CONNECTED: Final = "marram.connected"
 """Key in a request's scope: a function that returns whether the client is still connected."""
 
+TLS: Final = "marram.tls"
+"""Key in a request's scope: the server's Tls, or None."""
+
 MAX_HEADERS: Final = 100
 MAX_HEADER_BYTES: Final = 32 << 10
 _PARSED_URL_BYTES: Final = 65_535  # httptools cannot parse longer URLs
@@ -60,7 +63,7 @@ class HttpListener(uvicorn.Server):
         super().__init__(
             uvicorn.Config(
                 app,
-                http=_protocol_class(config),
+                http=_protocol_class(config, tls),
                 ws="none",
                 lifespan="off",
                 interface="asgi3",
@@ -104,6 +107,7 @@ class _Connection(HttpToolsProtocol):
     max_connections = 1000
     max_url_bytes = 256 << 10
     request_timeout_s = 30
+    tls: Tls | None = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Accept a client, or refuse it if there are too many."""
@@ -159,6 +163,7 @@ class _Connection(HttpToolsProtocol):
         self._is_complete = False
         super().on_message_begin()
         self.scope[CLIENT_EOF] = self._eof  # type: ignore[typeddict-unknown-key]
+        self.scope[TLS] = self.tls  # type: ignore[typeddict-unknown-key]
         self.scope[CONNECTED] = self._is_connected  # type: ignore[typeddict-unknown-key]
 
     def on_url(self, url: bytes) -> None:
@@ -326,11 +331,11 @@ class _ResponseTransport(asyncio.Transport):
         self._inner.abort()
 
 
-def _protocol_class(config: ServerConfig) -> type[_Connection]:
+def _protocol_class(config: ServerConfig, tls: Tls | None) -> type[_Connection]:
     limits = {
         "max_connections": config.http_max_connections,
         # An escaped byte of a key takes three in a URL; the rest is for path and query.
         "max_url_bytes": 3 * config.max_key_bytes + (64 << 10),
         "request_timeout_s": config.http_request_timeout_s,
     }
-    return type("HttpConnection", (_Connection,), limits)
+    return type("HttpConnection", (_Connection,), {**limits, "tls": tls})

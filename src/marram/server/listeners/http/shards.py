@@ -1,0 +1,148 @@
+"""Lists a cluster's shards, and relays commands to one of them.
+
+The web console may connect only to the server that it came from, so it reaches the keys of other
+shards through these routes.
+
+* A request is relayed only to a node of the slot map, never to an address that the client names,
+  and only to its POST /v1/command, which relays nothing.
+* It carries the client's own credentials: the other shard decides what that user may do.
+* It is sent once. The next node is tried only if no connection could be made.
+
+Not here: running the commands (command.py).
+Threading: the event loop's thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+from typing import TYPE_CHECKING, Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from marram.server.cluster.address import read_addresses
+from marram.server.cluster.descriptions import ShardMembers
+from marram.server.cluster.figures import shards
+from marram.server.listeners.http.command import BODY, RESPONSES, until_disconnect
+from marram.server.listeners.http.listener import TLS
+from marram.server.listeners.http.replies import JSON, POSITION_HEADER, SAFE_HEADERS, json_response
+from marram.server.listeners.http.route import ERROR, NamedSchema, Routes, closed_object
+from marram.server.listeners.refused import Refused
+
+if TYPE_CHECKING:
+    from marram.server.listeners.http.app import Api
+
+routes: Final = Routes()
+
+_CONNECT_S: Final = 3.0
+_ANSWER_S: Final = 30.0
+_RELAYED_HEADERS: Final = (b"authorization", b"x-marram-")  # how their names begin
+_RETURNED_HEADERS: Final = (POSITION_HEADER.lower(), "x-marram-primary")
+_STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] (\d{3}) ")
+
+_SHARD: Final = {
+    "id": {"type": "string"},
+    "is_own": {"type": "boolean", "description": "This server is one of its nodes."},
+    "http": {
+        "type": "array",
+        "items": {"type": "string"},
+        "description": "Where its nodes serve HTTP, the leader first.",
+    },
+}
+_SHARDS: Final = closed_object(
+    {"shards": {"type": "array", "items": closed_object(_SHARD, *_SHARD)}}, "shards"
+)
+
+
+@routes.add(
+    "GET", "/v1/shards", name="shards", lists_ack_headers=False,
+    summary="Lists the shards that have slots; none outside a cluster.",
+    responses={200: ("The shards.", NamedSchema("Shards", _SHARDS))},
+)  # fmt: skip
+async def _get_shards(api: Api, request: Request) -> Response:
+    found = [
+        {"id": shard.group.hex(), "is_own": at == 0, "http": _addresses(shard)}
+        for at, shard in enumerate(_shards(api))
+        if len(shard.slots)
+    ]
+    return json_response({"shards": found})
+
+
+@routes.add(
+    "POST", "/v1/shards/{shard}/command", name="shard_command",
+    summary="Relays POST /v1/command to a shard.", writes=True, body=BODY,
+    parameters=[{"name": "shard", "in": "path", "required": True, "schema": {"type": "string"}}],
+    responses={**RESPONSES, 404: ("There is no such shard.", ERROR)},
+)  # fmt: skip
+async def _post_command(api: Api, request: Request) -> Response:
+    shard_id = request.path_params["shard"]
+    shard = next((each for each in _shards(api) if each.group.hex() == shard_id), None)
+    if shard is None:
+        raise Refused(404, "not_found", "there is no such shard; see GET /v1/shards")
+    body = b"".join(await api.read_json_bytes(request))
+    headers = [pair for pair in request.headers.raw if pair[0].startswith(_RELAYED_HEADERS)]
+    tls = request.scope[TLS]
+    relay = _relay(shard, headers, body, None if tls is None else tls.link)
+    return await until_disconnect(request, relay)
+
+
+def _shards(api: Api) -> list[ShardMembers]:
+    membership = api.replication.membership
+    return [] if membership is None else shards(membership)
+
+
+def _addresses(shard: ShardMembers) -> list[str]:
+    found = [read_addresses(member.address).get("http") for member in shard.members]
+    return [address for address in found if address]
+
+
+async def _relay(
+    shard: ShardMembers, headers: list[tuple[bytes, bytes]], body: bytes, tls: ssl.SSLContext | None
+) -> Response:
+    """Return the response of the shard's first node that accepts a connection. Raises Refused."""
+    name, why = f"shard {shard.group.hex()[:8]}", "none of its nodes serves HTTP; see --http-port"
+    for address in _addresses(shard):
+        host, _, port = address.rpartition(":")
+        try:
+            async with asyncio.timeout(_CONNECT_S):
+                reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=tls)
+        except OSError as error:
+            why = f"{address}: {str(error) or 'timed out'}"
+            continue
+        try:
+            writer.write(_head(address, headers, len(body)) + body)
+            async with asyncio.timeout(_ANSWER_S):
+                response = await _read_response(reader)
+        except (OSError, EOFError, ValueError, asyncio.LimitOverrunError):
+            message = f"{name} did not answer at {address}; the commands may or may not have run"
+            raise Refused(500, "outcome_unknown", message) from None
+        finally:
+            writer.transport.abort()
+        if response.status_code == 401:  # passed on, it would say that the login failed here
+            message = f"{name} does not accept this login; each shard has its own users"
+            raise Refused(403, "forbidden", message)
+        return response
+    raise Refused(503, "not_ready", f"{name} cannot be reached: {why}")
+
+
+def _head(address: str, headers: list[tuple[bytes, bytes]], size_bytes: int) -> bytes:
+    start = (
+        f"POST /v1/command HTTP/1.1\r\nHost: {address}\r\n"
+        f"Content-Type: {JSON}\r\nContent-Length: {size_bytes}\r\n"
+    )
+    return start.encode() + b"".join(b"%b: %b\r\n" % pair for pair in headers) + b"\r\n"
+
+
+async def _read_response(reader: asyncio.StreamReader) -> Response:
+    """Read a response of marram, which always states its length. Raises ValueError, EOFError."""
+    head = await reader.readuntil(b"\r\n\r\n")
+    status = _STATUS_LINE.match(head)
+    if status is None:
+        raise ValueError("not HTTP")
+    lines = [line.partition(": ") for line in head.decode("latin-1").split("\r\n")]
+    headers = {name.lower(): value for name, _, value in lines}
+    body = await reader.readexactly(int(headers.get("content-length", "")))
+    returned = {name: headers[name] for name in _RETURNED_HEADERS if name in headers}
+    return Response(body, int(status[1]), headers=SAFE_HEADERS | returned, media_type=JSON)

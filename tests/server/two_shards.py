@@ -1,0 +1,32 @@
+"""A cluster of two shards in this process, each of one node with half of the slots."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from marram.api.client.url import Target
+from marram.cli.cluster.rebalance import spread
+from marram.cli.cluster.status import ask_status
+from tests.e2e.cluster import until
+from tests.server.serving import Running, serving
+
+
+@contextmanager
+def two_shards(directory: Path, **options: Any) -> Iterator[tuple[Running, Running]]:
+    """Both nodes, with HTTP."""
+    options = {"http_port": 0, "frame_port": 0, "durability": "sync", **options}
+    with serving(directory / "a", cluster="new", **options) as first:
+        contact = first.server.addresses["frame"]
+        with serving(directory / "b", cluster=contact, group="new", **options) as second:
+            target = Target(*first.address())
+
+            def have_leaders() -> bool:
+                shards = ask_status(target)["groups"]
+                return len(shards) == 2 and all(shard["leader"] for shard in shards)
+
+            until(have_leaders, "the shards to know each other")
+            spread(target, ask_status(target), {})
+            yield first, second
