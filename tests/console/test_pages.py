@@ -1,101 +1,15 @@
-"""The page in the browser, in a real one: Debian's `chromium`, by Playwright.
-
-Without them these tests are skipped: pip install "marram[page-tests]", apt install chromium.
-"""
+"""The console's views, its keyboard, typed commands and the login."""
 
 from __future__ import annotations
 
 import json
-import re
-import shutil
-import subprocess
-from collections.abc import Iterator
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-import marram.server
-from marram.foundation.protocol.replies import Simple
-from tests.server.serving import DEADLINE_S, Client, Running, serving
-
-CHROMIUM = shutil.which("chromium")
-FOLDER = Path(marram.server.__file__).parent / "console"
-DOCS = Path(__file__).parents[2] / "docs"
-MARKUP = "<script>window.ran = 1</script><img src=x onerror='window.ran = 1'>"
-
-
-def test_what_others_made_is_what_the_licences_name() -> None:
-    text = (FOLDER / "licences.txt").read_text()
-    named = dict(re.findall(r"^([\w.-]+)\n(?:    .*\n){2}    ([0-9a-f]{64})$", text, re.MULTILINE))
-    assert named == {
-        path.name: sha256(path.read_bytes()).hexdigest()
-        for path in FOLDER.iterdir()
-        if re.search(r"-\d+\.\d+", path.name)
-    }
-
-
-def test_only_files_of_the_folder_are_served(tmp_path: Path) -> None:
-    with serving(tmp_path, http_port=0) as running:
-        for name in ("../http.py", "..%2Fconfig.py", "%2e%2e/config.py", "/etc/passwd", "", "."):
-            with running.connect("http") as web:
-                web.send(f"GET /page/{name} HTTP/1.0\r\n\r\n".encode())
-                assert web.socket.recv(100).startswith(b"HTTP/1.1 404 "), name
-
-
-@pytest.mark.redis
-@pytest.mark.skipif(not shutil.which("redis-cli"), reason="needs redis-tools")
-def test_the_pages_read_only_user_cannot_change_permissions(tmp_path: Path) -> None:
-    (line,) = re.findall(r"^\$ (.*SETUSER.*)", (DOCS / "console.md").read_text(), re.MULTILINE)
-    with serving(tmp_path) as running, running.connect() as client:
-        line = line.replace("7379", str(running.address("resp")[1]))
-        assert subprocess.check_output(["bash", "-c", line]) == b"OK\n"
-        assert client.ask(b"ACL", b"DRYRUN", b"support", b"ACL", b"WHOAMI") == Simple("OK")
-        assert b"no permissions" in client.ask(*b"ACL DRYRUN support ACL SETUSER support".split())
-
-
-def test_no_page_gives_a_shell_an_acl_rule_without_quotes() -> None:
-    for path in DOCS.rglob("*.md"):
-        for line in re.findall(r"^(?:\$ | {4}).*", path.read_text(), re.MULTILINE):
-            assert not re.search(r" [+-]\w+\|\w", re.sub(r"'.*?'|\".*?\"", "", line)), path
-
-
-# -- in the browser --------------------------------------------------------------------------------
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
-    playwright = pytest.importorskip("playwright.sync_api", reason="Playwright is not installed")
-    if CHROMIUM is None:
-        pytest.skip("there is no chromium on this machine")
-    with playwright.sync_playwright() as tool:
-        chromium = tool.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
-        yield chromium
-        chromium.close()
-
-
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    with serving(tmp_path_factory.mktemp("page"), http_port=0, durability="none") as server:
-        yield server
-
-
-@pytest.fixture
-def server(running: Running) -> Iterator[Client]:
-    with running.connect() as client:
-        client.ask(b"FLUSHALL")
-        yield client
-
-
-@pytest.fixture
-def page(browser: Any, running: Running) -> Iterator[Any]:
-    context = browser.new_context(
-        base_url="http://{}:{}".format(*running.address("http")), reduced_motion="reduce"
-    )
-    context.set_default_timeout(DEADLINE_S * 1000)
-    yield context.new_page()
-    context.close()
+from tests.console.browsing import MARKUP, opened, typed
+from tests.server.serving import Client, serving
 
 
 def test_every_view_is_accessible_silent_and_alone(page: Any, server: Client) -> None:
@@ -240,12 +154,6 @@ def test_the_console_runs_commands_and_writes_what_they_reply(page: Any, server:
         assert typed(page, command) == written
 
 
-def typed(page: Any, command: str) -> str:
-    page.get_by_label("Command").fill(command)
-    page.keyboard.press("Enter")
-    return page.locator(".turn").filter(has_text=command).locator("pre").inner_text()
-
-
 def test_select_in_the_console_holds_for_later_lines_and_views(page: Any, server: Client) -> None:
     server.ask(b"SET", b"victim", b"of 0")
     page.goto("/#/console")
@@ -304,3 +212,57 @@ def test_who_needs_a_password_is_asked_and_sees_what_she_may(browser: Any, tmp_p
         page.goto("/#/overview")
         page.locator("text=You have no permission").first.wait_for()
         context.close()
+
+
+def test_no_password_is_stored_and_logging_out_is_there_at_every_width(
+    browser: Any, tmp_path: Path
+) -> None:
+    with (
+        serving(tmp_path, http_port=0, password="secret") as running,
+        opened(browser, running) as page,
+    ):
+        page.goto("/#/console")
+        for width in (1280, 900, 320):
+            page.set_viewport_size({"width": width, "height": 700})
+            page.get_by_label("Password").fill("secret")
+            page.keyboard.press("Enter")
+            page.get_by_label("Command").press("ArrowUp")
+            assert page.get_by_label("Command").input_value() == ""
+            assert page.locator(".turn").count() == 0
+            assert typed(page, "ACL SETUSER bob on >hunter2") == "OK"
+            assert typed(page, "PING") == "PONG"
+            stored = page.evaluate("[{...sessionStorage}, {...localStorage}, document.cookie]")
+            assert stored == [{}, {"marram-theme": "auto"}, ""]
+            button = page.get_by_role("button", name="Log out default")
+            box = button.bounding_box()
+            assert 0 <= box["x"] <= width - box["width"]
+            button.click()
+
+
+def test_the_servers_own_keyspace_is_not_offered(page: Any, server: Client) -> None:
+    server.ask(b"ACL", b"SETUSER", b"kept-in-keyspace-16")
+    server.ask(b"SELECT", b"3")
+    server.ask(b"SET", b"k", b"v")
+    page.goto("/#/keys")
+    page.get_by_label("Database").wait_for()
+    assert page.get_by_label("Database").locator("option").all_inner_texts() == ["db 0", "db 3"]
+    page.goto("/#/storage")
+    numbers = page.get_by_label("Databases").locator("td:first-child")
+    numbers.first.wait_for()
+    assert "16" not in numbers.all_inner_texts()
+
+
+def test_a_problem_that_fails_requests_comes_first_and_in_red(page: Any) -> None:
+    def with_problems(route: Any) -> None:
+        stats = route.fetch().json()
+        stats["server"]["problems"] = [
+            {"text": "a node does not answer", "advice": "Start it", "refuses": ""},
+            {"text": "no leader", "advice": "Start the others", "refuses": "all"},
+        ]
+        route.fulfill(json=stats)
+
+    page.route("**/v1/stats", with_problems)
+    page.goto("/")
+    assert page.locator(".notice.bad:first-child").inner_text() == "No leader. Start the others."
+    assert page.locator(".notice.warning").inner_text() == "A node does not answer. Start it."
+    page.unroute_all(behavior="ignoreErrors")

@@ -2,9 +2,9 @@
 
 import { html, useState } from "./preact-htm-3.1.1.js";
 import { ask, askAll } from "./api.js";
-import { shown } from "./bytes.js";
 import { count, moment, span } from "./format.js";
 import { FormDialog, Panel, Problem, Table, useLive } from "./parts.js";
+import { quoted, shown } from "./text.js";
 
 export function Activity() {
   const [ending, setEnding] = useState(null);
@@ -20,7 +20,7 @@ export function Activity() {
         last=${(client) => html`<button class="quiet" onClick=${() => setEnding(client)}>End</button>`} /><//>
     <${Panel} title="Slow commands" note="the newest 50; slowlog-log-slower-than sets the threshold"
       actions=${slow.length > 0 && html`<button class="quiet"
-        onClick=${async () => { await ask("SLOWLOG", "RESET"); again(); }}>Clear</button>`}>
+        onClick=${async () => { await ask(["SLOWLOG", "RESET"]); again(); }}>Clear</button>`}>
       <${Part} reply=${slow} of=${slowRows} label="Slow commands" empty="No command was slow."
         columns=${[["When"], ["Took", "number"], ["Command", "code"], ["Client"]]} /><//>
     <${Panel} title="Commands" note="since the start">
@@ -28,7 +28,7 @@ export function Activity() {
         columns=${[["Command"], ["Calls", "number"], ["Failed", "number"], ["Mean time", "number"]]} /><//>
     ${ending && html`<${FormDialog} title=${`Close the connection of ${ending.addr}?`} verb="Disconnect"
       isDangerous onClose=${() => setEnding(null)}
-      save=${async () => { await ask("CLIENT", "KILL", "ID", ending.id); again(); }}>
+      save=${async () => { await ask(["CLIENT", "KILL", "ID", ending.id]); again(); }}>
       <p>The client may connect again at once.</p><//>`}</div>`;
 }
 
@@ -56,8 +56,12 @@ function clientRows(text) {
 
 function slowRows(entries) {
   return entries.map(([, time, us, words, address]) => ({
-    cells: [moment(time * 1000), span(us / 1000), words.map((word) => shown(word) || '""').join(" "), address],
+    cells: [moment(time * 1000), span(us / 1000), words.map(argument).join(" "), address],
   }));
+}
+
+function argument(word) {
+  return word.includes?.(" ") ? quoted(word) : shown(word);
 }
 
 /** INFO's lines: cmdstat_get:calls=1,usec=0,... */

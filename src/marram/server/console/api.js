@@ -1,11 +1,14 @@
 // Requests to the server, as the user who is logged in.
 //
-// Owns the login, which this tab keeps until it is closed, and what a refusal is. Everything here
-// is documented in docs/protocols/http.md, and anybody may use it.
+// Owns the login, what a refusal is, and which shard gets a command. The password is only in this
+// module's memory, never in the browser's storage. docs/protocols/http.md has all routes used here.
 
+import { base64Of, bytesOf } from "./bytes.js";
 import { here } from "./route.js";
 
-const LOGIN = "marram-login";
+const DATABASES = 16;  // the keyspace after them is the server's own
+
+let login = null;
 
 /** The server said no. status: HTTP's, 0 where nothing answered; code, message, ...: its words. */
 export class Refused extends Error {
@@ -24,20 +27,17 @@ export function onLoginWanted(tell) {
 
 /** Log in as this user from now on; null logs out. */
 export function logIn(name, password) {
-  if (name === null) return sessionStorage.removeItem(LOGIN);
-  const bytes = new TextEncoder().encode(`${name}:${password}`);
-  sessionStorage.setItem(LOGIN, btoa(String.fromCharCode(...bytes)));
+  login = name === null ? null : base64Of(bytesOf(`${name}:${password}`));
 }
 
 /** Whether the user has entered a password. */
 export function isLoggedIn() {
-  return sessionStorage.getItem(LOGIN) !== null;
+  return login !== null;
 }
 
 /** The JSON answer to a request. Throws Refused. */
 export async function request(method, path, body) {
   const headers = { "X-Marram-Consistency": "local" };
-  const login = sessionStorage.getItem(LOGIN);
   if (login !== null) headers.Authorization = `Basic ${login}`;
   if (body !== undefined) headers["Content-Type"] = "application/json";
   let response, answer;
@@ -46,7 +46,7 @@ export async function request(method, path, body) {
     response = await fetch(path, {
       method, headers, credentials: "omit", cache: "no-store", body: JSON.stringify(body),
     });
-    answer = JSON.parse(await response.text(), exactly);
+    answer = JSON.parse(await response.text(), path.endsWith("/command") ? exactly : undefined);
   } catch {
     throw new Refused(0, { code: "silent", message: "The server does not answer." });
   }
@@ -55,19 +55,43 @@ export async function request(method, path, body) {
   throw new Refused(response.status, answer.error);
 }
 
-/** Run commands in the database that the URL names. Throws Refused. */
-function run(body) {
-  return request("POST", "/v1/command", { ...body, database: Number(here().params.database ?? 0) });
+/** The shards to ask for all keys, each as {id, http, is_own}. A single server counts as one. */
+export async function shards() {
+  const found = (await request("GET", "/v1/shards")).shards;
+  return found.length ? found : [{ is_own: true }];
+}
+
+/** The entries of `keyspaces` in GET /v1/stats that SELECT accepts. */
+export function databasesOf(stats) {
+  return Object.entries(stats.keyspaces).filter(([number]) => number < DATABASES);
+}
+
+/** Run commands in the database that the URL names. Throws Refused.
+ *
+ * Without `shard` they go to this server, and then to the shard that it names for their keys.
+ */
+async function run(body, shard) {
+  const database = Number(here().params.database ?? 0);
+  const send = (to) =>
+    request("POST", !to || to.is_own ? "/v1/command" : `/v1/shards/${to.id}/command`, { ...body, database });
+  const answer = await send(shard).catch((refused) => ({ refused }));
+  const errors = answer.replies?.map((reply) => reply?.error) ?? [answer.refused];
+  // Only a request of which nothing has run is sent again.
+  const primary = !shard && errors.every(Boolean) && errors.find((error) => error.primary)?.primary;
+  const owner = primary && (await shards()).find((each) => !each.is_own && each.http.includes(primary));
+  if (owner) return send(owner);
+  if (answer.refused) throw answer.refused;
+  return answer;
 }
 
 /** One command's reply. Throws Refused. */
-export async function ask(...command) {
-  return (await run({ command })).reply;
+export async function ask(command, shard) {
+  return (await run({ command }, shard)).reply;
 }
 
 /** Several commands' replies, with nothing between them; {error} for one that was refused. */
-export async function askAll(commands) {
-  return commands.length ? (await run({ commands })).replies : [];
+export async function askAll(commands, shard) {
+  return commands.length ? (await run({ commands }, shard)).replies : [];
 }
 
 /** Change something if what `checks` read is still so: [[command, reply], ...]. Throws Refused. */
@@ -79,9 +103,12 @@ export async function change({ checks = [], commands }) {
   return replies;
 }
 
-/** Whole numbers beyond 2**53 stay as they are. */
+/** A number that JavaScript would write with other digits keeps those of the server. */
 function exactly(key, value, context) {
-  const source = context?.source;
-  const isWhole = typeof value === "number" && !Number.isSafeInteger(value) && source;
-  return isWhole && /^-?\d+$/.test(source) ? BigInt(source) : value;
+  if (typeof value !== "number" || (Math.abs(value) < 2 ** 53 && !Object.is(value, -0))) return value;
+  const digits = context?.source.replace(/\.0$/, "");  // old browsers do not give the source
+  return Object.assign(new Number(value), {
+    toString: () => digits ?? `about ${value}`,
+    toJSON: () => (digits ? JSON.rawJSON(context.source) : value),
+  });
 }

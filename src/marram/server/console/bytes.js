@@ -1,9 +1,9 @@
 // Keys and values as the API has them: text as a string, other bytes as {base64: "..."}.
 //
-// Owns how they are shown, named in a URL, and compared in the order of their bytes.
+// Owns how they are named in a URL, and compared in the order of their bytes. text.js shows them.
 
 const encoder = new TextEncoder();
-const strict = new TextDecoder("utf-8", { fatal: true });
+const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** The bytes of a value. */
 export function bytesOf(value) {
@@ -15,31 +15,26 @@ export function bytesOf(value) {
 /** Bytes as the API writes them. */
 export function wireOf(bytes) {
   try {
-    // A byte order mark would be dropped by the decoder.
-    const text = strict.decode(bytes);
-    if (encoder.encode(text).length === bytes.length) return text;
-  } catch { /* not UTF-8 */ }
-  let binary = "";
-  for (const byte of bytes) binary += String.fromCharCode(byte);
-  return { base64: btoa(binary) };
+    return strict.decode(bytes);
+  } catch {
+    return { base64: base64Of(bytes) };
+  }
 }
 
-/** A value for people, on one line: control characters are shown, other bytes as \xff. */
-export function shown(value) {
-  if (value === null || value === undefined) return "";
-  if (typeof value === "object" && "base64" in value) {
-    let text = "";
-    for (const byte of bytesOf(value)) {
-      text += byte > 31 && byte < 127 ? String.fromCharCode(byte) : `\\x${hex(byte)}`;
-    }
-    return text;
-  }
-  return String(value).replace(/[\u0000-\u001f]/g, (char) =>
-    String.fromCharCode(0x2400 + char.charCodeAt(0)));
+export function base64Of(bytes) {
+  let binary = "";
+  for (const byte of bytes) binary += String.fromCharCode(byte);
+  return btoa(binary);
+}
+
+/** A value as a string with one character for each byte, to compare it or to search in it. */
+export function binaryOf(value) {
+  return atob(value.base64 ?? base64Of(bytesOf(value)));
 }
 
 /** The line ends of a text that a form, which knows only \n, can hold; null: it would change some. */
 export function lineEnds(text) {
+  if (typeof text !== "string") return null;
   if (!text.includes("\r")) return "\n";
   return /\r(?!\n)|(?<!\r)\n/.test(text) ? null : "\r\n";
 }
@@ -90,6 +85,6 @@ export function hexRows(bytes) {
   return rows.join("\n");
 }
 
-function hex(byte) {
+export function hex(byte) {
   return byte.toString(16).padStart(2, "0");
 }

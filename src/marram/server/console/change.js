@@ -1,28 +1,41 @@
 // Changes that replace only the value that the user saw: compare-and-set for every type.
 //
-// Owns what happens when a race is lost: nothing is saved, what is there now is shown, and only
-// saving again replaces that.
+// A plan is {checks, commands}, and a check is [command, reply, refusal?]. If a check with a refusal
+// fails, the user reads that sentence. One without it stands for the value that the user saw: then
+// what is there now is shown, and only saving again replaces that. A plan has at most one of those.
 
 import { html, useState } from "./preact-htm-3.1.1.js";
-import { askAll, change } from "./api.js";
-import { shown } from "./bytes.js";
+import { ask, change } from "./api.js";
 import { FormDialog, Notice } from "./parts.js";
+import { marked } from "./text.js";
 
-/** {save, lost, forget}; save(plan): see change() in api.js; lost: what the checks read now. */
+/** {save, lost}. save(plan) throws unless it saved; lost: {now} after another client was first. */
 export function useChange() {
   const [lost, setLost] = useState(null);
   async function save({ checks = [], commands }) {
-    const expected = checks.map(([command, reply], at) => [command, lost ? lost[at] : reply]);
+    if (!commands.length) return;
+    const expected = checks.map(([command, reply, refusal]) => [command, lost && !refusal ? lost.now : reply]);
     try {
       await change({ checks: expected, commands });
-      setLost(null);
     } catch (error) {
       if (error.code !== "check_failed") throw error;
-      setLost(await askAll(checks.map(([command]) => command)));
-      throw error;
+      const [command, , refusal = "The key changed while it was being saved. Nothing was saved: try again."] =
+        checks[error.op] ?? [];
+      if (!command || checks[error.op][2]) throw new Error(refusal);
+      setLost({ now: await ask(command) });
+      throw Object.assign(error, { isShown: true });
     }
   }
-  return { save, lost, forget: () => setLost(null) };
+  return { save, lost };
+}
+
+/** What another client has made of the value. */
+export function Lost({ lost }) {
+  if (!lost) return null;
+  return html`<${Notice} kind="warning">${lost.now === null
+    ? "It was deleted or has expired meanwhile, and nothing was saved. Saving it now does not restore its expiry."
+    : html`Another client changed it first, and nothing was saved. It is now:
+      <pre tabindex="0">${marked(lost.now.base64 ? lost.now : lost.now.double ?? String(lost.now), true)}</pre>`}<//>`;
 }
 
 /** A form that changes something. plan(form): what to do, from the form's fields. */
@@ -34,11 +47,5 @@ export function ChangeDialog({ title, verb = "Save", isDangerous, plan, onClose,
         await save(plan((name) => form.get(name).replaceAll("\r\n", "\n")));
         onDone();
       }}>
-    ${children}
-    ${lost && html`<${Notice} kind="warning">Another client changed it first: it is now${" "}
-      <code>${lost.map(described).join(", ")}</code>. Nothing was saved.<//>`}<//>`;
-}
-
-function described(reply) {
-  return reply === null ? "missing" : shown(reply).slice(0, 200) || "empty";
+    ${children}<${Lost} lost=${lost} /><//>`;
 }

@@ -1,18 +1,18 @@
 // Commands as in a shell, with their syntax beside what is typed.
 //
-// Owns splitting a line as redis-cli does, and how replies are written. What was typed stays in
-// this tab until it is closed.
+// Owns splitting a line as redis-cli does, and how replies are written. What was typed may hold
+// a password, so it is kept only in memory, until the page is left or the user logs out.
 //
 // Each line is an HTTP request, and so a session that ends at once. SELECT therefore sets the
 // database in the page's URL, and other commands that only change the session are refused.
 
 import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
 import { ask, askAll } from "./api.js";
-import { shown, wireOf } from "./bytes.js";
 import { span } from "./format.js";
+import { uncorrected } from "./parts.js";
 import { go } from "./route.js";
+import { shown, unescaped } from "./text.js";
 
-const KEPT = "marram-console";
 const LINES_MAX = 100;
 const TRY = ["INFO", "SCAN 0 COUNT 20", "COMMAND DOCS SET", "CONFIG GET *"];
 const OF_A_SESSION = new Set([
@@ -20,20 +20,28 @@ const OF_A_SESSION = new Set([
   "READONLY", "READWRITE", "SNAPSHOT OPEN", "SNAPSHOT LOCK", "CLIENT SETNAME", "CLIENT SETINFO",
   "CLIENT REPLY", "CLIENT TRACKING", "CLIENT CACHING", "CLIENT NO-EVICT", "CLIENT NO-TOUCH",
 ]);
+// Their replies are written for people, in lines. Other replies may be stored data.
+const REPORTS = new Set(["INFO", "CLIENT", "CLUSTER", "MEMORY", "LATENCY", "LOLWUT"]);
 
-const session = { turns: [], docs: null };  // while the page is open
+const session = { turns: [], typed: [], docs: null };  // outlasts a change of the view
+
+/** Forget what was typed, and its replies. */
+export function forgetCommands() {
+  Object.assign(session, { turns: [], typed: [] });
+}
 
 export function Console({ params }) {
   const prompt = params.database ? `db ${params.database} ›` : "›";
   const [turns, setTurns] = useState(session.turns);
   const [line, setLine] = useState("");
   const [docs, setDocs] = useState(session.docs);
-  const typed = useRef(JSON.parse(sessionStorage.getItem(KEPT) ?? "[]")).current;
+  const { typed } = session;
   const at = useRef(typed.length);
   const input = useRef(null), end = useRef(null);
   useEffect(() => {
+    uncorrected(input.current);
     input.current.focus();
-    if (!docs) ask("COMMAND", "DOCS").then((reply) => setDocs(session.docs = readDocs(reply)), () => {});
+    if (!docs) ask(["COMMAND", "DOCS"]).then((reply) => setDocs(session.docs = readDocs(reply)), () => {});
   }, []);
   useEffect(() => end.current.scrollIntoView({ block: "end" }), [turns]);
   async function run(text) {
@@ -41,16 +49,14 @@ export function Console({ params }) {
     if (!words?.length) return;
     typed.push(text);
     at.current = typed.length;
-    // What sets a password is not kept.
-    if (!/auth|setuser|password|requirepass/i.test(text)) {
-      sessionStorage.setItem(KEPT, JSON.stringify(typed.slice(-LINES_MAX)));
-    }
     setLine("");
     const begun = performance.now();
     let turn;
     try {
       const reply = await send(words);
-      turn = reply?.error ? { text, error: reply.error.message } : { text, reply: write(reply) };
+      const isReport = typeof reply === "string" && REPORTS.has(shown(words[0]).toUpperCase());
+      turn = reply?.error ? { text, error: reply.error.message }
+        : { text, reply: isReport ? reply.trimEnd() : write(reply) };
     } catch (error) {
       turn = { text, error: error.message };
     }
@@ -79,7 +85,7 @@ export function Console({ params }) {
       <div ref=${end}></div></div>
     <div class="ask"><label><b class="prompt">${prompt}</b>
       <input ref=${input} value=${line} aria-label="Command" autocomplete="off" autocapitalize="off"
-        spellcheck="false" onInput=${(event) => setLine(event.target.value)} onKeyDown=${press} /></label>
+        onInput=${(event) => setLine(event.target.value)} onKeyDown=${press} /></label>
       <p class="hint" role="status">${isOpen ? "A quote is not closed." : found.syntax
         ? html`<code>${found.syntax}</code> ${found.summary}`
         : found.names.length ? html`<kbd>Tab</kbd> ${found.names.join("  ")}`
@@ -114,28 +120,15 @@ function split(line) {
   return words;
 }
 
-function unescaped(text) {
-  const marks = { n: "\n", r: "\r", t: "\t", a: "\x07", b: "\b" };
-  const bytes = [], encoder = new TextEncoder();
-  for (const [, code, mark, plain] of text.matchAll(/\\x([0-9a-f]{2})|\\([^])|([^\\]+)/gi)) {
-    if (code) bytes.push(parseInt(code, 16));
-    else bytes.push(...encoder.encode(plain ?? marks[mark] ?? mark));
-  }
-  return wireOf(Uint8Array.from(bytes));
-}
-
 /** A reply as text: numbered items, names beside their values, indented as they are nested. */
 function write(reply, indent = "") {
   if (reply === null) return "(null)";
-  if (typeof reply !== "object") {
-    const isLong = typeof reply === "string" && reply.includes("\n");
-    return isLong ? reply.trimEnd() : shown(reply) || '""';
-  }
+  if (typeof reply === "string" || reply.base64) return shown(reply);
   if (Array.isArray(reply)) return writeItems(reply, indent);
   if (reply.set) return writeItems(reply.set, indent);
   if (reply.map) return writeMap(reply.map, indent);
   if (reply.error) return `(error) ${reply.error.message}`;
-  return reply.double ?? shown(reply);
+  return reply.double ?? String(reply);
 }
 
 function writeItems(items, indent) {

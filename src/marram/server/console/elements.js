@@ -1,68 +1,124 @@
-// A table of a value's elements, page by page, with changes that lose no race unnoticed.
+// A table of a value's elements, page by page, with a search and with forms that change them.
 //
-// Owns paging and the forms; kinds.js knows the types.
+// Owns paging, the search and the forms; kinds.js knows the types.
 
-import { html, useEffect, useState } from "./preact-htm-3.1.1.js";
+import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
 import { ask } from "./api.js";
-import { lineEnds, shown } from "./bytes.js";
+import { binaryOf, bytesOf, lineEnds, wireOf } from "./bytes.js";
 import { ChangeDialog } from "./change.js";
 import { count } from "./format.js";
 import { KINDS } from "./kinds.js";
-import { Field, Problem, Table } from "./parts.js";
+import { Dialog, Field, Problem, Table, uncorrected } from "./parts.js";
+import { plainText } from "./plain.js";
+import { marked } from "./text.js";
+import { Viewer } from "./viewer.js";
 
-const SHOWN_MAX = 2000;
+const PAGE = 200;
+const SEARCH_PAGE = 1000;
+const CELL_MAX = 300;  // characters; "View" shows the rest
+const TYPING_MS = 150;
 
 /** The elements of a key. type: as TYPE has it; total: how many; onChange: after each change. */
-export function Elements({ name, type, total, onChange }) {
+export function Elements({ name, type, total, filter, onFilter, onChange }) {
   const kind = KINDS[type];
-  const [page, setPage] = useState({ rows: [], next: null, error: null });
+  const { rows, error, isBusy, more } = useRows(name, kind, filter);
   const [open, setOpen] = useState(null);
-  async function load(from) {
+  const opener = (act, row) => html`<button class="quiet" onClick=${() => setOpen({ act, row })}>${act}</button>`;
+  const actions = (row) => html`<span class="row-actions">${opener("View", row)}
+    ${kind.edit && lineEnds(kind.edited(row)) && opener("Edit", row)}${opener("Remove", row)}</span>`;
+  const Opened = open?.act === "View" ? View : Form;
+  return html`<div class="part"><div class="bar">
+      <input type="search" aria-label="Search the elements" placeholder="Elements that contain …" value=${filter}
+        ref=${uncorrected} autocomplete="off" autocapitalize="off" onInput=${(event) => onFilter(event.target.value)} />
+      <span class="note" role="status">${count(rows.length)} of ${count(total)}${isBusy && " …"}</span>
+      <button onClick=${() => setOpen({ act: "Add" })}>Add</button></div>
+    <${Problem} error=${error} />
+    <${Table} label="Elements" columns=${[...kind.columns, ["Actions", "mute"]]}
+      empty=${isBusy || error ? "" : filter ? "No element contains that." : "There are no elements."}
+      rows=${rows.map((row) => [...kind.cells(row, cell), actions(row)])} />
+    ${more && rows.length < total && html`<button class="more" onClick=${more}>Show more</button>`}
+    ${open && html`<${Opened} ...${open} name=${name} type=${type} onDone=${onChange} onClose=${() => setOpen(null)} />`}</div>`;
+}
+
+/** {rows, error, isBusy, more}: the rows that contain `filter`; more() reads on, if there is more. */
+function useRows(name, kind, filter) {
+  const [state, setState] = useState({ rows: [], next: null, isBusy: true });
+  const current = useRef(null);  // a search stops when it is no longer this one
+  async function load(rows, next) {
+    const search = current.current = {}, wanted = rows.length + PAGE;
+    const words = binaryOf(filter).split("*");
+    setState({ rows, next, isBusy: true });
     try {
-      const { rows, next } = kind.read(await ask(...kind.page(name, from)), from);
-      setPage((old) => ({ rows: from === null ? rows : [...old.rows, ...rows], next, error: null }));
+      do {
+        const size = filter ? SEARCH_PAGE : PAGE;
+        const page = kind.read(await ask(kind.page(name, next, size)), next, size);
+        const found = page.rows.filter((row) => !filter || kind.parts(row).flat().some((part) => contains(part, words)));
+        rows = [...rows, ...(found.length && kind.complete ? await kind.complete(name, found) : found)];
+        next = page.next;
+        if (search !== current.current) return;
+        setState({ rows, next, isBusy: next !== null && rows.length < wanted });
+      } while (next !== null && rows.length < wanted);
     } catch (error) {
-      setPage((old) => ({ ...old, error }));
+      if (search === current.current) setState({ rows, next, error });
     }
   }
-  useEffect(() => { load(null); }, []);
-  const done = () => { load(null); onChange(); };
-  const act = (row) => html`<span class="row-actions">
-    ${kind.edit && row.every(isText) && html`<button class="quiet"
-      onClick=${() => setOpen({ act: "edit", row })}>Edit</button>`}
-    <button class="quiet" onClick=${() => setOpen({ act: "remove", row })}>Remove</button></span>`;
-  return html`<div class="part"><div class="bar"><span class="note">${count(page.rows.length)} of ${count(total)}</span>
-      <button onClick=${() => setOpen({ act: "add" })}>Add</button></div>
-    <${Problem} error=${page.error} />
-    <${Table} label="Elements" columns=${[...kind.columns, ["Actions", "mute"]]}
-      rows=${page.rows.map((row) => [...kind.cells(row).map(cell), act(row)])} />
-    ${page.next !== null && page.rows.length < total && html`<button class="more" onClick=${() => load(page.next)}>Show more</button>`}
-    ${open && html`<${Form} ...${open} name=${name} kind=${kind} onDone=${done}
-      onClose=${() => setOpen(null)} />`}</div>`;
+  useEffect(() => {
+    const timer = setTimeout(() => load([], null), filter ? TYPING_MS : 0);
+    return () => { clearTimeout(timer); current.current = null; };
+  }, [filter]);
+  return { ...state, more: state.next !== null && !state.isBusy && (() => load(state.rows, state.next)) };
 }
 
-function Form({ act, row, name, kind, onDone, onClose }) {
-  const title = { add: "Add an element", edit: "Edit the element", remove: "Remove the element?" }[act];
-  const given = act === "edit" ? kind.values(row) : {};
-  return html`<${ChangeDialog} title=${title} onDone=${onDone} onClose=${onClose}
-      verb=${{ add: "Add", edit: "Save", remove: "Remove" }[act]} isDangerous=${act === "remove"}
-      plan=${(form) => (act === "add" ? kind.add(name, form) : kind[act](name, row, form))}>
-    ${act === "remove" ? html`<p><code>${kind.cells(row).map(cell)}</code></p>`
-      : kind.fields.map(([id, label, rows]) => html`<${Field} key=${id} name=${id} label=${label}
-          rows=${rows} defaultValue=${given[id]} readonly=${act === "edit" && kind.fixed?.includes(id)} />`)}<//>`;
+/** Whether a value has all the words, in their order. */
+function contains(value, words) {
+  if (value === null) return false;
+  const binary = binaryOf(value);
+  let end = 0;
+  return words.every((word) => {
+    const at = binary.indexOf(word, end);
+    end = at + word.length;
+    return at >= 0;
+  });
 }
 
-/** An element's part: text; a stream's fields as name=value. */
-function cell(value) {
-  if (Array.isArray(value)) {
-    return value.map(([name, each]) => html`<span class="pair-of"><i>${shown(name)}</i>${shown(each)}</span> `);
+function View({ row, type, onClose }) {
+  return html`<${Dialog} title="The element" onClose=${onClose}>${KINDS[type].parts(row).map(([label, value], at) =>
+    html`<section class="viewed">${label !== null && html`<h3><code>${marked(label)}</code></h3>`}
+      <${Viewer} value=${value} label=${`Value ${at + 1}`} /></section>`)}<//>`;
+}
+
+function Form({ act, row, name, type, onDone, onClose }) {
+  const kind = KINDS[type];
+  const cells = row && kind.cells(row, cell);
+  const about = { onDone, onClose };
+  if (act === "Remove") {
+    return html`<${ChangeDialog} ...${about} title="Remove the element?" verb="Remove" isDangerous
+      plan=${() => kind.remove(name, row)}><p class="cells">${cells.map((each) => html`<code>${each}</code>`)}</p><//>`;
   }
-  const text = shown(value);
-  return text.length > SHOWN_MAX ? `${text.slice(0, SHOWN_MAX)} … (${count(text.length)} characters)` : text;
+  // Without this check, a key that has just expired would come back, and never expire.
+  const exists = [["TYPE", name], type, "The key was deleted, was replaced or has expired. Nothing was saved."];
+  const guarded = ({ checks = [], commands }) => ({ checks: [exists, ...checks], commands });
+  const field = ([id, label, rows], given) => html`<${Field} key=${id} name=${id} label=${label} rows=${rows} defaultValue=${given} />`;
+  if (act === "Add") {
+    return html`<${ChangeDialog} ...${about} title="Add an element" verb="Add"
+      plan=${(form) => guarded(kind.add(name, form))}>${kind.fields.map((each) => field(each))}<//>`;
+  }
+  const text = kind.edited(row), ends = lineEnds(text), edited = kind.fields.at(-1);
+  function plan(form) {
+    const typed = form(edited[0]).replaceAll("\n", ends);
+    return guarded(typed === text ? { commands: [] } : kind.edit(name, row, typed));
+  }
+  return html`<${ChangeDialog} ...${about} title="Edit the element" plan=${plan}>
+    ${kind.fields.length > 1 && html`<p class="field"><span>${kind.fields[0][1]}</span><code>${cell(row[0])}</code></p>`}
+    ${field(edited, text.replaceAll(ends, "\n"))}<//>`;
 }
 
-/** Whether a form can hold it as it is. */
-function isText(value) {
-  if (typeof value === "string") return lineEnds(value) === "\n";
-  return value === null || typeof value !== "object" || "double" in value;
+/** The beginning of a stored string. Bytes of the codec "plain" are decoded, and labelled so. */
+function cell(value) {
+  const plain = typeof value === "string" ? null : plainText(bytesOf(value));
+  const whole = plain?.replace(/(,?)\n */g, (_, comma) => comma && ", ") ?? value;
+  const isText = typeof whole === "string", all = isText ? whole : bytesOf(whole);
+  const start = isText ? all.slice(0, CELL_MAX).replace(/\p{Cs}$/u, "") : wireOf(all.subarray(0, CELL_MAX));
+  return html`${plain !== null && html`<span class="badge">Python</span> `}${marked(start)}${
+    all.length > CELL_MAX && html`<span class="faint"> … more</span>`}`;
 }

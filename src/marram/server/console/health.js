@@ -2,9 +2,9 @@
 
 import { span } from "./format.js";
 
-/** Problems of a server: [] where all is well. */
+/** A server's problems as {text, kind}, where kind is that of a Notice; [] if all is well. */
 export function problemsOf(stats) {
-  const found = stats.server.problems.map((each) => `${each.text[0].toUpperCase()}${each.text.slice(1)}. ${each.advice}.`);
+  const found = [];
   const { checkpoint, lsm, replication } = stats;
   if (checkpoint.last_error) found.push(`The last checkpoint failed: ${checkpoint.last_error}`);
   if (lsm?.compaction.error) found.push(`The last compaction failed: ${lsm.compaction.error}`);
@@ -15,5 +15,12 @@ export function problemsOf(stats) {
       found.push(`Replica ${replica.address} lags by ${span(replica.lag_seconds * 1000)}.`);
     }
   }
-  return found;
+  return [...ranked(stats.server.problems), ...found.map((text) => ({ text, kind: "warning" }))];
+}
+
+/** The problems that the server lists, as {text, kind}. Those that make requests fail come first. */
+export function ranked(problems) {
+  return problems.toSorted((one, other) => !one.refuses - !other.refuses).map(({ text, advice, refuses }) => ({
+    text: `${text[0].toUpperCase()}${text.slice(1)}. ${advice}.`, kind: refuses ? "bad" : "warning",
+  }));
 }

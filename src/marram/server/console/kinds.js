@@ -1,55 +1,70 @@
 // Values with elements: how a hash, a list, a set, a sorted set and a stream are read and changed.
 //
 //   count     the command that counts its elements
-//   page      (key, from) => the command that reads a page; from: null, or what `read` gave as next
-//   read      (reply, from) => {rows, next}; next: null after the last page
-//   columns   of the table; cells(row) => what is in them
-//   fields    of the form: [name, label, rows of a text area?]; the first names the element
-//   add, edit, remove   => a plan for change(): what has to be so, and the commands
+//   page      (key, from, size) => the command that reads a page; from: null, or `next` of the last
+//   read      (reply, from, size) => {rows, next}; next: null after the last page
+//   complete  (key, rows) => the rows with what takes another request
+//   columns   of the table; cells(row, show) => what is in them; show() writes a stored string
+//   parts     row => its stored strings, each as [name or null, value], to search and to view
+//   fields    of the form: [name, label, rows of a text area?]; an edit changes the last one
+//   edited    row => what that field holds
+//   add, edit, remove   => a plan (change.js). None changes the expiry of the key or of a field.
 
-const PAGE = 200;
+import { html } from "./preact-htm-3.1.1.js";
+import { askAll } from "./api.js";
+import { span } from "./format.js";
+
+const IS_MEMBER = "That is a member already. Nothing was saved.";
+const HAS_CHANGED = "The element was changed or removed meanwhile. Nothing was changed: refresh the key.";
 
 export const KINDS = {
   hash: {
     count: "HLEN",
-    page: (key, from) => ["HSCAN", key, from ?? 0, "COUNT", PAGE],
+    page: (key, from, size) => ["HSCAN", key, from ?? 0, "COUNT", size],
     read: ([next, flat]) => ({ rows: pairs(flat), next: next === "0" ? null : next }),
+    async complete(key, rows) {
+      const [ttls] = await askAll([["HPTTL", key, "FIELDS", rows.length, ...rows.map(([name]) => name)]]);
+      return rows.map((row, at) => [...row, ttls.error ? null : ttls[at]]);
+    },
     columns: [["Field", "code"], ["Value", "code"]],
-    cells: (row) => row,
-    fields: [["name", "Field"], ["value", "Value", 4]],
-    values: ([name, value]) => ({ name, value }),
-    fixed: ["name"],
+    cells: ([name, value, ttl], show) => [
+      html`${show(name)}${ttl > 0 && html`<small class="expiry">expires in ${span(ttl)}</small>`}`, show(value),
+    ],
+    parts: ([name, value]) => [[name, value]],
+    fields: [["name", "Field"], ["value", "Value", 6]],
+    edited: ([, value]) => value,
     add: (key, form) => ({
-      checks: [[["HGET", key, form("name")], null]],
+      checks: [[["HEXISTS", key, form("name")], 0, "That field already exists. Nothing was saved."]],
       commands: [["HSET", key, form("name"), form("value")]],
     }),
-    edit: (key, [name, value], form) => ({
-      checks: [[["HGET", key, name], value]], commands: [["HSET", key, name, form("value")]],
+    edit: (key, [name, value], text) => ({
+      checks: [[["HGET", key, name], value]], commands: [["HSETEX", key, "KEEPTTL", "FIELDS", 1, name, text]],
     }),
     remove: (key, [name, value]) => ({
-      checks: [[["HGET", key, name], value]], commands: [["HDEL", key, name]],
+      checks: [[["HGET", key, name], value, HAS_CHANGED]], commands: [["HDEL", key, name]],
     }),
   },
 
   list: {
     count: "LLEN",
-    page: (key, from) => ["LRANGE", key, from ?? 0, (from ?? 0) + PAGE - 1],
-    read: (items, from) => ({
+    page: (key, from, size) => ["LRANGE", key, from ?? 0, (from ?? 0) + size - 1],
+    read: (items, from, size) => ({
       rows: items.map((item, at) => [(from ?? 0) + at, item]),
-      next: items.length < PAGE ? null : (from ?? 0) + PAGE,
+      next: items.length < size ? null : (from ?? 0) + size,
     }),
     columns: [["Index", "number"], ["Value", "code"]],
-    cells: (row) => row,
-    fields: [["value", "Value", 4]],
-    values: ([, value]) => ({ value }),
+    cells: ([at, value], show) => [at, show(value)],
+    parts: ([, value]) => [[null, value]],
+    fields: [["value", "Value", 6]],
+    edited: ([, value]) => value,
     add: (key, form) => ({ commands: [["RPUSH", key, form("value")]] }),
-    edit: (key, [at, value], form) => ({
-      checks: [[["LINDEX", key, at], value]], commands: [["LSET", key, at, form("value")]],
+    edit: (key, [at, value], text) => ({
+      checks: [[["LINDEX", key, at], value]], commands: [["LSET", key, at, text]],
     }),
     remove: (key, [at, value]) => {
       const mark = crypto.getRandomValues(new Uint32Array(4)).join("-");  // no other element is this
       return {
-        checks: [[["LINDEX", key, at], value]],
+        checks: [[["LINDEX", key, at], value, HAS_CHANGED]],
         commands: [["LSET", key, at, mark], ["LREM", key, 1, mark]],
       };
     },
@@ -57,65 +72,68 @@ export const KINDS = {
 
   set: {
     count: "SCARD",
-    page: (key, from) => ["SSCAN", key, from ?? 0, "COUNT", PAGE],
+    page: (key, from, size) => ["SSCAN", key, from ?? 0, "COUNT", size],
     read: ([next, members]) => ({
       rows: members.map((member) => [member]), next: next === "0" ? null : next,
     }),
     columns: [["Member", "code"]],
-    cells: (row) => row,
+    cells: ([member], show) => [show(member)],
+    parts: ([member]) => [[null, member]],
     fields: [["member", "Member", 2]],
-    values: ([member]) => ({ member }),
+    edited: ([member]) => member,
     add: (key, form) => ({
-      checks: [[["SISMEMBER", key, form("member")], 0]], commands: [["SADD", key, form("member")]],
+      checks: [[["SISMEMBER", key, form("member")], 0, IS_MEMBER]], commands: [["SADD", key, form("member")]],
     }),
-    edit: (key, [member], form) => ({
-      checks: [[["SISMEMBER", key, member], 1]],
-      commands: [["SREM", key, member], ["SADD", key, form("member")]],
+    edit: (key, [member], text) => ({
+      checks: [[["SISMEMBER", key, member], 1, HAS_CHANGED], [["SISMEMBER", key, text], 0, IS_MEMBER]],
+      // Add first: a set that is empty in between is deleted, and its expiry with it.
+      commands: [["SADD", key, text], ["SREM", key, member]],
     }),
     remove: (key, [member]) => ({
-      checks: [[["SISMEMBER", key, member], 1]], commands: [["SREM", key, member]],
+      checks: [[["SISMEMBER", key, member], 1, HAS_CHANGED]], commands: [["SREM", key, member]],
     }),
   },
 
   zset: {
     count: "ZCARD",
-    page: (key, from) => ["ZRANGE", key, from ?? 0, (from ?? 0) + PAGE - 1, "REV", "WITHSCORES"],
-    read: (items, from) => ({
+    page: (key, from, size) => ["ZRANGE", key, from ?? 0, (from ?? 0) + size - 1, "REV", "WITHSCORES"],
+    read: (items, from, size) => ({
       rows: items.map(([member, score], at) => [member, score, (from ?? 0) + at + 1]),
-      next: items.length < PAGE ? null : (from ?? 0) + PAGE,
+      next: items.length < size ? null : (from ?? 0) + size,
     }),
     columns: [["Rank", "number"], ["Score", "number"], ["Member", "code"]],
-    cells: ([member, score, rank]) => [rank, scoreText(score), member],
+    cells: ([member, score, rank], show) => [rank, scoreText(score), show(member)],
+    parts: ([member]) => [[null, member]],
     fields: [["member", "Member"], ["score", "Score"]],
-    values: ([member, score]) => ({ member, score: scoreText(score) }),
-    fixed: ["member"],
+    edited: ([, score]) => scoreText(score),
     add: (key, form) => ({
-      checks: [[["ZSCORE", key, form("member")], null]],
+      checks: [[["ZSCORE", key, form("member")], null, IS_MEMBER]],
       commands: [["ZADD", key, form("score"), form("member")]],
     }),
-    edit: (key, [member, score], form) => ({
-      checks: [[["ZSCORE", key, member], score]],
-      commands: [["ZADD", key, form("score"), member]],
+    edit: (key, [member, score], text) => ({
+      checks: [[["ZSCORE", key, member], score]], commands: [["ZADD", key, text, member]],
     }),
     remove: (key, [member, score]) => ({
-      checks: [[["ZSCORE", key, member], score]], commands: [["ZREM", key, member]],
+      checks: [[["ZSCORE", key, member], score, HAS_CHANGED]], commands: [["ZREM", key, member]],
     }),
   },
 
   stream: {
     count: "XLEN",
-    page: (key, from) => ["XREVRANGE", key, from ?? "+", "-", "COUNT", PAGE],
-    read: (entries) => ({
-      rows: entries, next: entries.length < PAGE ? null : `(${entries.at(-1)[0]}`,
+    page: (key, from, size) => ["XREVRANGE", key, from ?? "+", "-", "COUNT", size],
+    read: (entries, from, size) => ({
+      rows: entries, next: entries.length < size ? null : `(${entries.at(-1)[0]}`,
     }),
     columns: [["Entry", "code"], ["Fields", "code"]],
-    cells: ([id, flat]) => [id, pairs(flat)],
+    cells: ([id, flat], show) => [id, pairs(flat).map(([name, value]) =>
+      html`<span class="pair-of"><i>${show(name)}</i>${show(value)}</span> `)],
+    parts: ([, flat]) => pairs(flat),
     fields: [["fields", "Fields, one per line: name=value", 5]],
     add: (key, form) => ({
       commands: [["XADD", key, "*", ...assigned(form("fields"))]],
     }),
     remove: (key, entry) => ({
-      checks: [[["XRANGE", key, entry[0], entry[0]], [entry]]], commands: [["XDEL", key, entry[0]]],
+      checks: [[["XRANGE", key, entry[0], entry[0]], [entry], HAS_CHANGED]], commands: [["XDEL", key, entry[0]]],
     }),
   },
 };
@@ -125,7 +143,7 @@ function pairs(flat) {
 }
 
 function scoreText(score) {
-  return typeof score === "object" ? score.double : String(score);
+  return score.double ?? String(score);
 }
 
 /** The lines of a form's text that are not empty. */

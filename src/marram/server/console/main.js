@@ -6,7 +6,8 @@
 import { html, render, useEffect, useState } from "./preact-htm-3.1.1.js";
 import { Activity } from "./activity.js";
 import { ask, isLoggedIn, logIn, onLoginWanted, request } from "./api.js";
-import { Console } from "./console.js";
+import { Console, forgetCommands } from "./console.js";
+import { many } from "./format.js";
 import { problemsOf } from "./health.js";
 import { Keys, search } from "./keys.js";
 import { Nodes } from "./nodes.js";
@@ -22,8 +23,8 @@ const VIEWS = [
 const THEMES = { auto: "light", light: "dark", dark: "auto" };
 const KEYS = [
   ["1 … 6", "switch the view"], ["/", "search keys"], ["↑ ↓ PgUp PgDn", "select a key"],
-  ["Enter", "focus the value"], ["e", "edit the value"], ["r", "reload it"], ["n", "new key"],
-  ["Escape", "close, or back to the list"], ["?", "this help"],
+  ["Enter", "focus the value"], ["e", "edit the value"], ["r", "reload it"], ["c", "copy its name"],
+  ["n", "new key"], ["Escape", "close, or back to the list"], ["?", "this help"],
 ];
 
 function App() {
@@ -44,12 +45,16 @@ function App() {
     return () => { removeEventListener("hashchange", moved); removeEventListener("keydown", pressed); };
   }, []);
   useEffect(() => { document.title = `${title} · marram ${location.host}`; }, [title]);
-  if (isAsking) {
-    return html`<${Login} onDone=${() => { setAsking(false); setLogin(login + 1); }} />`;
+  function changeUser(asks) {
+    if (asks) logIn(null);
+    forgetCommands();
+    setLogin(login + 1);
+    setAsking(asks);
   }
+  if (isAsking) return html`<${Login} onDone=${() => changeUser(false)} />`;
   return html`
     <${Side} view=${view} stats=${stats} login=${login} onHelp=${() => setHelping(true)}
-      onLogOut=${() => { logIn(null); setLogin(login + 1); setAsking(true); }} />
+      onLogOut=${() => changeUser(true)} />
     <main id="main" class=${view}><h1>${title}</h1>
       ${stats.error?.status === 0 && html`<${Notice}>The server does not answer. Retrying.<//>`}
       <${View} key=${`${view} ${login}`} stats=${stats} params=${place.params} /></main>
@@ -62,16 +67,16 @@ function App() {
 }
 
 function Side({ view, stats, login, onHelp, onLogOut }) {
-  const { data } = useLive(() => ask("ACL", "WHOAMI"), 0, [login]);
+  const { data } = useLive(() => ask(["ACL", "WHOAMI"]), 0, [login]);
   const [theme, setTheme] = useState(localStorage.getItem("marram-theme") ?? "auto");
   useEffect(() => {
     document.documentElement.dataset.theme = theme;
     localStorage.setItem("marram-theme", theme);
     dispatchEvent(new Event("theme"));
   }, [theme]);
-  const problems = stats.data ? problemsOf(stats.data).length : 0;
+  const problems = stats.data ? problemsOf(stats.data) : [];
   const [state, words] = stats.error?.status === 0 ? ["bad", "no answer"]
-    : problems ? ["warning", problems === 1 ? "1 problem" : `${problems} problems`]
+    : problems.length ? [problems[0].kind, many(problems.length, "problem")]
     : stats.data ? ["good", "all is well"] : ["", ""];
   return html`<aside>
     <a class="brand" href=${linkTo("overview")}><img src="/page/icon.svg" alt="" width="26" height="26" />marram</a>
@@ -83,7 +88,7 @@ function Side({ view, stats, login, onHelp, onLogOut }) {
       ${isLoggedIn() && html`<button class="quiet" onClick=${onLogOut}>Log out ${data}</button>`}
       <button class="quiet" onClick=${() => setTheme(THEMES[theme])} title="auto, light, dark">
         Colors: ${theme}</button>
-      <button class="quiet" onClick=${onHelp}>Keyboard <kbd>?</kbd></button>
+      <button class="quiet keyboard-help" onClick=${onHelp}>Keyboard <kbd>?</kbd></button>
       ${stats.data && html`<small>version ${stats.data.server.version}</small>`}
     </footer></aside>`;
 }
@@ -95,7 +100,7 @@ function Login({ onDone }) {
     const form = new FormData(event.target);
     logIn(form.get("name") || "default", form.get("password"));
     try {
-      await ask("ACL", "WHOAMI");
+      await ask(["ACL", "WHOAMI"]);
     } catch (refused) {
       // A user who may not even ask for her name is in.
       if (refused.status === 401 || refused.status === 0) {
@@ -146,4 +151,5 @@ function press(event, setHelping) {
   event.preventDefault();
 }
 
+sessionStorage.clear();  // marram 0.3 kept the login and the typed commands there
 render(html`<${App} />`, document.body);

@@ -3,6 +3,7 @@
 import { html, useRef } from "./preact-htm-3.1.1.js";
 import { askAll } from "./api.js";
 import { count, moment, size, span } from "./format.js";
+import { ranked } from "./health.js";
 import { Facts, Notice, Panel, Problem, Table, useLive } from "./parts.js";
 
 const SLOTS = 16384;
@@ -25,12 +26,12 @@ export function Nodes({ stats }) {
 }
 
 function Cluster({ found }) {
-  const { groups, problems } = found;
+  const { groups } = found, problems = ranked(found.details);
   const elections = groups[0].elections ?? [];
   const names = Object.fromEntries(groups.flatMap((group) =>
     group.members.map((member) => [member.node, addressOf(member, "resp")])));
   return html`<div class="view">
-    ${problems.map((text) => html`<${Notice} key=${text} kind="warning">${text}<//>`)}
+    ${problems.map(({ text, kind }) => html`<${Notice} key=${text} kind=${kind}>${text}<//>`)}
     ${!problems.length && html`<${Notice} kind="good">All nodes are there, and one leads.<//>`}
     ${groups.length > 1 && html`<${Panel} title="Slots" note=${`${count(SLOTS)}, shared by ${groups.length} shards`}>
       <${SlotMap} groups=${groups} /><//>`}

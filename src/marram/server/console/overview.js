@@ -18,7 +18,7 @@ export function Overview({ stats }) {
   const problems = problemsOf(now);
   const perSecond = (value) => `${few(value)}/s`;
   return html`<div class="view">
-    ${problems.map((text) => html`<${Notice} key=${text} kind="warning">${text}<//>`)}
+    ${problems.map(({ text, kind }) => html`<${Notice} key=${text} kind=${kind}>${text}<//>`)}
     <div class="tiles">
       <${Tile} name="Commands" value=${few(last("commands_per_s"))} unit="per second" />
       <${Tile} name="Keys" value=${count(now.num_keys)} unit=${`${size(now.data_bytes)} of data`} />

@@ -24,7 +24,7 @@ export function useLive(load, everyMs, dependencies = [], firstMs = 0) {
       isAsking = false;
       if (!isOver && !document.hidden && everyMs) timer = setTimeout(turn.current, everyMs);
     };
-    const wake = () => document.hidden || turn.current();
+    const wake = () => document.hidden || !everyMs || turn.current();  // a reload would drop an edit
     document.addEventListener("visibilitychange", wake);
     if (firstMs) timer = setTimeout(turn.current, firstMs);
     else turn.current();
@@ -70,16 +70,15 @@ export function Notice({ kind = "bad", children }) {
     ${children}</div>`;
 }
 
-/** What a refusal means for the user of the console. */
+/** What a refusal means for the user of the console. One that `isShown` elsewhere is left out. */
 export function Problem({ error }) {
-  if (!error) return null;
+  if (!error || error.isShown) return null;
   if (error.code === "forbidden") {
-    return html`<${Notice} kind="warning">You have no permission to see this: ${error.message}<//>`;
+    return html`<${Notice} kind="warning">You have no permission: ${error.message}<//>`;
   }
-  const leader = error.primary;
-  const there = leader && `${location.protocol}//${leader}/${location.hash}`;
-  return html`<${Notice}>${error.message}
-    ${leader && html` <a href=${there}>Do it at ${leader}</a>`}<//>`;
+  if (!error.primary) return html`<${Notice}>${error.message}<//>`;
+  return html`<${Notice}>Nothing was changed, because another server is in charge of this key. Use the console
+    ${" "}at <a href=${`${location.protocol}//${error.primary}/${location.hash}`}>${error.primary}</a>.<//>`;
 }
 
 /** A window in front of the page; Escape closes it. */
@@ -119,10 +118,17 @@ export function FormDialog({ title, verb, isDangerous, save, onClose, children }
 
 /** A labelled input, or a text area with `rows`. */
 export function Field({ label, hint, rows, ...given }) {
-  const input = rows ? html`<textarea rows=${rows} spellcheck="false" ...${given}></textarea>`
-    : html`<input autocomplete="off" spellcheck="false" ...${given} />`;
+  const asTyped = { autocomplete: "off", autocapitalize: "off", ...given };
+  const input = rows ? html`<textarea rows=${rows} ref=${uncorrected} ...${asTyped}></textarea>`
+    : html`<input ref=${uncorrected} ...${asTyped} />`;
   return html`<label class="field"><span>${label}</span>${input}
     ${hint && html`<small>${hint}</small>`}</label>`;
+}
+
+/** A ref that keeps the browser from correcting what is typed. As a property, "false" would be true. */
+export function uncorrected(input) {
+  input?.setAttribute("spellcheck", "false");
+  input?.setAttribute("autocorrect", "off");
 }
 
 /** How much of a whole, as a bar. */

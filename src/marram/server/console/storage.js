@@ -1,14 +1,14 @@
 // What is on disk, and what is done about it: log, checkpoints, levels, compactions.
 
 import { html, useState } from "./preact-htm-3.1.1.js";
-import { ask, request } from "./api.js";
+import { ask, databasesOf, request } from "./api.js";
 import { count, moment, size, span } from "./format.js";
 import { Facts, Notice, Panel, Problem, Share, Table } from "./parts.js";
 
 export function Storage({ stats }) {
   const [work, setWork] = useState({ name: "", done: "", error: null });
   if (!stats.data) return html`<${Problem} error=${stats.error} />`;
-  const { checkpoint, history, keyspaces, log, lsm, recovery, sync } = stats.data;
+  const { checkpoint, history, log, lsm, recovery, sync } = stats.data;
   async function run(name, task) {
     setWork({ name, done: "", error: null });
     try {
@@ -49,7 +49,7 @@ export function Storage({ stats }) {
     <${Panel} title="Databases">
       <${Table} label="Databases" columns=${[["Number"], ["Keys", "number"],
         ["Expiring", "number"], ["Keys and values", "number"]]}
-        rows=${Object.entries(keyspaces).map(([number, space]) =>
+        rows=${databasesOf(stats.data).map(([number, space]) =>
           [number, count(space.keys), count(space.volatile_keys), size(space.data_bytes)])} /><//></div>`;
 }
 
@@ -68,7 +68,7 @@ function Tables({ lsm, button }) {
     <div class="pair">
       <${Panel} title="Compactions" actions=${html`
         ${button("Compact", () => request("POST", "/v1/compact"))}
-        ${button(pause === "PAUSE" ? "Pause" : "Resume", () => ask("COMPACT", pause))}`}>
+        ${button(pause === "PAUSE" ? "Pause" : "Resume", () => ask(["COMPACT", pause]))}`}>
         <${Facts} rows=${[
           ["Now", compaction.paused ? "paused" : compaction.running || "idle"],
           ["Owed", size(lsm.compaction_debt_bytes)],
