@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from marram.commands.spec import Command
 from marram.errors import Error, InvalidArgument
 from marram.foundation.env import Env, posix_env
+from marram.foundation.env.installation import install_command
 from marram.foundation.env.layout import OWNER_SOCKET, TABLES
 from marram.foundation.native.elements import defer_freeing
 from marram.foundation.options import AUTO
@@ -693,7 +694,7 @@ def _with_what_is_installed(config: ServerConfig) -> ServerConfig:
             for module in modules:
                 importlib.import_module(module)
         except ModuleNotFoundError as error:
-            hint = f'it needs {error.name}: pip install "marram[{extra}]"'
+            hint = f"it needs {error.name}: {install_command(extra)}"
             if port != getattr(ServerConfig(), option):
                 what = f"cannot listen for {shown}: {hint}; or pass --{name}-port off"
                 raise StartFailed(what) from None
