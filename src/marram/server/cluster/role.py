@@ -213,9 +213,9 @@ class Replication:
         return "" if link is None else link.upstream
 
     @property
-    def cluster(self) -> Membership | None:
-        """`membership`, by the name that commands use."""
-        return self.membership
+    def epoch(self) -> int:
+        """The newest epoch known here: the store's, or the election's if that is higher."""
+        return max(self._store.epoch, 0 if self.membership is None else self.membership.epoch)
 
     @property
     def redirects_clients(self) -> bool:
@@ -338,7 +338,7 @@ class Replication:
         return deferred
 
     def _check_change(self) -> None:
-        if self.membership is not None:
+        if self.node.is_member:
             raise CommandError("ERR this server is in a cluster, whose nodes elect their leader")
         if self._is_changing:
             raise CommandError("ERR the role of this server is being changed already")
@@ -444,7 +444,7 @@ class Replication:
     @property
     def _needs_acks(self) -> bool:
         """Whether every write needs other nodes, so that a batch here may be uncommitted."""
-        return self.membership is not None or self.node.settings.replication.min_acks > 0
+        return self.node.is_member or self.node.settings.replication.min_acks > 0
 
     def observe_epoch(self, epoch: int) -> None:
         """Another server knows of an epoch above ours. A primary is deposed by that."""
@@ -530,9 +530,8 @@ class Replication:
         if self.upstream_connection is not None:
             primary = " ".join(f"{name}={at}" for name, at in self.primary.items())
             route = self.upstream_connection.follower.route
-        epoch = store.epoch if self.membership is None else max(store.epoch, self.membership.epoch)
         return Host(
-            store.store_id, self.run_id, epoch, not self.is_replica, self.is_verified,
+            store.store_id, self.run_id, self.epoch, not self.is_replica, self.is_verified,
             primary, route,
         )  # fmt: skip
 

@@ -84,7 +84,7 @@ class UpstreamConnection:
         self._now = replication.node.env.monotonic_ns
         self.follower: Follower = Follower(
             replication.node_id, replication.run_id, options, address=replication.address,
-            committed=committed, is_member=replication.membership is not None,
+            committed=committed, is_member=self._node.is_member,
         )  # fmt: skip
         self.link: int = 0
         """The number of the present link. Events that carry another number are ignored."""
@@ -321,11 +321,8 @@ class UpstreamConnection:
     def _own(self) -> StoreState:
         store = self._store
         store_id = store.store_id if store.last else NO_STORE
-        membership, epoch = self._replication.membership, store.epoch
-        if membership is not None:
-            epoch = max(epoch, membership.epoch)
         return StoreState(
-            store_id, epoch, store.history.newest(), store.history.oldest,
+            store_id, self._replication.epoch, store.history.newest(), store.history.oldest,
             store.generations.position,
         )  # fmt: skip
 
@@ -365,7 +362,7 @@ class UpstreamConnection:
     # -- effects: the stream -----------------------------------------------------------------------
 
     def _raise_epoch(self, effect: fx.RaiseEpoch) -> None:
-        if self._replication.membership is not None:
+        if self._node.is_member:
             # In a cluster, the election decides which node to follow in a later epoch, and must
             # persist that epoch before anything is acknowledged in it. So this link ends.
             self._replication.observe_epoch(effect.epoch)

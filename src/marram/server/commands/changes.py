@@ -81,7 +81,7 @@ def _changes(context: Context, args: Args) -> Reply:
     except ValueError as error:
         if not may_copy:
             raise CommandError(f"ERR {error}") from None
-    cluster = context.node.replication.cluster
+    cluster = context.node.replication.membership
     if cluster is not None and slots is not None and position is None:
         cluster.shard.check_whole(slots)
     flags = None if slots is None else slots.flags

@@ -39,7 +39,7 @@ MASTER_NAME: Final = b"mymaster"
 
 
 def _cluster(context: Context) -> Membership:
-    cluster = context.node.replication.cluster
+    cluster = context.node.replication.membership
     if cluster is None:
         raise CommandError("ERR This instance has cluster support disabled")
     return cluster
@@ -314,7 +314,7 @@ def _asking(context: Context, args: Args) -> Reply:
 
 def _sentinels_view(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
     """Return (the leader, the other nodes). Raises CommandError: not in a cluster."""
-    cluster = context.node.replication.cluster
+    cluster = context.node.replication.membership
     if cluster is None:
         raise CommandError("ERR SENTINEL is not available: this server is not in a cluster")
     members = cluster.members()

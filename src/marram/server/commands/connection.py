@@ -70,7 +70,7 @@ def hello(context: Context, args: Args) -> Reply:
             b"version": COMPATIBLE_VERSION.encode(),
             b"proto": session.protocol,
             b"id": session.id,
-            b"mode": b"standalone" if context.node.replication.cluster is None else b"cluster",
+            b"mode": b"cluster" if context.node.is_member else b"standalone",
             b"role": b"replica" if context.node.replication.is_replica else b"master",
             b"modules": [],
         }

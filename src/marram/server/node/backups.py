@@ -117,7 +117,7 @@ class Backups:
         self._knows_commit |= not replication.read_refusal
         if replication.is_leading:
             return Standing.LEADS
-        if replication.membership is None:
+        if not replication.node.is_member:
             return Standing.REPLICA if replication.is_replica else Standing.UNSURE
         return Standing.FOLLOWS if self._knows_commit else Standing.UNSURE
 

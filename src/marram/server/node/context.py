@@ -65,7 +65,7 @@ class Context:
         """Change the session's keyspace. Raises CommandError: no such one, or in a cluster."""
         if not 0 <= keyspace < DATABASES:
             raise CommandError("ERR DB index is out of range")
-        if keyspace and self.node.replication.membership is not None:
+        if keyspace and self.node.is_member:
             raise CommandError("ERR SELECT is not allowed in cluster mode")
         self.node.select(self.session, keyspace)
 

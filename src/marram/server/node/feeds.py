@@ -237,7 +237,7 @@ class Feeds:
         store, replication = self._node.store, self._node.replication
         if position.epoch <= store.epoch and position.sequence <= store.committed:
             return True
-        follows = replication.is_replica or replication.membership is not None
+        follows = replication.is_replica or self._node.is_member
         return not follows and (position.epoch > store.epoch or position.sequence > store.last)
 
     def _await(self, session: Session, request: ChangesRequest) -> Any:

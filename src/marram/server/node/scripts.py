@@ -211,7 +211,7 @@ class Scripts(Host):
                 raise CommandError(node.replication.write_refusal)
             if reads_only:
                 raise CommandError(_NO_WRITE_FLAG)
-        if "no-cluster" in flags and node.replication.membership is not None:
+        if "no-cluster" in flags and node.is_member:
             raise CommandError(_NO_CLUSTER)
 
     def run_function(

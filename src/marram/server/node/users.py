@@ -184,10 +184,9 @@ class Users:
 
     def _check_links(self, user: User) -> None:
         """Raise CommandError if this change to "default" would lock out replicas or other nodes."""
-        replication = self._node.replication
         if self._node.settings.password is not None or user.name != DEFAULT:
             return
-        has_links = replication.membership is not None or bool(replication.replica_connections)
+        has_links = self._node.is_member or bool(self._node.replication.replica_connections)
         if has_links and self.is_open_to_all() and not self.is_open_to_all(user):
             raise CommandError(
                 "ERR this would lock out replicas and cluster nodes, which have no password yet: "
