@@ -78,20 +78,22 @@ from marram.errors import (
 from marram.version import __version__
 
 if TYPE_CHECKING:
-    from marram.api.client.ack_levels import Acks as Acks
-    from marram.api.client.aio import AsyncRemoteDB as AsyncRemoteDB
+    from marram.api.aio_handle import AsyncHandle as AsyncHandle
     from marram.api.client.aio import connect_async as connect_async
-    from marram.api.client.blocking import RemoteTransaction as RemoteTransaction
-    from marram.api.client.sync import RemoteDB as RemoteDB
+    from marram.api.client.aio_remote import AsyncRemoteDB as AsyncRemoteDB
+    from marram.api.client.remote import RemoteDB as RemoteDB
     from marram.api.client.sync import connect as connect
-    from marram.api.embedded.aio import AsyncDB as AsyncDB
+    from marram.api.embedded.aio_db import AsyncDB as AsyncDB
     from marram.api.embedded.db import DB as DB
-    from marram.api.embedded.snapshot import Snapshot as Snapshot
-    from marram.api.embedded.transaction import DBBatch as Batch
-    from marram.api.embedded.transaction import Transaction as Transaction
     from marram.api.embedded.transaction import WriteBatch as WriteBatch
+    from marram.api.handle import Handle as Handle
+    from marram.api.handles.acks import Acks as Acks
     from marram.api.handles.aio_views import AsyncTransaction as AsyncTransaction
     from marram.api.handles.conditional import Outcome as Outcome
+    from marram.api.handles.views import Batch as Batch
+    from marram.api.handles.views import Snapshot as Snapshot
+    from marram.api.handles.views import Transaction as RemoteTransaction
+    from marram.api.handles.views import Transaction as Transaction
     from marram.api.recipes.aio_typed import AsyncTypedDB as AsyncTypedDB
     from marram.api.recipes.blocking import Job as Job
     from marram.api.recipes.blocking import Lock as Lock
@@ -114,14 +116,18 @@ if TYPE_CHECKING:
     from marram.shared.redis import redis_url as redis_url
 
 _LAZY = {
-    "Acks": ("marram.api.client.ack_levels", "Acks"),
+    "AsyncHandle": ("marram.api.aio_handle", "AsyncHandle"),
+    "Handle": ("marram.api.handle", "Handle"),
+    "Batch": ("marram.api.handles.views", "Batch"),
+    "Transaction": ("marram.api.handles.views", "Transaction"),
+    "Snapshot": ("marram.api.handles.views", "Snapshot"),
+    "RemoteDB": ("marram.api.client.remote", "RemoteDB"),
+    "AsyncRemoteDB": ("marram.api.client.aio_remote", "AsyncRemoteDB"),
+    "Acks": ("marram.api.handles.acks", "Acks"),
     "open": ("marram.shared.opening", "open_db"),
     "DB": ("marram.api.embedded.db", "DB"),
-    "Batch": ("marram.api.embedded.transaction", "DBBatch"),
     "WriteBatch": ("marram.api.embedded.transaction", "WriteBatch"),
-    "Snapshot": ("marram.api.embedded.snapshot", "Snapshot"),
-    "Transaction": ("marram.api.embedded.transaction", "Transaction"),
-    "RemoteTransaction": ("marram.api.client.blocking", "RemoteTransaction"),
+    "RemoteTransaction": ("marram.api.handles.views", "Transaction"),
     "AsyncTransaction": ("marram.api.handles.aio_views", "AsyncTransaction"),
     "Outcome": ("marram.api.handles.conditional", "Outcome"),
     "Options": ("marram.foundation.options", "Options"),
@@ -139,9 +145,7 @@ _LAZY = {
     "Position": ("marram.foundation.coding.position", "Position"),
     "WrongType": ("marram.foundation.coding.entry", "WrongType"),
     "Event": ("marram.foundation.coding.event", "Event"),
-    "RemoteDB": ("marram.api.client.sync", "RemoteDB"),
-    "AsyncRemoteDB": ("marram.api.client.aio", "AsyncRemoteDB"),
-    "AsyncDB": ("marram.api.embedded.aio", "AsyncDB"),
+    "AsyncDB": ("marram.api.embedded.aio_db", "AsyncDB"),
     "connect": ("marram.api.client.sync", "connect"),
     "connect_async": ("marram.api.client.aio", "connect_async"),
     "open_async": ("marram.shared.opening", "open_async"),
@@ -155,6 +159,7 @@ __all__ = [
     "DB",
     "Acks",
     "AsyncDB",
+    "AsyncHandle",
     "AsyncJob",
     "AsyncLock",
     "AsyncQueue",
@@ -173,6 +178,7 @@ __all__ = [
     "Error",
     "Event",
     "Forked",
+    "Handle",
     "InvalidArgument",
     "InvalidType",
     "Job",

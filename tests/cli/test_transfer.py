@@ -12,7 +12,7 @@ import pytest
 
 import marram
 from marram.api.client import ack_levels
-from marram.api.client.watch import BlockingSource
+from marram.api.client.blocking import _BlockingSource
 from marram.cli import load, sink, transfer
 from marram.foundation.protocol.replies import OK
 from marram.server.node import info
@@ -148,7 +148,7 @@ def test_a_dump_of_a_cluster_asks_for_no_other_keyspace(cli, tmp_path):
 
 def test_a_dump_whose_feed_ends_early_fails(cli, tmp_path, monkeypatch):
     with serving(tmp_path) as running:
-        monkeypatch.setattr(BlockingSource, "more", lambda self, wait_s: [])
+        monkeypatch.setattr(_BlockingSource, "more", lambda self, wait_s: [])
         done = cli("dump", "--connect", ":".join(map(str, running.address())), tmp_path / "file")
     assert "ended early" in done.error
     assert not (tmp_path / "file").exists()

@@ -5,7 +5,6 @@ The tests are ordered by face, and all tests of a face share its store, so each 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,7 +14,6 @@ import pytest
 from tests.api.client import etcd_server, postgres_server
 from tests.api.client.faces import opened
 from tests.contract.backends import BACK_END_OF, LACKS
-from tests.contract.differences import ALONE, DIFFERENCES
 
 HERE = Path(__file__).parent
 LSM = {"engine": "lsm", "memtable_bytes": 10_000, "blob_bytes": 64}
@@ -38,14 +36,6 @@ def db(store: Any) -> Any:
     """An empty keyspace."""
     store.clear()
     return store
-
-
-def pytest_itemcollected(item: pytest.Function) -> None:
-    name, _, case = item.name.removeprefix("test_").removesuffix("]").partition("[")
-    if re.fullmatch(f"{ALONE}-Acks", case):
-        item.add_marker(pytest.mark.xfail(run=False, reason="it moves the store to an owner"))
-    elif name in DIFFERENCES and re.fullmatch(DIFFERENCES[name], case):
-        item.add_marker(pytest.mark.xfail(strict=True, reason="the handles still differ"))
 
 
 @pytest.hookimpl(wrapper=True)

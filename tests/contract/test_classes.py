@@ -1,58 +1,64 @@
-"""The classes of the handles side by side."""
+"""The classes of the handles side by side: each method is declared once, and has its signature."""
 
 from __future__ import annotations
 
 import inspect
-from typing import Any
 
 import pytest
 
 import marram
-from marram.api.client import blocking, views
-from marram.api.client.aio import AsyncRemoteDB
-from marram.api.client.sync import RemoteDB
-from marram.api.embedded import aio as local_aio
-from marram.api.embedded.aio import AsyncDB
-from marram.foreign import views as foreign_views
+from marram.api.client.aio import AsyncServerDB
+from marram.api.client.sync import ConnectedDB, ServerDB
 from marram.foreign.handle import AsyncForeignDB
+from marram.shared.aio import AsyncSharedDB
+from marram.shared.handle import SharedDB
+from tests.api.client.faces import Face
+from tests.contract.backends import BACK_END_OF, DIRECTORY
 
-OF_THE_DIRECTORY = {"store", "number", "commit"}
-"""What only makes sense where the store is in this process."""
-SYNC_ONLY = {"keys", "values", "items", "update"}
-"""What a mapping has; the asynchronous faces are none."""
+BLOCKING = [marram.DB, SharedDB, ServerDB, ConnectedDB]
+ASYNCHRONOUS = [marram.AsyncDB, AsyncSharedDB, AsyncServerDB, AsyncForeignDB]
 
 
-def methods(kind: type) -> dict[str, Any]:
+def parameters(kind: type) -> dict[str, list[tuple[str, object, object]]]:
+    """Of each public method: the name, kind and default of each parameter."""
     return {
-        name: inspect.signature(member).parameters
-        for name, member in inspect.getmembers(kind)
-        if not name.startswith("_") and callable(member)
+        name: [(p.name, p.kind, p.default) for p in inspect.signature(member).parameters.values()]
+        for name, member in inspect.getmembers(kind, callable)
+        if not name.startswith("_")
     }
 
 
-@pytest.mark.parametrize("other", [RemoteDB, AsyncDB, AsyncRemoteDB, AsyncForeignDB])
-def test_every_face_has_the_methods_of_the_embedded_store(other):
-    wanted = methods(marram.DB)
-    found = methods(other)
-    missing = set(wanted) - set(found) - OF_THE_DIRECTORY
-    assert missing == (SYNC_ONLY if other.__name__.startswith("Async") else set())
-    for name in set(wanted) & set(found) - {"backup", "verify", "checkpoint", "compact"}:
-        assert list(found[name]) == list(wanted[name]), name
+def test_what_open_and_connect_return_derives_from_the_public_classes(store, face):
+    db = store._db if isinstance(store, Face) else store._thing
+    prefix = "Async" if face.startswith("Async") else ""
+    own = "DB" if BACK_END_OF[face] == DIRECTORY else "RemoteDB"
+    assert {getattr(marram, prefix + name) for name in ("Handle", own)} <= set(type(db).__mro__)
 
 
-@pytest.mark.parametrize("name", ["Batch", "Snapshot", "Transaction"])
-def test_what_the_faces_hand_out_has_the_same_methods(name):
-    wanted = methods(getattr(marram, name)) if hasattr(marram, name) else {}
-    for module, prefix in (
-        (blocking, "Remote"),
-        (local_aio, "Async"),
-        (views, "AsyncRemote"),
-        (foreign_views, "AsyncForeign"),
-    ):
-        found = methods(getattr(module, prefix + name))
-        missing = set(wanted) - set(found) - {
-            "scan_chunks", "entries", "first", "held", "pin", "end",
-        }  # fmt: skip
-        assert not missing, (prefix, missing)
-        for method in set(wanted) & set(found):
-            assert list(found[method]) == list(wanted[method]), method
+@pytest.mark.parametrize("kind", BLOCKING + ASYNCHRONOUS)
+def test_a_back_end_has_every_primitive_and_keeps_every_signature(kind):
+    assert not inspect.isabstract(kind)
+    declared = parameters(marram.Handle if kind in BLOCKING else marram.AsyncHandle)
+    del declared["backup"]  # a path, or a name on the server
+    assert {name: parameters(kind)[name] for name in declared} == declared
+    assert [name for name in declared if not inspect.getdoc(getattr(kind, name))] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "only_blocking", "only_asynchronous"),
+    [
+        ("Handle", "items keys update values", "contains position"),
+        ("Transaction", "", "contains"),
+        ("TypedDB", "popitem", "contains"),
+        ("Lock", "", ""),
+        ("Queue", "", ""),
+        ("Job", "", "keep"),
+    ],
+)
+def test_threads_and_asyncio_have_the_same_methods(name, only_blocking, only_asynchronous):
+    blocking = parameters(getattr(marram, name))
+    asynchronous = parameters(getattr(marram, f"Async{name}"))
+    assert sorted(blocking.keys() - asynchronous.keys()) == only_blocking.split()
+    assert sorted(asynchronous.keys() - blocking.keys()) == only_asynchronous.split()
+    for method in blocking.keys() & asynchronous.keys() - {"load"}:
+        assert blocking[method] == asynchronous[method], method

@@ -143,7 +143,7 @@ def test_the_reference_pages_are_current() -> None:
 def test_the_reference_has_every_public_name() -> None:
     named = {name for names in python_api.SECTIONS.values() for name in names}
     named |= {cls.__name__ for cls in python_api.errors()}
-    former = {"Batch"}  # names that only earlier programs need
+    former = {"RemoteTransaction", "WriteBatch"}  # names that only earlier programs need
     assert set(marram.__all__) - named - former == {"__version__"}
 
 

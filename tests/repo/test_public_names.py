@@ -43,10 +43,8 @@ LOST = {
     "marram.AsyncRemoteDB.line": _INTERNAL,
     "marram.AsyncRemoteDB.reach(": _INTERNAL,
     "marram.AsyncRemoteDB.run(call)": _INTERNAL,
-    "marram.RemoteDB.pool": _INTERNAL,
     "marram.RemoteDB.run(call)": _INTERNAL,
     "marram.Options(engine=, durability=, interval_ms=, create=, max_key_bytes=": _BY_NAME,
-    "marram.Snapshot.entries(prefix=, start=, stop=, reverse=, limit=": _BY_NAME,
 }
 """What is not as a release had it, by the beginning of its line, and why that was accepted."""
 

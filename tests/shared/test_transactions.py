@@ -73,7 +73,8 @@ def test_its_rollback_ends_the_lock_although_a_child_has_a_copy_of_the_socket(da
     with shared(data) as db:
         transaction = db.transaction(exclusive=True)
         with visit(data):
-            copy = os.dup(transaction.lock.successor._own_end.fd)  # as after a fork in C
+            moved = transaction._view._held.lock.successor
+            copy = os.dup(moved._own_end.fd)  # as after a fork in C
             try:
                 transaction.rollback()
                 assert db.commit_if({}, {b"k": b"v"}, timeout=DEADLINE_S)
@@ -89,7 +90,7 @@ def test_closing_its_store_ends_it(data):
         db.close()
         with shared(data) as again:
             assert again.commit_if({}, {b"after": b""}, timeout=DEADLINE_S)
-            with pytest.raises(marram.Conflict):
+            with pytest.raises(marram.Closed):
                 transaction.commit()
             assert list(again) == [b"after"]
 
@@ -137,3 +138,12 @@ def test_the_move_to_an_owner_of_0_3_waits_for_it_and_says_so(data, monkeypatch)
             until(lambda: "exclusive transaction" in (data / "owner.lock").read_text())
         with visiting.result(DEADLINE_S):
             assert db[b"k"] == b"v"
+
+
+def test_the_commit_of_a_transaction_that_was_left_behind_raises_closed_after_close(data):
+    with shared(data) as db:
+        transaction = db.transaction()
+        transaction.put(b"k", b"v")
+        visit(data).close()
+    with pytest.raises(marram.Closed):
+        transaction.commit()

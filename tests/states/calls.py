@@ -202,6 +202,8 @@ _VIEWS = [
     Call("Snapshot.close", NONE, lambda s, v: v.close(), _snapshot),
     Call("Transaction.get", READS, lambda s, t: t.get(s.other), _begun),
     Call("Transaction.scan", READS, lambda s, t: list(t.scan(s.prefix)), _written),
+    Call("Transaction.scan_chunks", READS,
+         lambda s, t: [row for rows in t.scan_chunks(s.prefix) for row in rows], _written),
     Call("Transaction.rollback", NONE, lambda s, t: t.rollback(), _written),
     Call("Transaction.commit", ADDS, lambda s, t: _gone(t.commit()), _written),
     Call("Transaction.put", ADDS,

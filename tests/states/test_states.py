@@ -244,7 +244,7 @@ def test_calls_connect_again_after_a_server_has_closed_idle_connections(
         trial = Trial(db)
         trial.one_by_one(close_them)
     snapshots = [f"Snapshot.{name}" for name in ("get", "get_many", "scan", "scan_chunks")]
-    transactions = [f"Transaction.{name}" for name in ("get", "scan")]
+    transactions = [f"Transaction.{name}" for name in ("get", "scan", "scan_chunks")]
     allowed = each((*snapshots, "TypedDB.on"), ConnectionLost) | each((*transactions,), Conflict)
     reference.check(trial, data, allowed | {"Transaction.commit": [Conflict, OutcomeUnknown]})
 

@@ -25,15 +25,14 @@ INTRODUCTION = """# Python reference
 
 [Keys and values](store.md) is the introduction. [Configuration](configuration.md) lists the
 options, and [Errors](errors.md) says what to do about each exception. Mappings, sequences and sets
-also have Python's usual operators, such as `in`, `len()` and indexing."""
+also have Python's usual operators, such as `in`, `len()` and indexing. `WriteBatch` is the
+`Batch` of a `DB`, and `RemoteTransaction` is another name of `Transaction`."""
 
 COLLECTIONS = [f"api.handles.elements.{name}" for name in ("Hash", "List", "Set", "SortedSet")]
 SECTIONS = {
     "Opening": ["open", "open_async", "connect", "connect_async", "Options"],
-    "Handles": ["DB", "RemoteDB", "AsyncDB", "AsyncRemoteDB"],
-    "Batches, transactions, snapshots": [
-        "WriteBatch", "Transaction", "RemoteTransaction", "AsyncTransaction", "Snapshot",
-    ],
+    "Handles": ["Handle", "DB", "RemoteDB", "AsyncHandle", "AsyncDB", "AsyncRemoteDB"],
+    "Batches, transactions, snapshots": ["Batch", "Transaction", "AsyncTransaction", "Snapshot"],
     "Typed views": ["TypedDB", "AsyncTypedDB", "TypedEvent", "Codec", "PlainCodec"],
     "Queues and locks": ["Queue", "Job", "Lock", "AsyncQueue", "AsyncJob", "AsyncLock"],
     "Collections": COLLECTIONS,
@@ -46,17 +45,17 @@ SECTIONS = {
 """Names below `marram`. The errors follow them."""
 
 LIKE = {
-    "RemoteDB": "DB", "AsyncDB": "DB", "AsyncRemoteDB": "RemoteDB",
-    "RemoteTransaction": "Transaction", "AsyncTransaction": "Transaction",
+    "DB": "Handle", "RemoteDB": "Handle", "AsyncHandle": "Handle",
+    "AsyncDB": "DB", "AsyncRemoteDB": "RemoteDB", "AsyncTransaction": "Transaction",
     "AsyncTypedDB": "TypedDB", "AsyncQueue": "Queue", "AsyncJob": "Job", "AsyncLock": "Lock",
 }  # fmt: skip
 """Classes of which only the differences from another class are described."""
 
 INTERNAL = {
     "AsyncJob": "keep",
+    "Batch": "end",
     "FakeServer": "open_link",
     "Options": "sync_within_ns",
-    "WriteBatch": "end",
 }
 """Members that only marram's own modules use, besides those in a class's `_hidden`."""
 
@@ -108,8 +107,10 @@ def described(name: str) -> Iterator[str]:
         model = LIKE[name]
         others = members(getattr(marram, model))
         lacking = ", ".join(f"`{each}`" for each in sorted(others.keys() - own.keys()))
-        own = {key: member for key, member in own.items() if key not in others}
         awaited = " for asyncio" if name.startswith("Async") else ""
+        if not awaited:
+            del others["backup"]  # each kind of handle has its own arguments
+        own = {key: member for key, member in own.items() if key not in others}
         yield (
             f"It has the methods of {contents([model])}{awaited}"
             f"{f', except {lacking}' if lacking else ''}.{' It also has:' if own else ''}"

@@ -25,7 +25,7 @@ from marram.foundation.env.paths import expand_home
 from marram.foundation.options import ENGINES
 
 if TYPE_CHECKING:
-    from marram.api.client.sync import RemoteDB
+    from marram.api.client.remote import RemoteDB
     from marram.api.client.url import Target
     from marram.api.embedded.db import DB
 

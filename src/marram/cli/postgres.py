@@ -19,7 +19,7 @@ from marram.foundation.coding.entry import TYPE_STRING
 from marram.storage.interchange.dump import Row
 
 if TYPE_CHECKING:
-    from marram.api.client.sync import RemoteDB
+    from marram.api.client.remote import RemoteDB
     from marram.foreign.postgres import PostgresEngine
 
 _PAGE_ROWS = 1000
@@ -27,8 +27,13 @@ _PAGE_ROWS = 1000
 
 def engine_of(db: RemoteDB) -> PostgresEngine | None:
     """Return the engine of a handle on PostgreSQL; None for any other handle."""
-    engine = db._foreign_engine
-    return cast("PostgresEngine", engine) if engine and engine.name == "PostgreSQL" else None
+    from marram.api.client.blocking import BlockingDB
+    from marram.foreign.handle import AsyncForeignDB
+
+    if not (isinstance(db, BlockingDB) and isinstance(db._db, AsyncForeignDB)):
+        return None
+    engine = db._db._keys.engine
+    return cast("PostgresEngine", engine) if engine.name == "PostgreSQL" else None
 
 
 def postgres_rows(engine: PostgresEngine) -> Generator[list[Row], None, None]:

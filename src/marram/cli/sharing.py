@@ -20,7 +20,7 @@ from marram.errors import InvalidArgument, Locked
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
 
 if TYPE_CHECKING:
-    from marram.api.client.sync import RemoteDB
+    from marram.api.client.remote import RemoteDB
     from marram.api.client.url import Target
 
 Direct = TypeVar("Direct")

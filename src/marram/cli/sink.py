@@ -30,7 +30,7 @@ from marram.storage.store.group import BATCH_BYTES_MAX
 
 if TYPE_CHECKING:
     from marram.api.client.calls import Call
-    from marram.api.client.sync import RemoteDB
+    from marram.api.client.remote import RemoteDB
     from marram.api.embedded.db import DB
     from marram.foundation.protocol.replies import Reply
 
@@ -154,7 +154,7 @@ class ServerSink:
     """A Sink for a server. All rows of a batch belong to one keyspace."""
 
     def __init__(self, server: RemoteDB) -> None:
-        from marram.api.client.calls import MAX_KEY_BYTES, MAX_VALUE_BYTES
+        from marram.api.handles.writes import MAX_KEY_BYTES, MAX_VALUE_BYTES
 
         self._server = server
         found = server._send(_limits())

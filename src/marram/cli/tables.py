@@ -31,7 +31,7 @@ from marram.cli.sharing import needing_the_store
 from marram.foundation.options import AUTO, COMPRESSIONS, ENGINES
 
 if TYPE_CHECKING:
-    from marram.api.client.sync import RemoteDB
+    from marram.api.client.remote import RemoteDB
 
 _POLL_S = 0.2
 

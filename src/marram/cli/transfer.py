@@ -36,7 +36,7 @@ from marram.storage.interchange.dump import Row, dump_lines
 from marram.storage.store.clock import wall_time
 
 if TYPE_CHECKING:
-    from marram.api.client.sync import RemoteDB
+    from marram.api.client.remote import RemoteDB
     from marram.api.embedded.db import DB
 
 Rows = Generator[list[Row], None, None]

@@ -5,9 +5,9 @@ wire protocols. They are imported only when a URL names the engine.
 
     engine.py         the seam: the protocol that an engine implements
     url.py            etcd://host:port/prefix
-    keys.py           adds and strips the handle's prefix; collects the changes of a batch
+    keys.py           adds and strips the handle's prefix; reduces the writes of a commit
     handle.py         AsyncForeignDB, the handle
-    views.py          batches, snapshots and transactions
+    views.py          the views of snapshots and transactions
     watch.py          the change feed
     etcd.py           the engine for etcd's v3 API
     etcd_channels.py  its connections and errors

@@ -26,8 +26,8 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.loading import Portion
-from marram.api.recipes.jobs import JobSteps
 from marram.foundation.coding.position import Position
 
 T = TypeVar("T")
@@ -191,6 +191,12 @@ class Engine(Protocol):
         """As scan(), with only keys and values."""
         page = await self.scan(within, limit, reverse=reverse, at=at)
         return Pairs(page.at, [row[:2] for row in page.rows], page.more)
+
+    async def keys(
+        self, within: Range, limit: int, *, reverse: bool = False, at: At = None
+    ) -> Pairs:
+        """As pairs(), for a caller that needs no values. They may be empty."""
+        return await self.pairs(within, limit, reverse=reverse, at=at)
 
     async def first(
         self, within: Range, limit: int, reverse: bool

@@ -15,8 +15,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
 from typing import Final
 
-from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_value
-from marram.api.handles.awaitables import CHUNK_ROWS
+from marram.api.client.calls import Pair, Slice, Slices
+from marram.api.handles.scans import CHUNK_ROWS
+from marram.api.handles.writes import KEEP_TTL, Write
 from marram.errors import InvalidArgument, Unsupported
 from marram.foreign.engine import (
     At,
@@ -30,7 +31,7 @@ from marram.foreign.engine import (
     Range,
     Row,
 )
-from marram.foundation.arguments import Duration, check_no_ttl, check_seconds, to_bytes
+from marram.foundation.coding.batch import DELETE, PUT
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.knobs import knob
@@ -39,8 +40,6 @@ _LONG_SCAN_PAGES: Final = 4
 # A page of several chunks has about this much at most.
 _PAGE_BYTES: Final = knob("foreign.keys.page_bytes", 1 << 20)
 _SAMPLE_EVERY: Final = 64  # rows
-
-_KEEP: Final = -1  # in place of a ttl
 
 
 class Keys:
@@ -83,7 +82,13 @@ class Keys:
         return await self.engine.row(self.prefix + key, at)
 
     async def scan(
-        self, slices: Slices, low: bytes, limit: int, at: At, changed: dict[bytes, int] | None
+        self,
+        slices: Slices,
+        low: bytes,
+        limit: int,
+        at: At,
+        changed: dict[bytes, int] | None,
+        keys_only: bool,
     ) -> Pairs:
         """Engine.pairs() for the next `limit` rows of a scan, without the keys below `low`.
 
@@ -94,7 +99,8 @@ class Keys:
             return Pairs((await self.read([b"\0"], at)).at, [], more=False)
         found: Page | Pairs
         if changed is None:
-            found = await self.engine.pairs(within, limit, reverse=slices.reverse, at=at)
+            read = self.engine.keys if keys_only else self.engine.pairs
+            found = await read(within, limit, reverse=slices.reverse, at=at)
             if not bare:
                 return found
         else:
@@ -113,7 +119,7 @@ class Keys:
 
     async def commit(
         self,
-        changes: Changes,
+        writes: Iterable[Write],
         unchanged: Mapping[bytes, int] | None = None,
         quiet: Sequence[Range] = (),
         at: At = None,
@@ -122,13 +128,14 @@ class Keys:
 
         at: the position at which `unchanged` and `quiet` were read.
         """
+        changes = Changes(writes)
         seen, since = ([], 0) if at is None else ([at], at.sequence)
-        prefix, leases = self.prefix, {0: 0, _KEEP: 0}
+        prefix, leases = self.prefix, {0: 0, KEEP_TTL: 0}
         checks = {prefix + key: was for key, was in unchanged.items() if key} if unchanged else {}
         puts: list[Put] = []
         kept: list[int] = []  # the indexes of the puts that keep their ttl
         for key, (value, ttl_ms) in changes.puts.items():
-            if ttl_ms == _KEEP:
+            if ttl_ms == KEEP_TTL:
                 kept.append(len(puts))
             elif ttl_ms not in leases:
                 leases[ttl_ms] = await self.lease(ttl_ms)
@@ -159,55 +166,25 @@ def has_room(within: Range) -> bool:
 
 
 class Changes:
-    """The changes of a batch or transaction, reduced to the last one for each key."""
+    """Writes, reduced to the last one for each key. puts: the value and the ttl_ms of each."""
 
-    __slots__ = ("_count", "_deletes", "_ranges", "puts")
+    __slots__ = ("_deletes", "_ranges", "puts")
 
-    def __init__(self) -> None:
-        self._count = 0
-        self.puts: dict[bytes, tuple[bytes, int]] = {}  # value, and ttl in ms, 0 or _KEEP
+    def __init__(self, writes: Iterable[Write]) -> None:
+        self.puts: dict[bytes, tuple[bytes, int]] = {}
         self._deletes: dict[bytes, None] = {}
         self._ranges: list[Range] = []  # each may have a later put within it
-
-    def __len__(self) -> int:
-        return self._count
-
-    def put(
-        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
-    ) -> Changes:
-        """Add a put. Raises InvalidType, InvalidArgument.
-
-        keep_ttl: keep the time to live that the key has before these changes.
-        """
-        key, value = checked_key(key), checked_value(value)
-        if keep_ttl:
-            check_no_ttl(ttl)
-        self.puts[key] = (
-            value,
-            _KEEP if keep_ttl else 0 if ttl is None else check_seconds(ttl, "ttl"),
-        )
-        self._deletes.pop(key, None)
-        self._count += 1
-        return self
-
-    def delete(self, key: bytes) -> Changes:
-        """Add a deletion. Raises InvalidType, InvalidArgument."""
-        key = checked_key(key)
-        self.puts.pop(key, None)
-        self._deletes[key] = None
-        self._count += 1
-        return self
-
-    def delete_range(self, start: bytes, stop: bytes | None) -> Changes:
-        """Add the deletion of [start, stop), unless that is empty. Raises InvalidType."""
-        start = to_bytes(start, "start")
-        stop = None if stop is None else to_bytes(stop, "stop")
-        if stop is None or start < stop:
-            for key in [*_inside(self.puts, start, stop)]:
-                del self.puts[key]
-            self._ranges.append((start, stop))
-            self._count += 1
-        return self
+        for kind, key, value, ttl_ms in writes:
+            if kind == DELETE:
+                self.puts.pop(key, None)
+                self._deletes[key] = None
+            elif kind == PUT and value is not None:
+                self.puts[key] = value, ttl_ms
+                self._deletes.pop(key, None)
+            else:
+                for inside in [*_inside(self.puts, key, value)]:
+                    del self.puts[inside]
+                self._ranges.append((key, value))
 
     def deletes(self) -> Iterator[Range]:
         """Yield the ranges to delete, split so that none contains a key of `puts`."""
@@ -227,7 +204,7 @@ def _inside(keys: Mapping[bytes, object], start: bytes, stop: bytes | None) -> I
     return (key for key in keys if key >= start and (stop is None or key < stop))
 
 
-class View:
+class ReadAt:
     """The position at which reads are made; the newest, until one is set."""
 
     __slots__ = ("is_closed", "position")
@@ -266,14 +243,14 @@ class OnePage:
             return None
         rows = await keys.engine.first(within, slices.wanted, slices.reverse)
         if rows is None:
-            self._pages = Pages(keys, slices, View())
+            self._pages = Pages(keys, slices, ReadAt())
             return await self._pages.fetch()
         slices.done, bare = True, len(keys.prefix)
         return [(key[bare:], value) for key, value in rows] if bare else rows
 
 
 class Pages:
-    """The chunks of a scan, all at one position; see Chunks in handles/awaitables.py.
+    """The chunks of a scan, all at one position; see Fetching in handles/scans.py.
 
     For each page of a reverse scan, etcd reads and sorts the whole range. So once such a scan turns
     out to be long, it is read forwards once, to split the rest into ranges of one page.
@@ -287,6 +264,7 @@ class Pages:
         "_chunks_at_once",
         "_fetched",
         "_keys",
+        "_keys_only",
         "_notes",
         "_slices",
         "_splits",
@@ -295,9 +273,16 @@ class Pages:
     )
 
     def __init__(
-        self, keys: Keys, slices: Slices, view: View, *, notes_changes: bool = False
+        self,
+        keys: Keys,
+        slices: Slices,
+        view: ReadAt,
+        *,
+        notes_changes: bool = False,
+        keys_only: bool = False,
     ) -> None:
         self._keys = keys
+        self._keys_only = keys_only
         self._notes = notes_changes
         self._slices = slices
         self._view = view
@@ -321,7 +306,8 @@ class Pages:
         low = self._splits[-1] if self._splits else slices.low
         self.changed = {}
         limit = min(slices.chunk * self._chunks_at_once, slices.left or sys.maxsize)
-        page = await self._keys.scan(slices, low, limit, at, self.changed if self._notes else None)
+        noted = self.changed if self._notes else None
+        page = await self._keys.scan(slices, low, limit, at, noted, self._keys_only)
         self._fetched += 1
         self._view.position = self._view.position or page.at
         rows, onward = page.rows, None
@@ -348,7 +334,7 @@ class Pages:
     async def _find_splits(self) -> list[bytes]:
         """Return the keys at which the second, third, ... page of a forward scan begin."""
         rest = Slices(b"", self._slices.low, self._slices.high, False, None, CHUNK_ROWS)
-        forwards, firsts = Pages(self._keys, rest, self._view), []
+        forwards, firsts = Pages(self._keys, rest, self._view, keys_only=True), []
         while rows := await forwards.fetch():
             firsts.append(rows[0][0])
         return firsts[1:]

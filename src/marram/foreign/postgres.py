@@ -142,12 +142,17 @@ class PostgresEngine(Engine):
     async def scan(
         self, within: Range, limit: int, *, reverse: bool = False, at: At = None
     ) -> Page:
-        return Page(*await self._scan(within, limit, reverse, at, is_bare=False))
+        return Page(*await self._scan(within, limit, reverse, at, sql.ROWS))
 
     async def pairs(
         self, within: Range, limit: int, *, reverse: bool = False, at: At = None
     ) -> Pairs:
-        return Pairs(*await self._scan(within, limit, reverse, at, is_bare=True))
+        return Pairs(*await self._scan(within, limit, reverse, at, sql.PAIRS))
+
+    async def keys(
+        self, within: Range, limit: int, *, reverse: bool = False, at: At = None
+    ) -> Pairs:
+        return Pairs(*await self._scan(within, limit, reverse, at, sql.KEYS))
 
     async def first(
         self, within: Range, limit: int, reverse: bool
@@ -210,19 +215,19 @@ class PostgresEngine(Engine):
         self._listener.stop()
 
     async def _scan(
-        self, within: Range, limit: int, reverse: bool, at: At, *, is_bare: bool
+        self, within: Range, limit: int, reverse: bool, at: At, columns: sql.Columns
     ) -> tuple[Position, list[Any], bool]:
         low, high = _bounds(within)
         rest = bigint(limit + 1), bigint(_NEWEST if at is None else at.sequence)
-        query = sql.scan(reverse, is_bare, self._pool.is_distributed), (low, high, *rest)
-        make = None if limit <= DECODED_ROWS else tuple if is_bare else _row
+        query = sql.scan(reverse, columns, self._pool.is_distributed), (low, high, *rest)
+        make = None if limit <= DECODED_ROWS else _row if columns == sql.ROWS else tuple
         head, rows = await self._rows(query, at, make)
         count, newest = _fitting(rows, limit), head.position.sequence
         if at is not None and at.sequence < newest:
             if count < len(rows):  # what lies beyond these rows is for a later page
                 del rows[count + 1 :]
                 low, high = (rows[-1][0], high) if reverse else (low, rows[-1][0])
-            text = sql.scan_past(reverse, is_bare, newest - at.sequence <= _RECENT_COMMITS)
+            text = sql.scan_past(reverse, columns, newest - at.sequence <= _RECENT_COMMITS)
             past, _, still_made = await self._pool.run(
                 (text, (low, high, *rest, bigint(newest))),
                 sql.check(at),
@@ -230,7 +235,7 @@ class PostgresEngine(Engine):
             )
             _, replaced = _with_head(past, at)
             if rows_of(still_made) != [(True,)]:  # the first query has seen commits that are lost
-                return await self._scan(within, limit, reverse, at, is_bare=is_bare)
+                return await self._scan(within, limit, reverse, at, columns)
             if replaced:
                 rows = sorted(rows + replaced, key=itemgetter(0), reverse=reverse)
                 count = next((n for n, row in enumerate(rows[:limit]) if row[1] is None), limit)

@@ -14,8 +14,8 @@ from functools import lru_cache
 
 from psycopg.pq.abc import PGresult
 
-from marram.api.recipes.jobs import FIRST_DELIVERY, NOT_DELIVERED, JobSteps
-from marram.api.recipes.queue_keys import QueueKeys
+from marram.api.handles.job_steps import JobKeys, JobSteps
+from marram.api.recipes.jobs import FIRST_DELIVERY, NOT_DELIVERED
 from marram.foreign import postgres_sql as sql
 from marram.foreign.engine import Row
 from marram.foreign.postgres_connection import KeyExists
@@ -39,7 +39,7 @@ class PostgresJobs(JobSteps):
         await self._commit((sql.ADD, (job, data, state, row)))
 
     async def claim(
-        self, keys: QueueKeys, start: bytes, holder: bytes, lease_ms: int
+        self, keys: JobKeys, start: bytes, holder: bytes, lease_ms: int
     ) -> tuple[bytes, bytes] | None:
         parameters = keys.ready + start, *_constants(keys), holder, bigint(lease_ms)
         try:
@@ -60,11 +60,11 @@ class PostgresJobs(JobSteps):
 
 
 @lru_cache(64)
-def _constants(keys: QueueKeys) -> tuple[bytes, ...]:
+def _constants(keys: JobKeys) -> tuple[bytes, ...]:
     """Return the parameters $2 to $9 of CLAIM."""
     stop = after_prefix(keys.ready)
     assert stop is not None
-    suffix = keys.lease_key(b"", FIRST_DELIVERY).removeprefix(keys.held)
+    suffix = keys.first_lease_key(b"").removeprefix(keys.held)
     return (
         *(stop, NOT_DELIVERED.encode(), bigint(len(keys.ready))),
         *(keys.job, keys.taken, keys.held, FIRST_DELIVERY.encode(), suffix),

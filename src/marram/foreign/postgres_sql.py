@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from functools import cache
 from struct import Struct
-from typing import Final
+from typing import Final, Literal
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.position import Position
@@ -152,10 +152,18 @@ def _bytes_before(value: str, order: str) -> str:
     return f"coalesce(sum(octet_length({value})) OVER (ORDER BY {order} {frame}), 0)"
 
 
-def _page(order: str, *, is_bare: bool) -> str:
+Columns = Literal["keys", "pairs", "rows"]
+KEYS: Final = "keys"  # with empty values
+PAIRS: Final = "pairs"
+ROWS: Final = "rows"  # also with the last change and the deadline
+
+
+def _page(order: str, columns: Columns) -> str:
     """The columns of a scan. The rows that are beyond PAGE_BYTES have NULL for a value."""
+    if columns == KEYS:
+        return "key, ''::bytea"
     value = f"CASE WHEN {_bytes_before('value', order)} < {PAGE_BYTES} THEN value END"
-    return f"key, {value}" if is_bare else f"key, {value}, changed, deadline_ms"
+    return f"key, {value}" if columns == PAIRS else f"key, {value}, changed, deadline_ms"
 
 
 def _with_head(rows: str, order: str | None = "", *, is_bare: bool = False) -> str:
@@ -264,41 +272,41 @@ def check(position: Position) -> Statement:
     return _CHECK, (bigint(position.epoch), bigint(position.sequence))
 
 
-# -- scans: $3 is the limit, and $4 the sequence to read at; is_bare: only keys and values ---------
+# -- scans: $3 is the limit, and $4 the sequence to read at ---------------------------------------
 
 
 @cache
 def first(reverse: bool) -> str:
     """Return the query for the newest pairs of a range, without the head."""
     order = "key DESC" if reverse else "key ASC"
-    return f"""SELECT {_page(order, is_bare=True)} FROM marram_keys
+    return f"""SELECT {_page(order, PAIRS)} FROM marram_keys
         WHERE {_IN_RANGE} AND {_ALIVE} ORDER BY {order} LIMIT $3::bigint"""
 
 
 @cache
-def scan(reverse: bool, is_bare: bool, is_distributed: bool) -> str:
+def scan(reverse: bool, columns: Columns, is_distributed: bool) -> str:
     """Return the query for the rows that a range had at $4, and still has.
 
     In PostgreSQL's serial plans UNION ALL returns one part after the other. A distributed server
     has to merge the head in by key, which costs 8 % more.
     """
     order = "DESC" if reverse else "ASC"
-    rows = f"""SELECT {_page(f"key {order}", is_bare=is_bare)} FROM marram_keys
+    rows = f"""SELECT {_page(f"key {order}", columns)} FROM marram_keys
         WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE}
         ORDER BY key {order} LIMIT $3::bigint"""
-    return _with_head(rows, order if is_distributed else None, is_bare=is_bare)
+    return _with_head(rows, order if is_distributed else None, is_bare=columns != ROWS)
 
 
 @cache
-def scan_past(reverse: bool, is_bare: bool, is_recent: bool) -> str:
+def scan_past(reverse: bool, columns: Columns, is_recent: bool) -> str:
     """Return the query for the rows that a range had at $4, and that were replaced up to $5."""
     order = "DESC" if reverse else "ASC"
     key, in_range = (_RECENT_KEY, _RECENT_IN_RANGE) if is_recent else ("key", _IN_RANGE)
-    rows = f"""SELECT {_page(f"{key} {order}", is_bare=is_bare)} FROM marram_history
+    rows = f"""SELECT {_page(f"{key} {order}", columns)} FROM marram_history
         WHERE {in_range} AND changed <= $4::bigint AND {_WAS_ALIVE}
         AND sequence > $4::bigint AND sequence <= $5::bigint
         ORDER BY {key} {order} LIMIT $3::bigint"""
-    return _with_head(rows, order, is_bare=is_bare)
+    return _with_head(rows, order, is_bare=columns != ROWS)
 
 
 # -- commits ---------------------------------------------------------------------------------------

@@ -18,10 +18,10 @@ from __future__ import annotations
 
 from marram.api.client.calls import Slices
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
-from marram.api.handles.awaitables import CHUNK_ROWS
+from marram.api.handles.scans import CHUNK_ROWS
 from marram.errors import ConnectionLost, LogGone
 from marram.foreign.engine import Change, Feed
-from marram.foreign.keys import Keys, Pages, View
+from marram.foreign.keys import Keys, Pages, ReadAt
 from marram.foundation.coding.event import Event, FeedPosition
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import after_prefix
@@ -158,7 +158,7 @@ class _Copy:
 
     def __init__(self, keys: Keys, prefix: bytes) -> None:
         stop = after_prefix(prefix)
-        self._view = View()
+        self._view = ReadAt()
         self._pages = Pages(keys, Slices(prefix, None, None, False, None, CHUNK_ROWS), self._view)
         # One event is always kept back, because the last one has to carry the position.
         self._last = Event("delete_range", prefix, stop, 0, "", "")

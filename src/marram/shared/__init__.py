@@ -5,25 +5,28 @@ When another one comes, the store moves to a background owner: a server that nee
 administration, and listens only on a Unix socket in the directory. When one process is left, the
 store moves back to it. The handles stay the same throughout.
 
-    opening.py      marram.open() and open_async(): embedded, shared, or a server
-    handle.py       SharedDB: runs each call where the store is
-    key_methods.py  its get(), put() and commit_if(), compiled
-    aio.py          AsyncSharedDB
-    parts.py        what batches and watches keep across a move
-    sharing.py      where the store is, and when this process opens it
-    local_owner.py  a process that has the store: how it hands it over
-    watcher.py      the one thread that waits for the visitors of all such directories
-    moved_lock.py   an exclusive transaction that is open when the store moves
-    waits.py        how long a call may wait for an owner
-    owner.py        the background owner: how it starts, and when it exits
-    connect.py      connects to the owner, and starts a background one if there is none
-    takeover.py     `marram serve` on a shared directory: takes it over, or waits
+    opening.py         marram.open() and open_async(): embedded, shared, or a server
+    aio_forwarding.py  runs each call where the store is
+    forwarding.py      its generated twin for threads
+    handle.py          SharedDB, and its two sides
+    key_methods.py     its get(), put() and commit_if(), compiled
+    aio.py             AsyncSharedDB, and its two sides
+    following.py       a watch that continues after a move
+    backups.py         where a backup goes
+    sharing.py         where the store is, and when this process opens it
+    local_owner.py     a process that has the store: how it hands it over
+    watcher.py         the one thread that waits for the visitors of all such directories
+    moved_lock.py      an exclusive transaction that is open when the store moves
+    waits.py           how long a call may wait for an owner
+    owner.py           the background owner: how it starts, and when it exits
+    connect.py         connects to the owner, and starts a background one if there is none
+    takeover.py        `marram serve` on a shared directory: takes it over, or waits
 
 Programs that speak Redis's protocol are always clients of a background owner:
 
-    redis.py          marram.redis(), redis_async() and redis_url()
-    redis_clients.py  redis-py's clients and connections on a directory
-    keepalive.py      keeps an owner running for programs that have only a URL
+    redis.py           marram.redis(), redis_async() and redis_url()
+    redis_clients.py   redis-py's clients and connections on a directory
+    keepalive.py       keeps an owner running for programs that have only a URL
 
 Threading: nothing here.
 """

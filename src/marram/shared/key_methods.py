@@ -12,9 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from marram.api.embedded.key_methods import KeyMethods
+from marram.api.embedded.transaction import HeldLock
+from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
 from marram.errors import Closed
 from marram.foundation.arguments import LOCK_WAIT_S, Duration, lock_wait_ms
@@ -26,11 +28,17 @@ from marram.storage.engines.memory.space import Space
 
 if TYPE_CHECKING:
     from marram.api.client.direct import DirectCalls
+    from marram.api.client.remote import RemoteDB
+    from marram.api.embedded.db import DB
+    from marram.api.handle import Handle
+    from marram.storage.store.store import Store
 
 if False:  # seen by the compiler only; see foundation/interpreted.py
     import cython
 else:
     from marram.foundation import interpreted as cython
+
+T = TypeVar("T")
 
 _fork = mark  # HOT: compiled, a variable of C
 
@@ -99,7 +107,7 @@ class SharedKeyMethods:
                 return default if found is None else found
             except Closed:
                 pass
-        return self._call("get", key, default, at_least=at_least)
+        return self._forward(methodcaller("get", key, default, at_least=at_least))
 
     def put(
         self,
@@ -108,7 +116,7 @@ class SharedKeyMethods:
         ttl: Duration | None = None,
         *,
         keep_ttl: bool = False,
-        acks: Any = 0,
+        acks: int | Acks = 0,
     ) -> None:
         """Set `key` to `value`, and return once that is as durable as the options require.
 
@@ -135,7 +143,7 @@ class SharedKeyMethods:
                 return
             except Closed:
                 pass
-        self._call("put", key, value, ttl, keep_ttl=keep_ttl, acks=acks)
+        self._forward(methodcaller("put", key, value, ttl, keep_ttl=keep_ttl, acks=acks), acks)
 
     def cached(self, key: bytes) -> bytes | None:
         """As RemoteDB.cached(). While this process has the store, it is the same as get()."""
@@ -150,11 +158,12 @@ class SharedKeyMethods:
                 pass
             else:
                 return found
-        return self._on_either(methodcaller("get", key), methodcaller("cached", key))  # type: ignore[no-any-return]
+        value: bytes | None = self._on_either(methodcaller("get", key), methodcaller("cached", key))
+        return value
 
     def commit_if(
         self, expected: Values, writes: Values, add: Mapping[bytes, int] | None = None, *,
-        timeout: Duration | None = LOCK_WAIT_S, acks: Any = 0,
+        timeout: Duration | None = LOCK_WAIT_S, acks: int | Acks = 0,
     ) -> Outcome:  # fmt: skip
         """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
         local: Any = self._local
@@ -170,8 +179,8 @@ class SharedKeyMethods:
                     return direct.commit_if(expected, writes, add, timeout)
             except Closed:
                 pass
-            outcome: Outcome = self._call(
-                "commit_if", expected, writes, add, timeout=timeout, acks=acks
+            outcome: Outcome = self._forward(
+                methodcaller("commit_if", expected, writes, add, timeout=timeout, acks=acks), acks
             )
         finally:
             patience_s.reset(token)
@@ -185,25 +194,21 @@ class SharedKeyMethods:
         Also return the values of `keys`, unless get() needs no message for them. Raises Locked.
         """
         while True:
-            local: Any = self._local
-            direct = self._direct
+            local, direct = self._local, self._direct
             try:
                 if local is not None:
-                    return local.transaction(exclusive=True, timeout=timeout), {}
+                    return HeldLock(local).acquire(lock_wait_ms(timeout) / 1000), {}
                 if direct is not None:
                     return direct.lock(timeout, keys)
             except Closed as error:
-                self._check_moved(error, local)
-            self._on_either(type)  # finds the side
+                self._check_moved(error, None if local is None else local._store)
+            self._forward(type)  # finds the side
 
-    def _check_moved(self, error: Closed, used: Any) -> None:
-        """Return if the store has moved away from `used`, a DB or None for an owner; else raise."""
+    def _check_moved(self, error: Closed, used: Store | None) -> None:
         raise AssertionError("SharedDB implements this")
 
-    def _on_either(self, here: Callable[[Any], Any], there: Any = None) -> Any:
-        """Run `here` if this process has the store, or else `there`, which defaults to the same."""
+    def _forward(self, work: Callable[[Handle], T], acks: int | Acks | None = None) -> T:
         raise AssertionError("SharedDB implements this")
 
-    def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Call a method of that name, wherever the store is."""
+    def _on_either(self, here: Callable[[DB], T], there: Callable[[RemoteDB], T]) -> T:
         raise AssertionError("SharedDB implements this")

@@ -11,7 +11,7 @@ Threading: any thread.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, Literal, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 from marram.api.embedded.db import BACKUP_ARGUMENTS, DB
 from marram.api.embedded.db import open_db as open_embedded
@@ -21,18 +21,18 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.paths import expand_home
 from marram.foundation.options import AUTO, options_from
+from marram.shared.backups import SERVE_IT
 
 if TYPE_CHECKING:
-    from marram.api.client.aio import AsyncRemoteDB
-    from marram.api.client.sync import RemoteDB
-    from marram.api.embedded.aio import AsyncDB
+    from marram.api.client.aio_remote import AsyncRemoteDB
+    from marram.api.client.remote import RemoteDB
+    from marram.api.embedded.aio_db import AsyncDB
     from marram.api.handles.awaitables import Opening
     from marram.shared.sharing import Sharing
 
 LINGER_S = 5.0
 _LEAST_LINGER_S = 0.02  # for linger=0; an owner looks for clients four times in this time
 NEAR_BYTES = 64 << 20
-SERVE_IT = "run `marram serve --backup-to URL` on its directory, which the programs go on using"
 
 Path = str | os.PathLike[str]
 
@@ -86,7 +86,7 @@ def open_db(
         return open_embedded(directory, durability=durability or "sync", **options)
     from marram.shared.handle import SharedDB
 
-    return cast("RemoteDB", SharedDB(_open_shared(directory, durability=durability, **options)))
+    return SharedDB(_open_shared(directory, durability=durability, **options))
 
 
 @overload
@@ -112,7 +112,7 @@ def open_async(
 
         return connect_async(str(directory), **_for_client(options, "timeout", "timeout_s"))
     if not shared:
-        from marram.api.embedded.aio import open_async as open_embedded_async
+        from marram.api.embedded.aio_db import open_async as open_embedded_async
 
         return open_embedded_async(directory, durability=durability or "sync", **options)
     import asyncio
@@ -125,7 +125,7 @@ def open_async(
         load_for_stores()
         # If this is cancelled, the thread's result is dropped, which closes it.
         sharing = await asyncio.to_thread(_open_shared, directory, durability=durability, **options)
-        return cast("AsyncRemoteDB", AsyncSharedDB(sharing))
+        return AsyncSharedDB(sharing)
 
     return Opening(opened)
 

@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Any
 
 import marram
-from marram.api.client.sync import RemoteDB, handle
+from marram.api.client.sync import ConnectedDB, handle
 from marram.api.client.url import Target
 from marram.api.handles.aio_watch import AsyncWatch
-from marram.api.handles.awaitables import Keys, Rows
-from marram.api.handles.element_methods import Keyed
+from marram.api.handles.keyed import Keyed
+from marram.api.handles.scans import AsyncKeys, AsyncRows
 from marram.foreign.handle import AsyncForeignDB
 from marram.foreign.url import ForeignTarget
 from marram.foundation.env import posix_env
@@ -158,7 +158,9 @@ class Blocking:
             yield from found
             if len(found) < wanted:
                 return
-            if isinstance(rows, Rows | Keys):  # these never wait for what is not there yet
+            if isinstance(
+                rows, AsyncRows | AsyncKeys
+            ):  # these never wait for what is not there yet
                 wanted = min(2 * wanted, 500)
 
     def __enter__(self) -> Blocking:
@@ -188,6 +190,11 @@ def awaited(opening: Any) -> Coroutine[Any, Any, Any]:
         return await opening
 
     return wait()
+
+
+def engine_of(db: Any) -> Any:
+    """The engine behind a handle on etcd or PostgreSQL."""
+    return (db if isinstance(db, AsyncForeignDB) else db._db)._keys.engine
 
 
 def url_of(running: Running, keyspace: int = 0) -> str:
@@ -247,7 +254,9 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
         back_end, arguments = face.removeprefix("Async"), {"timeout_s": DEADLINE_S}
         if face == "DictDB":
             place = ForeignTarget("dict", ("here",), b"below/")
-            yield Face(stack.enter_context(RemoteDB(AsyncForeignDB(place, DictEngine(), None), 1)))
+            yield Face(
+                stack.enter_context(ConnectedDB(AsyncForeignDB(place, DictEngine(), None), 1))
+            )
             return
         if face in SHARED:
             stack.callback(wait_ended, directory / "data")

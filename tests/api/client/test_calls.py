@@ -9,26 +9,29 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.api.client import calls
+from marram.api.client.aio import AsyncServerDB
 from marram.api.client.calls import Opened, Slices, Writes
 from marram.api.client.figures import info_sections, store_figures
-from marram.api.client.key_methods import AsyncKeyMethods
 from marram.api.client.refusals import refusal
 from marram.errors import Error, InvalidArgument, ProtocolError, ServerError
+from marram.foundation.coding.batch import DELETE, PUT
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import OK, ErrorReply, SetReply, Verbatim
 from marram.server.cluster.routing import redirect
 from tests.depth import deep
 
 SNAPSHOT = Opened(b"7", Position(1, 5))
-WRITES = Writes()
-WRITES.put(b"k", b"v", None)
+WRITES = Writes([(PUT, b"k", b"v", 0)])
 
 
 class Sent(Exception):
     """Carries the call that a key method has made."""
 
 
-class Recorder(AsyncKeyMethods):
+class Recorder(AsyncServerDB):
+    def __init__(self):
+        pass
+
     def _send(self, call):
         raise Sent(call)
 
@@ -125,11 +128,14 @@ def test_every_command_that_writes_is_known_to_write():
 
 
 def test_ttls_of_a_batch_count_from_the_servers_time():
-    writes = Writes()
-    writes.put(b"a", b"1", 5)
-    writes.delete(b"b")
-    writes.put(b"c", b"3", None)
-    writes.put(b"d", b"4", 0.25)
+    writes = Writes(
+        [
+            (PUT, b"a", b"1", 5000),
+            (DELETE, b"b", None, 0),
+            (PUT, b"c", b"3", 0),
+            (PUT, b"d", b"4", 250),
+        ]
+    )
     (command,) = writes.commit_if(1_000_000).commands
     assert b" ".join(command) == (b"COMMITIF 0 4 PUT a 1 1005000 DEL b PUT c 3 0 PUT d 4 1000250")
     assert writes.needs_time

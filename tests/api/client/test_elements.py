@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 import marram
 from marram.api.handles import aio_elements, element_calls, elements
-from marram.api.handles.element_methods import Keyed
+from marram.api.handles.keyed import Keyed
 from marram.commands.call import Call
 from marram.server.commands.table import TABLE
 from tests.api.client.faces import APART, FACES, Face, opened

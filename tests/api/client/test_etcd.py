@@ -21,12 +21,14 @@ from hypothesis import strategies as st
 
 import marram
 from marram.api.client import calls
-from marram.api.client.sync import RemoteDB
+from marram.api.client.sync import ConnectedDB
+from marram.api.handles.writes import Write
 from marram.foreign.etcd import LACKS
 from marram.foreign.etcd_channels import refusal
-from marram.foreign.handle import AsyncForeignDB, refuses_other_key_methods
+from marram.foreign.handle import AsyncForeignDB
 from marram.foreign.keys import Changes
 from marram.foreign.url import parse_foreign_url
+from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT
 from marram.grpc import etcd_pb2 as messages
 from marram.lab.prove.relay import Relay
 from tests.api.client.dict_engine import DictEngine
@@ -126,18 +128,19 @@ KEYS = st.binary(min_size=1, max_size=2)
     ops=st.lists(st.tuples(st.sampled_from(["put", "delete", "range"]), KEYS, KEYS), max_size=12),
 )
 def test_a_batch_comes_to_the_same_though_each_key_is_sent_once(model, ops: list[Op]) -> None:
-    expected, changes = dict(model), Changes()
+    expected = dict(model)
+    writes: list[Write] = []
     for kind, key, other in ops:
         if kind == "put":
             expected[key] = other
-            changes.put(key, other)
+            writes.append((PUT, key, other, 0))
         elif kind == "delete":
             expected.pop(key, None)
-            changes.delete(key)
+            writes.append((DELETE, key, None, 0))
         else:
             expected = {k: v for k, v in expected.items() if not key <= k < other}
-            changes.delete_range(key, other)
-    found = dict(model)
+            writes += [(DELETE_RANGE, key, other, 0)] if key < other else []
+    found, changes = dict(model), Changes(writes)
     for start, stop in changes.deletes():
         assert stop is not None
         assert start < stop
@@ -383,7 +386,7 @@ def test_a_long_reverse_scan_asks_for_the_whole_range_only_a_few_times(monkeypat
         return await scan(within, limit, reverse=reverse, at=at)
 
     monkeypatch.setattr(engine, "scan", counted)
-    db = RemoteDB(AsyncForeignDB(parse_foreign_url("etcd://127.0.0.1/app"), engine, None), 1)
+    db = ConnectedDB(AsyncForeignDB(parse_foreign_url("etcd://127.0.0.1/app"), engine, None), 1)
     db.put_many(dict.fromkeys(keys, b""))
     for chunk, start, limit in ((5, 0, None), (7, 20, None), (9, 3, 200), (70, 0, None)):
         sorted_keys.clear()
@@ -596,16 +599,3 @@ def test_tasks_share_a_handle_on_one_loop_after_the_other():
 
     asyncio.run(main())
     asyncio.run(main())  # another loop
-
-
-def test_a_key_method_without_an_implementation_is_refused_by_name(monkeypatch):
-    monkeypatch.delattr(AsyncForeignDB, "persist")  # as if it had just been added for servers
-
-    @refuses_other_key_methods
-    class Handle(AsyncForeignDB):
-        pass
-
-    db = RemoteDB(Handle(parse_foreign_url("etcd://127.0.0.1/app"), DictEngine(), None), 1)
-    with pytest.raises(marram.Unsupported, match="has no persist"):
-        db.persist(b"k")
-    assert db.setdefault(b"k", b"v") == b"v"

@@ -26,6 +26,7 @@ from marram.foreign.postgres_connection import Connection
 from marram.foreign.postgres_url import parse_postgres_url
 from marram.foundation.coding.event import read_feed_position
 from marram.lab.prove.relay import Relay
+from tests.api.client.faces import engine_of
 from tests.api.client.postgres_server import new_schema, postgres, shared
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
@@ -68,6 +69,27 @@ def blocked(sql: Any) -> list[int]:
 # -- the tables ------------------------------------------------------------------------------------
 
 
+def test_iterating_over_the_keys_fetches_no_values(db, monkeypatch):
+    keys, fetched = [b"%03d" % number for number in range(20)], []
+    db.put_many(dict.fromkeys(keys, b"value"))
+    read_rows = engine._with_head
+
+    def noting(result, at):
+        head, rows = read_rows(result, at)
+        fetched.extend(row[1] for row in rows)
+        return head, rows
+
+    monkeypatch.setattr(engine, "_with_head", noting)
+    monkeypatch.setattr(type(db), "_chunk_rows", 3)
+    later = iter(db)
+    assert next(later) == keys[0]
+    del db[keys[10]]  # so that the rest also reads the history
+    assert list(later) == keys[1:]
+    del keys[10]
+    assert list(db.keys()) == list(reversed(db))[::-1] == db.keys_of("string") == keys
+    assert set(fetched) == {b""}
+
+
 def test_sql_reads_the_keys_and_what_they_replaced(db, sql):
     db[b"user:1"] = b"Ada"
     db[b"user:1"] = b"Grace"
@@ -108,7 +130,7 @@ def test_the_limits_are_its_own_and_not_etcds(db):
 @pytest.mark.parametrize("recent", [0, 256])
 def test_every_snapshot_and_the_feed_agree_with_a_dict(db, monkeypatch, recent):
     monkeypatch.setattr(engine, "_RECENT_COMMITS", recent)
-    db._foreign_engine._pool.is_distributed = not recent
+    engine_of(db)._pool.is_distributed = not recent
     rng, keys = random.Random(recent), [b"%02d" % number for number in range(12)]
     begin, model, past = db.position, {}, []
     for step in range(30):
@@ -155,7 +177,7 @@ def test_the_sequence_goes_on_after_all_history_is_too_old(db, sql):
     db.put(b"k", b"1")
     before = db.position
     sql.execute("UPDATE marram_head SET history_s = 0")
-    db._foreign_engine._upkeep_at_ns = 0
+    engine_of(db)._upkeep_at_ns = 0
     assert not db.delete(b"missing")  # does the upkeep, and changes nothing
     assert db.position == before
     assert sql.execute("SELECT sequence FROM marram_history").fetchall() == [(before.sequence,)]
@@ -280,7 +302,7 @@ def test_a_child_process_and_an_unpickled_handle_connect_by_themselves(db):
 def round_trips(db: Any) -> Iterator[list[Any]]:
     """Yield a list that gets an item for each round trip, with the upkeep turned off."""
     send, sent = Connection._send, []
-    db._foreign_engine._upkeep_at_ns = 2**63
+    engine_of(db)._upkeep_at_ns = 2**63
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Connection, "_send", lambda *a, **k: sent.append(a) or send(*a, **k))
         yield sent
@@ -353,7 +375,7 @@ def test_a_jobs_steps_write_what_its_transactions_would(db, queue, sql, monkeypa
         ]
 
     in_sql = changes()
-    monkeypatch.setattr(db._foreign_engine, "job_steps", None)
+    monkeypatch.setattr(engine_of(db), "job_steps", None)
     assert changes() == in_sql
 
 
@@ -397,7 +419,7 @@ def test_a_claim_that_waited_does_not_take_a_job_that_is_gone(queue, sql):
 
 
 def test_a_claim_whose_outcome_is_unknown_is_no_attempt(db, queue, monkeypatch):
-    steps = db._foreign_engine.job_steps
+    steps = engine_of(db).job_steps
 
     async def lost(*given: Any) -> None:
         assert await type(steps).claim(steps, *given)
@@ -416,7 +438,7 @@ def test_a_claim_whose_outcome_is_unknown_is_no_attempt(db, queue, monkeypatch):
 
 
 def queued(db: Any) -> int:
-    return len(db._foreign_engine._commits._queue)
+    return len(engine_of(db)._commits._queue)
 
 
 @contextmanager
@@ -469,7 +491,7 @@ def test_adjacent_puts_of_different_keys_are_one_commit(db, sql, many):
 
 
 def test_the_next_group_waits_for_the_callers_of_the_last(db, sql, monkeypatch):
-    gathered, limits = db._foreign_engine._commits._gathered, []
+    gathered, limits = engine_of(db)._commits._gathered, []
     wait = gathered.wait
 
     def wait_for_all(limit_s: float) -> bool:
@@ -619,7 +641,7 @@ def test_a_reply_lost_after_the_commit_is_in_doubt_and_counts_nothing_twice(coun
         sql.execute("SET search_path = app")
 
         begin, names = db.position, [b"lost %d" % number for number in range(count)]
-        commits = db._foreign_engine._commits
+        commits = engine_of(db)._commits
         db.increment(b"n")  # prepares the statements
 
         async def lossy(connection: Connection, checks: Any, changes: Any) -> Any:

@@ -25,7 +25,8 @@ from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target
-from marram.api.client.views import AsyncRemoteSnapshot
+from marram.api.client.views import RemoteView
+from marram.api.handles.aio_views import AsyncSnapshot
 from marram.api.recipes.steps import finished, rows, with_snapshot
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS
@@ -314,7 +315,7 @@ def test_a_snapshot_whose_server_leads_no_longer_is_lost_as_well() -> None:
         async def run(self, call: Any) -> Any:
             raise Redirected("MOVED 0 host:7379", "host:7379")
 
-    snapshot = AsyncRemoteSnapshot([DeposedSnapshot()])  # type: ignore[list-item]
+    snapshot = AsyncSnapshot(RemoteView([DeposedSnapshot()]))  # type: ignore[list-item]
     for read in (snapshot.get(b"k"), rows(snapshot.scan())):
         with pytest.raises(marram.ConnectionLost, match="no longer the leader"):
             finished(read)

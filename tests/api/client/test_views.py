@@ -193,7 +193,7 @@ def test_a_view_neither_lists_nor_clears_collections(store, db, monkeypatch):
     db.hash(b"other").put(b"f", b"v")
     collections = [b"{v}/", b"{v}/b", b"{v}/d"]
     for gaps_max in (coded.GAPS_MAX, 2):
-        for module in ("typed", "aio_typed"):
+        for module in ("typed_methods", "aio_typed_methods"):
             monkeypatch.setattr(f"marram.api.recipes.{module}.GAPS_MAX", gaps_max)
         names.put_many({"a": 1, "b\0": 2, "c": 3, "e": 4})
         assert (names.count(), len(list(names.scan()))) == (4, 4)

@@ -323,3 +323,26 @@ def test_a_lost_handle_lets_go_of_the_directory_and_its_thread(tmp_path: Path) -
         if thread.name == "marram-commit":
             thread.join(DEADLINE_S)
             assert not thread.is_alive()
+
+
+def test_a_close_after_a_cancelled_one_leaves_the_work_to_the_thread(tmp_path: Path) -> None:
+    async def work() -> None:
+        db, disk = await marram.open_async(tmp_path), threading.Event()
+
+        def sync_slowly() -> None:
+            disk.wait(DEADLINE_S)
+
+        db._worker.submit(sync_slowly)
+        first = asyncio.create_task(db.close())
+        await turns()
+        first.cancel()
+        await turns()
+        second = asyncio.create_task(db.close())
+        await turns()
+        was_done_on_the_loop = second.done()
+        disk.set()
+        await second
+        assert first.cancelled() and not was_done_on_the_loop
+
+    run(work)
+    marram.open(tmp_path).close()

@@ -24,6 +24,9 @@ TTL_S = 0.06
 class Handle:
     """Records the calls that renew leases. It has every key but b"lost"."""
 
+    _is_async = False
+    _resource = None
+
     def __init__(self) -> None:
         self.calls: list[Sequence[bytes]] = []
         self.answers = threading.Event()
@@ -36,6 +39,9 @@ class Handle:
         if self.error is not None:
             raise self.error
         return [key != b"lost" for key in keys]
+
+    def _shard_of(self, key: bytes) -> None:
+        """It has no shards."""
 
     def wait_for(self, count: int) -> list[Sequence[bytes]]:
         """The next so many calls."""
@@ -99,8 +105,8 @@ def test_a_short_lease_does_not_wait_for_the_tick_of_a_long_one(monkeypatch) -> 
 
 
 def test_an_asynchronous_handle_is_called_on_its_loop() -> None:
-    class AsyncHandle:
-        __aiter__ = None
+    class AsyncHandle(Handle):
+        _is_async = True
 
         def __init__(self) -> None:
             self.loops: asyncio.Queue[object] = asyncio.Queue()

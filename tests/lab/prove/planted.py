@@ -50,8 +50,8 @@ BUGS = {
     ),
     "write skew": Bug(
         "embedded", "a transaction checks only the keys that it writes for conflicts",
-        "api/embedded/transaction.py", "self._snapshot.pin, self._keys,",
-        "self._snapshot.pin, [key for key in self._keys if key[1] in self._deadlines],",
+        "api/embedded/transaction.py", "for key in done.keys]",
+        "for key in done.keys if key in done.written.newest]",
     ),
     "stale cache": Bug(
         "shared", "the owner changes a key without invalidating the clients' caches",

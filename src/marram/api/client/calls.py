@@ -7,7 +7,7 @@ replies into a value. So one Call serves threads, asyncio and clusters alike.
 * An invalid argument raises before anything is sent.
 * A reply of the wrong shape raises ProtocolError; it never becomes a wrong value.
 
-Not here: the Calls of increment(), expire() and similar methods (key_methods.py), and retries
+Not here: the Calls of increment(), expire() and similar methods (aio_key_calls.py), and retries
 (router.py), which go by Call.writes.
 Threading: pure functions over immutable values.
 """
@@ -20,22 +20,27 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from marram.api.client.figures import STATS_COMMAND, info_sections, store_figures
 from marram.api.client.refusals import refusal
+from marram.api.handles.writes import (
+    KEEP_TTL,
+    MAX_KEY_BYTES,
+    MAX_VALUE_BYTES,
+    Write,
+    checked_key,
+    checked_value,
+    ttl_ms_of,
+)
 from marram.commands.call import Call as Call  # noqa: PLC0414 - re-exported
 from marram.errors import Error, InvalidArgument, ProtocolError
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
-    Columns,
     Duration,
-    check_key,
-    check_no_ttl,
-    check_seconds,
-    check_value,
     checked_columns,
     checked_count,
     lock_wait_ms,
     scan_bounds,
     to_bytes,
 )
+from marram.foundation.coding.batch import DELETE, PUT
 from marram.foundation.coding.event import Event, from_fields
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
@@ -47,8 +52,6 @@ T = TypeVar("T")
 
 Pair = tuple[bytes, bytes]
 
-MAX_KEY_BYTES = 16 << 20  # the highest possible max_key_bytes; a server checks its own limit
-MAX_VALUE_BYTES = 2**32 - (32 << 20)
 MAX_ARGUMENTS = 1 << 20
 """A server's limit on the arguments of one command, its name included."""
 
@@ -75,33 +78,32 @@ def put(key: bytes, value: bytes, ttl: Duration | None, keep_ttl: bool = False) 
     key = checked_key(key)
     command = [b"SET", key, checked_value(value)]
     if ttl is not None or keep_ttl:
-        command += expiry_words(ttl, keep_ttl)
+        command += expiry_words(ttl_ms_of(ttl, keep_ttl))
     return Call([command], read_ok, writes=True, key=key)
 
 
-def expiry_words(ttl: Duration | None, keep_ttl: bool = False) -> tuple[bytes, ...]:
-    """Return the options of SET and CAS for a time to live. Raises InvalidArgument."""
-    if keep_ttl:
-        check_no_ttl(ttl)
+def expiry_words(ttl_ms: int) -> tuple[bytes, ...]:
+    """Return the options of SET and CAS for a time to live, as a Write has it."""
+    if ttl_ms == KEEP_TTL:
         return (b"KEEPTTL",)
-    return () if ttl is None else (b"PX", b"%d" % check_seconds(ttl, "ttl"))
+    return (b"PX", b"%d" % ttl_ms) if ttl_ms else ()
 
 
 def compare_and_set(
-    key: bytes, expected: bytes | None, new: bytes | None, expiry: Sequence[bytes]
+    key: bytes, expected: bytes | None, new: bytes | None, ttl_ms: int
 ) -> Call[bool]:
-    """CAS, SET NX or COMMITIF: whether the value was as expected. expiry: from expiry_words()."""
-    key = checked_key(key)
-    check = [b"IFNX"] if expected is None else [b"IFEQ", to_bytes(expected, "expected value")]
+    """CAS, SET NX or COMMITIF: whether the value was as expected. ttl_ms: as a Write has it."""
+    expiry = expiry_words(ttl_ms)
+    check = [b"IFNX"] if expected is None else [b"IFEQ", expected]
     if new is None:
         write = [b"0"] if expected is None else [b"1", b"DEL", key]
         command = [b"COMMITIF", b"1", key, *check, *write]
     elif not expiry:
-        command = [b"COMMITIF", b"1", key, *check, b"1", b"PUT", key, checked_value(new), b"0"]
+        command = [b"COMMITIF", b"1", key, *check, b"1", b"PUT", key, new, b"0"]
     elif expected is not None:
-        command = [b"CAS", key, check[1], checked_value(new), *expiry]
+        command = [b"CAS", key, check[1], new, *expiry]
     else:
-        command = [b"SET", key, checked_value(new), b"NX", b"GET", *expiry]
+        command = [b"SET", key, new, b"NX", b"GET", *expiry]
         return Call([command], lambda replies: read_value(replies) is None, writes=True, key=key)
     return Call([command], read_bool, writes=True, key=key)
 
@@ -135,13 +137,6 @@ def get_many(keys: Iterable[bytes]) -> Call[list[bytes | None]]:
         return [optional_bytes(value) for value in values]
 
     return Call(commands, read, key=wanted[0] if wanted else None)
-
-
-def pairs_of(items: Mapping[bytes, bytes] | Iterable[Pair], ttl: Duration | None) -> Columns:
-    """Return the argument of put_many() as Columns. All is checked before any part is sent."""
-    if ttl is not None:
-        check_seconds(ttl, "ttl")
-    return Columns(*checked_columns(items, MAX_KEY_BYTES, MAX_VALUE_BYTES))
 
 
 def put_many(items: Mapping[bytes, bytes] | Iterable[Pair]) -> Call[None]:
@@ -539,16 +534,6 @@ class Slices:
 # -- arguments -------------------------------------------------------------------------------------
 
 
-def checked_key(key: bytes) -> bytes:
-    """Return the key if some server could accept it. Raises InvalidType, InvalidArgument."""
-    return check_key(key, MAX_KEY_BYTES)
-
-
-def checked_value(value: bytes) -> bytes:
-    """Return the value if some server could accept it. Raises InvalidType, InvalidArgument."""
-    return check_value(value, MAX_VALUE_BYTES)
-
-
 def _check_arguments(size: int) -> None:
     if size > MAX_ARGUMENTS:
         raise InvalidArgument(f"one batch has at most {MAX_ARGUMENTS} arguments; split it")
@@ -559,15 +544,21 @@ class Writes:
 
     __slots__ = ("_count", "_operands", "_ttls", "lasting", "ranges")
 
-    def __init__(self) -> None:
+    def __init__(self, writes: Iterable[Write] = ()) -> None:
         self._count = 0
         self.ranges: list[tuple[bytes, bytes | None]] = []  # the deleted ranges
         self.lasting: list[tuple[bytes, bytes | None]] = []  # deletions, and puts without a ttl
         self._operands: list[bytes] = []
         self._ttls: list[tuple[int, int]] = []  # (index of a deadline, ttl in ms)
-
-    def __len__(self) -> int:
-        return self._count
+        for kind, key, value, ttl_ms in writes:
+            if kind == DELETE:
+                self.lasting.append((key, None))
+                self._add(b"DEL", key)
+            elif kind == PUT and value is not None:
+                self._put(key, value, ttl_ms)
+            else:
+                self.ranges.append((key, value))
+                self._add(b"DELRANGE", key, value or b"")
 
     @property
     def first_key(self) -> bytes:
@@ -579,34 +570,9 @@ class Writes:
         """Whether a write has a ttl, whose deadline is computed from the server's clock."""
         return bool(self._ttls)
 
-    def put(
-        self, key: bytes, value: bytes, ttl: Duration | None, *, keep_ttl: bool = False
-    ) -> None:
-        """Add a PUT; its ttl counts from the commit. Only commit_at() can keep a ttl."""
-        key, value = checked_key(key), checked_value(value)
-        if ttl is not None:
-            self._ttls.append((len(self._operands) + 3, check_seconds(ttl, "ttl")))
-        elif not keep_ttl:
-            self.lasting.append((key, value))
-        self._add(b"PUT", key, value, b"KEEPTTL" if keep_ttl else b"0")
-
     def put_until(self, key: bytes, value: bytes, deadline_ms: int) -> None:
         """Add a PUT with an absolute deadline, ms since 1970, or 0 for none."""
         self._add(b"PUT", checked_key(key), checked_value(value), b"%d" % deadline_ms)
-
-    def delete(self, key: bytes) -> None:
-        """Add a DEL."""
-        key = checked_key(key)
-        self.lasting.append((key, None))
-        self._add(b"DEL", key)
-
-    def delete_range(self, start: bytes, stop: bytes | None) -> None:
-        """Add a DELRANGE, unless it is empty: on the wire an empty bound means none."""
-        start = to_bytes(start, "start")
-        stop = None if stop is None else to_bytes(stop, "stop")
-        if stop is None or start < stop:
-            self.ranges.append((start, stop))
-            self._add(b"DELRANGE", start, stop or b"")
 
     def commit_if(self, now_ms: int) -> Call[None]:
         """COMMITIF without conditions: one batch, with no range deletes.
@@ -635,6 +601,14 @@ class Writes:
         command += (b"WRITES", b"%d" % self._count, *self._timed(now_ms))
         _check_arguments(len(command))
         return Call([command], lambda replies: _discard(_list(replies[0])), writes=True)
+
+    def _put(self, key: bytes, value: bytes, ttl_ms: int) -> None:
+        """Add a PUT. Only commit_at() can keep a ttl."""
+        if ttl_ms > 0:
+            self._ttls.append((len(self._operands) + 3, ttl_ms))
+        elif not ttl_ms:
+            self.lasting.append((key, value))
+        self._add(b"PUT", key, value, b"KEEPTTL" if ttl_ms == KEEP_TTL else b"0")
 
     def _add(self, *operands: bytes) -> None:
         self._count += 1

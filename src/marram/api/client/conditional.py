@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from marram.api.client.calls import MAX_ARGUMENTS, MAX_KEY_BYTES, MAX_VALUE_BYTES, Call, LockWait
+from marram.api.client.calls import MAX_ARGUMENTS, Call, LockWait
 from marram.api.client.near_cache import BATCH_KEYS, NearCache
 from marram.api.client.refusals import refusal
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
+from marram.api.handles.writes import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from marram.errors import InvalidArgument, ProtocolError
 from marram.foundation.native.digits import decimal
 from marram.foundation.protocol.replies import ErrorReply

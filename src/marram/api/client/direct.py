@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.api.client import calls
-from marram.api.client.calls import MAX_KEY_BYTES, MAX_VALUE_BYTES, Call, LockWait, Pair
+from marram.api.client.calls import Call, LockWait, Pair
 from marram.api.client.conditional import batch_call, call_of, commit_if_call
 from marram.api.client.connection import Connection, Unsent, in_doubt, request_of
 from marram.api.client.leader import LOST
@@ -26,13 +26,13 @@ from marram.api.client.pool import Connections
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
 from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.writes import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from marram.commands.ordered import MAX_ANSWER_BYTES
 from marram.errors import Closed, Conflict, ConnectionLost
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
     Duration,
     check_key,
-    check_seconds,
     check_value,
     ended,
 )
@@ -43,7 +43,7 @@ from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp_client import encode_command
 
 if TYPE_CHECKING:
-    from marram.api.client.sync import RemoteDB
+    from marram.api.client.sync import ServerDB
 
 Rows = dict[bytes, bytes | None]
 
@@ -58,8 +58,7 @@ class DirectCalls:
 
     __slots__ = ("_last_wait", "_pool", "_remote")
 
-    def __init__(self, remote: RemoteDB) -> None:
-        assert remote._home is not None
+    def __init__(self, remote: ServerDB) -> None:
         self._remote = remote
         self._pool: Connections = remote._home
         self._last_wait: tuple[Duration | None, LockWait] = LOCK_WAIT_S, _USUAL_WAIT
@@ -73,8 +72,8 @@ class DirectCalls:
     def get(self, key: bytes) -> Any:
         """Return the value of `key`, or None."""
         near = self._pool.near
-        if near is None:
-            return self._run(calls.get(key, None))
+        if near is None or not key:
+            return self._remote.get(key)
         found = near.get(key)
         return self._run(near.asked(key)) if found is UNKNOWN else found
 
@@ -104,9 +103,9 @@ class DirectCalls:
         outcome: Outcome = self._run(batch_call(expected, writes, add, wait, near, expected, 0))
         return outcome
 
-    def commit_with_ttl(self, expected: Values, writes: Values, ttl: Duration | None) -> Outcome:
+    def commit_with_ttl(self, expected: Values, writes: Values, ttl_ms: int) -> Outcome:
         """commit_if() with a time to live for `writes`. The owner has this machine's clock."""
-        until_ms = 0 if ttl is None else posix_env().wall_ms() + check_seconds(ttl, "ttl")
+        until_ms = ttl_ms and posix_env().wall_ms() + ttl_ms
         call = commit_if_call(expected, writes, None, _USUAL_WAIT, self._pool.near, until_ms)
         outcome: Outcome = self._run(call)
         return outcome

@@ -9,12 +9,10 @@ Threading: as the handle that it is mixed into.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
-from marram.api.client.calls import MAX_ARGUMENTS, checked_key
+from marram.api.client.calls import MAX_ARGUMENTS
 from marram.api.client.refusals import check_modifier, refusal
-from marram.api.handles.aio_elements import AsyncElements
-from marram.api.handles.element_methods import AsyncRun
 from marram.commands.call import Call
 from marram.errors import InvalidArgument, ProtocolError
 from marram.foundation.protocol.replies import ErrorReply, Reply
@@ -48,19 +46,3 @@ def _answers(replies: Sequence[Reply]) -> list[Reply]:
         if isinstance(reply, ErrorReply) and reply.code != "ERR":
             raise refusal(reply)
     return list(replies)
-
-
-class _Calls(Protocol):
-    async def _send(self, call: Call[T]) -> T: ...
-
-
-class AsyncRemoteElements(AsyncElements):
-    """The collections of a server's store."""
-
-    __slots__ = ()
-
-    def _runs(self: _Calls, key: bytes) -> tuple[AsyncRun, bytes]:
-        async def run(call: Call[T], /) -> T:
-            return await self._send(in_one_step(call))
-
-        return run, checked_key(key)

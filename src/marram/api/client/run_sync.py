@@ -16,10 +16,8 @@ import threading
 from asyncio import _get_running_loop
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain
 from typing import Any, Final, Protocol, TypeVar
 
-from marram.api.handles.awaitables import Pair, Rows
 from marram.api.recipes.steps import finished
 from marram.errors import Error
 from marram.foundation.env import posix_env
@@ -75,11 +73,6 @@ def each(items: AsyncIterator[T]) -> Iterator[T]:
         except StopAsyncIteration:
             return
         yield item
-
-
-def rows(found: Rows) -> Iterator[Pair]:
-    """Iterate over the pairs of a scan, with one block_on() for each chunk."""
-    return chain.from_iterable(each(found.lists()))
 
 
 async def until(pending: Pending[T], wait_s: float | None = None) -> T:

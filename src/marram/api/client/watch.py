@@ -9,13 +9,10 @@ Threading: a source by one task or thread at a time; close() from any thread.
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from marram.api.client.feeds import Feeds, Places, Question
 from marram.api.client.leader import LOST, Route
 from marram.api.client.router import DedicatedConnection, Router, Transport
-from marram.api.client.run_sync import PAUSE_S, Timeouts, block_on, pause
-from marram.api.handles.aio_watch import AsyncSource
+from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
 from marram.errors import Error
 from marram.foundation.coding.event import Event
 
@@ -130,37 +127,3 @@ class AsyncRemoteSource:
         if connection is not None:
             self._asked.pop(connection, None)
             connection.close()
-
-
-class PositionedSource(AsyncSource, Protocol):
-    """A source that knows its position."""
-
-    @property
-    def position(self) -> str:
-        """The position after the events that were delivered."""
-        ...
-
-
-class BlockingSource:
-    """Adapts an asynchronous source for a thread; see Source in handles/watch.py."""
-
-    def __init__(self, source: PositionedSource) -> None:
-        self._source = source
-        try:
-            block_on(source.begin())
-        except BaseException:
-            source.close()
-            raise
-
-    @property
-    def position(self) -> str:
-        """The position after the events that were delivered."""
-        return self._source.position
-
-    def more(self, wait_s: float | None) -> list[Event]:
-        """See Source."""
-        return block_on(self._source.more(wait_s))
-
-    def close(self) -> None:
-        """See Source."""
-        self._source.close()

@@ -1,15 +1,12 @@
 """marram.open() and DB: the embedded API, a durable mapping from bytes to bytes.
 
-DB checks the arguments, turns each method into reads and batches of the Store, and waits for their
-commit. The Store (store/store.py) keeps the guarantees:
+DB turns each primitive of a handle (handles/operations.py) into reads and batches of the Store, and
+waits for their commit. The Store (store/store.py) keeps the guarantees:
 
 * A method that writes returns once its batch is as durable as the options require.
 * A read returns only what a crash can no longer undo. If the key's newest value is not committed
   yet, the read waits for it.
 * An iteration shows the state at one position, whatever is written meanwhile.
-
-To add a method on a single key to all handles, write it here and in client/key_methods.py, and run
-`python tools/generate.py`.
 
 Not here: get(), put() and delete() (key_methods.py).
 Threading: every method from any thread. After fork() the child's handle raises, unless it is
@@ -20,11 +17,10 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from functools import partial
-from itertools import chain
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from marram.api.embedded import conditional
 from marram.api.embedded.handlers import Handlers
@@ -38,34 +34,39 @@ from marram.api.embedded.key_methods import (
     signal_safe,
 )
 from marram.api.embedded.preloading import load_for_buckets, load_for_stores
-from marram.api.embedded.snapshot import Snapshot
-from marram.api.embedded.transaction import DBBatch, ExclusiveTransaction, Transaction, WriteBatch
-from marram.api.handles.collections import Elements
-from marram.api.handles.conditional import Outcome
+from marram.api.embedded.snapshot import SnapshotView
+from marram.api.embedded.transaction import (
+    ExclusiveView,
+    HeldLock,
+    TransactionView,
+    WriteBatch,
+    changes_of,
+)
+from marram.api.handle import Handle
+from marram.api.handles.acks import Acks
+from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.counting import added
-from marram.api.handles.element_methods import Run
-from marram.api.handles.mapping import WholeStore
+from marram.api.handles.scans import Chunks, Scan
+from marram.api.handles.writes import KEEP_TTL, Limits, Write
 from marram.api.recipes import leases
-from marram.api.recipes.blocking import Recipes
-from marram.errors import BackupFailed, Error, InvalidArgument, NotFound
+from marram.commands.call import Call
+from marram.errors import Error, InvalidArgument, NotFound
 from marram.foundation.arguments import (
-    LOCK_WAIT_S,
-    MISSING,
-    NOT_GIVEN,
-    Duration,
+    Columns,
     check_key,
-    check_keyspace,
-    check_no_ttl,
-    check_seconds,
     check_value,
     checked_columns,
-    checked_count,
-    expiry_ms,
-    lock_wait_ms,
-    scan_bounds,
     to_bytes,
 )
-from marram.foundation.coding.batch import Batch, Change, delete, delete_range, expire, put, puts_of
+from marram.foundation.coding.batch import (
+    DELETE_RANGE,
+    Batch,
+    Change,
+    delete,
+    expire,
+    put,
+    puts_of,
+)
 from marram.foundation.coding.entry import Stored, deadline_of, is_string, string_of
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
@@ -84,7 +85,9 @@ from marram.storage.tools.backup import backup
 from marram.storage.tools.verify import Report, verify_store
 
 if TYPE_CHECKING:
-    from marram.api.handles.watch import Watch
+    from marram.api.embedded.watch import LocalSource
+
+T = TypeVar("T")
 
 _logger = logging.getLogger("marram.store")
 
@@ -154,424 +157,16 @@ def _reopen(directory: str, options: Options, keyspace: int) -> DB:
     return open_db(directory, **asdict(options)).keyspace(keyspace)
 
 
-class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
-    """A handle on one of the sixteen keyspaces of an open store. It is a mapping."""
+class DB(KeyMethods, Handle):
+    """A handle on one of the sixteen keyspaces of a store in this process. It is a mapping."""
 
     __slots__ = ("__weakref__",)
+    _hidden = ("commit", "store")
+    _chunk_rows = SLICE_KEYS
 
-    # -- single keys; get(), put() and delete() are in KeyMethods ----------------------------------
-
-    def compare_and_set(
-        self,
-        key: bytes,
-        expected: bytes | None,
-        new: bytes | None,
-        *,
-        ttl: Duration | None = None,
-        keep_ttl: bool = False,
-        acks: int = 0,
-    ) -> bool:
-        """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
-
-        expected: None means that the key must be missing.
-        new: None deletes the key.
-        ttl, keep_ttl: as for put(). Without either, the new value has no time to live.
-        """
-        if acks:
-            raise no_replicas_error()
-        key = check_key(key, self._max_key)
-        if expected is not None:
-            expected = to_bytes(expected, "expected value")
-        if new is not None:
-            new = check_value(new, self._max_value)
-        if keep_ttl:
-            check_no_ttl(ttl)
-        deadline_ms = self._deadline_ms(ttl)
-
-        def change(entry: Stored | None) -> list[Change] | None:
-            if (None if entry is None else string_of(entry)) != expected:
-                return None
-            if new is None:
-                return [] if entry is None else [delete(self._keyspace, key)]
-            until_ms = deadline_of(entry) if keep_ttl and entry is not None else deadline_ms
-            return [put(self._keyspace, key, new, until_ms)]
-
-        return self._modify(key, change)
-
-    def increment(
-        self, key: bytes, by: int = 1, *, ttl: Duration | None = None, create: bool = True
-    ) -> int:
-        """Add `by` to the integer that `key` stores as text, atomically; return the sum.
-
-        ttl: the time to live of a key that this call creates. An existing key keeps its own.
-
-        A missing key counts as 0, or raises NotFound with create=False.
-        Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
-        """
-        sums: list[int] = []
-        first_deadline_ms = self._deadline_ms(ttl)
-
-        def change(entry: Stored | None) -> list[Change] | None:
-            if entry is None and not create:
-                return None
-            sums.append(added(None if entry is None else string_of(entry), by))
-            deadline_ms = first_deadline_ms if entry is None else deadline_of(entry)
-            return [put(self._keyspace, key, b"%d" % sums[0], deadline_ms)]
-
-        key = check_key(key, self._max_key)
-        if not self._modify(key, change):
-            raise NotFound(repr(key))
-        return sums[0]
-
-    @shielded_if_plain
-    def ttl(self, key: bytes) -> float | None:
-        """Return the seconds until `key` expires, or None if it has no time to live.
-
-        Raises NotFound if the key is missing.
-        """
-        key = check_key(key, self._max_key)
-        store = self._store
-        committed = store.positions.committed
-        entry = newest_entry(store.writer, self._keyspace, key)
-        entry = committed_entry(store, self._wait, self._keyspace, key, entry, committed)
-        now_ms = store.now_ms()
-        if entry is None or is_gone(entry, now_ms):
-            raise NotFound(repr(key))
-        deadline_ms = deadline_of(entry)
-        return (deadline_ms - now_ms) / 1000 if deadline_ms else None
-
-    def expire(
-        self, key: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
-    ) -> bool:
-        """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
-
-        seconds: another name of `ttl`.
-        """
-        key = check_key(key, self._max_key)
-        left_ms = expiry_ms(ttl, seconds)
-        deadline_ms = self._store.now_ms() + left_ms
-        step = expire(self._keyspace, key, deadline_ms) if left_ms else delete(self._keyspace, key)
-
-        def change(entry: Stored | None) -> list[Change] | None:
-            return None if entry is None else [step]
-
-        return self._modify(key, change)
-
-    @signal_safe
-    def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
-        """Like expire() for each key, in one call; return whether each key exists."""
-        wanted = [check_key(key, self._max_key) for key in keys]
-        store, keyspace, left_ms = self._store, self._keyspace, expiry_ms(ttl, NOT_GIVEN)
-        store.group_commit.check_outermost()
-        with store.lock:
-            store.writer.wait_for_turn()
-            store.check_open()
-            deadline_ms = store.now_ms() + left_ms
-            found = {key: live_entry(store, keyspace, key) is not None for key in wanted}
-            changes = [
-                expire(keyspace, key, deadline_ms) if left_ms else delete(keyspace, key)
-                for key in found
-                if found[key]
-            ]
-            sequence = store.write(Batch(None, changes)) if changes else store.last
-        self._wait(sequence)
-        return [found[key] for key in wanted]
-
-    def persist(self, key: bytes) -> bool:
-        """Remove the time to live of `key`; return whether it had one."""
-        key = check_key(key, self._max_key)
-
-        def change(entry: Stored | None) -> list[Change] | None:
-            if entry is None or not deadline_of(entry):
-                return None
-            return [expire(self._keyspace, key, 0)]
-
-        return self._modify(key, change)
-
-    # -- many --------------------------------------------------------------------------------------
-
-    @shielded_if_plain
-    def commit_if(
-        self, expected: Mapping[bytes, bytes | None], writes: Mapping[bytes, bytes | None],
-        add: Mapping[bytes, int] | None = None, *, timeout: Duration | None = LOCK_WAIT_S,
-        acks: int = 0,
-    ) -> Outcome:  # fmt: skip
-        """Write one atomic batch if keys have the expected values; the result is true if so.
-
-        expected: the value of each key; None means that it must be missing.
-        writes: the new value of each key, without a time to live; None deletes it.
-        add: what to add to each of these other keys, as increment() does.
-        timeout: how long to wait for an exclusive transaction before raising Locked.
-
-        The result's `values` are the sums, or after a mismatch the present values of `expected`.
-        """
-        if acks:
-            raise no_replicas_error()
-        timeout_s = LOCK_WAIT_S if timeout is LOCK_WAIT_S else lock_wait_ms(timeout) / 1000
-        return conditional.commit_if(self, expected, writes, add, timeout_s, 0)
-
-    def _commit_with_ttl(
-        self, expected: dict[bytes, bytes | None], writes: dict[bytes, bytes | None],
-        ttl: Duration | None,
-    ) -> Outcome:  # fmt: skip
-        """commit_if() for memoize(). Only here a time to live needs no round trip for the time."""
-        deadline_ms = self._deadline_ms(ttl)
-        return conditional.commit_if(self, expected, writes, None, LOCK_WAIT_S, deadline_ms)
-
-    def put_many(
-        self,
-        items: Mapping[bytes, bytes] | Iterable[tuple[bytes, bytes]],
-        ttl: Duration | None = None,
-        *,
-        acks: int = 0,
-    ) -> None:
-        """Set many keys in one atomic batch. ttl: the time to live of each, in seconds."""
-        if acks:
-            raise no_replicas_error()
-        deadline_ms = self._deadline_ms(ttl)
-        keys, values = checked_columns(items, self._max_key, self._max_value)
-        if deadline_ms:
-            rows = zip(keys, values, strict=True)
-            self.commit([put(self._keyspace, key, value, deadline_ms) for key, value in rows])
-        elif keys:
-            self._write(puts_of(None, self._keyspace, keys, values))
-
-    @shielded_if_plain
-    def get_many(
-        self, keys: Iterable[bytes], *, at_least: Position | None = None
-    ) -> list[bytes | None]:
-        """Return the values of `keys` in order; None for a key that is missing or not a string.
-
-        The values need not be from one point in time; use snapshot() for that.
-        """
-        if at_least is not None:
-            self._check_reached(at_least)
-        wanted = [key if type(key) is bytes else to_bytes(key, "key") for key in keys]
-        store = self._store
-        committed = store.positions.committed
-        found = store.engine.spaces[self._keyspace].get_many(wanted)
-        usage = store.writer.usage
-        if usage is not None:
-            for key, entry in zip(wanted, found, strict=True):
-                if entry is not None:
-                    usage.touch(key)
-        if store.positions.last != committed:
-            found = [
-                committed_entry(store, self._wait, self._keyspace, key, entry, committed)
-                for key, entry in zip(wanted, found, strict=True)
-            ]
-        if _STRINGS.issuperset(map(type, found)):
-            return found  # type: ignore[return-value]
-        return [
-            self._unwrap(key, entry, None) if entry is not None and is_string(entry) else None
-            for key, entry in zip(wanted, found, strict=True)
-        ]
-
-    def count(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None, *,
-        type: str | None = None,
-    ) -> int:  # fmt: skip
-        """Return the number of keys with start <= key < stop and the prefix; by default, of all.
-
-        type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
-
-        The keys are counted where the data is, at one point in time. Writers are not blocked.
-        """
-        bounds = scan_bounds(prefix, start, stop)
-        counted = Counted(self._keyspace, *bounds, counting.type_number(type))
-        found = self._count_at_once(counted)
-        return self._count_slowly(counted) if found is None else found
-
-    @shielded
-    def keys_of(
-        self, type: str | None = None, prefix: bytes = b"", start: bytes | None = None,
-        stop: bytes | None = None, limit: int | None = None,
-    ) -> list[bytes]:  # fmt: skip
-        """Return the keys of a type with start <= key < stop and the prefix, in order.
-
-        type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
-        are the keys that scan() leaves out.
-        limit: the most keys to return. Finding them may take a scan of the whole range.
-        """
-        where = (self._keyspace, *scan_bounds(prefix, start, stop))
-        limit = checked_count(limit, "limit")
-        keys, sequence = counting.list_keys(self._store, where, counting.type_number(type), limit)
-        self._wait(sequence)
-        return keys
-
-    def batch(self, *, acks: int = 0) -> WriteBatch:
-        """`with db.batch() as b`: collect puts and deletes, and commit them atomically.
-
-        Nothing is written if the block ends with an exception.
-        """
-        if acks:
-            raise no_replicas_error()
-        return DBBatch(self)
-
-    def scan(
-        self,
-        prefix: bytes = b"",
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        *,
-        at_least: Position | None = None,
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the pairs with start <= key < stop and the prefix, in key order.
-
-        The scan is point-in-time consistent. It skips keys whose value is not a string.
-
-        reverse: descending order. limit: the most pairs to return. at_least: as for get().
-        """
-        # chain() runs in C; a generator would cost 0.1 us a pair.
-        chunks = self.scan_chunks(prefix, start, stop, reverse, limit, at_least=at_least)
-        return chain.from_iterable(chunks)
-
-    def scan_chunks(
-        self,
-        prefix: bytes = b"",
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        chunk: int = SLICE_KEYS,
-        *,
-        at_least: Position | None = None,
-    ) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Like scan(), but yield lists of at most `chunk` pairs, which costs fewer calls."""
-        left = checked_count(limit, "limit")
-        if left is None or left > (checked_count(chunk, "chunk") or 1):
-            with self.snapshot(at_least=at_least) as snapshot:
-                yield from snapshot.scan_chunks(prefix, start, stop, reverse, limit, chunk)
-            return
-        snapshot = self.snapshot(at_least=at_least)
-        try:
-            pairs = snapshot.first(left, prefix, start, stop, reverse)
-        finally:
-            snapshot.close()
-        if pairs:
-            yield pairs
-
-    def snapshot(self, *, at_least: Position | None = None) -> Snapshot:
-        """`with db.snapshot() as s`: a read-only view of the current state, until it is closed."""
-        if at_least is not None:
-            self._check_reached(at_least)
-        return Snapshot(self._store, self._keyspace, self._wait)
-
-    def watch(
-        self,
-        prefix: bytes = b"",
-        after: str | Position | None = None,
-        *,
-        snapshot: bool = False,
-        timeout: Duration | None = None,
-        timeout_s: Duration | None = NOT_GIVEN,
-    ) -> Watch:
-        """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
-
-        after: resume after this position, which is an event's or db.position. None starts now.
-        snapshot: if `after` is None or no longer in the log, start with a copy of all keys. A
-        "delete_range" event comes before the copy.
-        timeout: end the iteration if no event arrives for so many seconds; None waits for ever.
-        timeout_s: its former name.
-
-        Raises LogGone if the changes after `after` are no longer kept; the option replica_log_bytes
-        sets how much is. Iterating raises it, too, if the reader falls that far behind.
-        """
-        from marram.api.embedded.watch import LocalSource
-        from marram.api.handles.watch import Watch, checked_timeout, parse_after
-        from marram.foundation.coding.event import Scope
-        from marram.storage.store.wait_queue import ThreadListener
-
-        timeout_s = checked_timeout(timeout, timeout_s)
-        scope = Scope(self._keyspace, to_bytes(prefix, "prefix"))
-        source = LocalSource(
-            self._store, scope, parse_after(after), ThreadListener(), copies=snapshot
-        )
-        source.check()
-        return Watch(source, timeout_s)
-
-    def transaction(
-        self, *, acks: int = 0, exclusive: bool = False, timeout: Duration | None = LOCK_WAIT_S
-    ) -> Transaction:
-        """`with db.transaction() as t`: read from a snapshot, and commit at the end.
-
-        The commit raises Conflict if something that the transaction read has changed since. Run it
-        again then, or use run(), which retries.
-
-        exclusive: keep all other writers out until it ends, so that it does not conflict. They
-        wait for 5 seconds, and then raise Locked. Readers go on.
-        timeout: how long it waits for another exclusive one before raising Locked; None for ever.
-        """
-        if acks:
-            raise no_replicas_error()
-        if exclusive:
-            timeout_s = lock_wait_ms(timeout) / 1000
-            return ExclusiveTransaction(self).begin(timeout_s)
-        return Transaction(self._store, self._keyspace, self.snapshot(), self._wait)
-
-    def keyspace(self, number: int) -> DB:
-        """Return a handle on another keyspace, 0 to 15. Closing either handle closes both."""
-        return DB(self._store, check_keyspace(number), self._wait)
-
-    # -- mapping -----------------------------------------------------------------------------------
-
-    def __len__(self) -> int:
-        return self.count()
-
-    def clear(self) -> None:
-        """Delete every key of this keyspace, atomically."""
-        self.commit([delete_range(self._keyspace, b"", None)])
-
-    def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
-        """Delete `key` and return its value, atomically.
-
-        If the key is missing, return `default`, or raise NotFound if no default is given.
-        """
-        taken: list[bytes] = []
-
-        def change(entry: Stored | None) -> list[Change] | None:
-            if entry is None:
-                return None
-            taken.append(string_of(entry))
-            return [delete(self._keyspace, key)]
-
-        key = check_key(key, self._max_key)
-        if self._modify(key, change):
-            return taken[0]
-        if default is MISSING:
-            raise NotFound(repr(key))
-        return default
-
-    def popitem(self) -> tuple[bytes, bytes]:
-        """Delete the first key in order, and return it with its value.
-
-        Raises NotFound if the keyspace is empty.
-        """
-        while True:
-            first = next(self.scan(limit=1), None)
-            if first is None:
-                raise NotFound("the keyspace is empty")
-            value = self.pop(first[0], None)
-            if value is not None:
-                return first[0], value
-
-    def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
-        """Set `key` to `default` if it is missing, atomically; return the key's value."""
-        while True:
-            value = self.get(key)
-            if value is not None:
-                return value
-            if self.compare_and_set(key, None, default):
-                return bytes(default)
-
-    # -- the store ---------------------------------------------------------------------------------
-
-    @property
-    def position(self) -> Position:
-        """The newest committed position: (epoch, sequence)."""
-        return self._store.position
+    def batch(self, *, acks: int | Acks = 0) -> WriteBatch:
+        self._ack_level(acks)
+        return WriteBatch(self._store, self._keyspace, self.commit)
 
     @property
     def number(self) -> int:
@@ -590,7 +185,6 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
 
     @shielded
     def checkpoint(self, progress: Progress | None = None) -> None:
-        """Write the current state to a new generation, and start a new log."""
         self._store.checkpoint(progress)
 
     @shielded
@@ -600,15 +194,6 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         stop: bytes | None = None,
         progress: Progress | None = None,
     ) -> None:
-        """Flush, and compact the store: drop deleted and overwritten data (engine "lsm").
-
-        start, stop: compact only the keys in [start, stop); None for no bound. Without either, all
-        keyspaces are compacted.
-
-        This blocks the caller, but not other readers and writers. Concurrent writes may be left
-        out. The memory engine makes a checkpoint instead. Raises Interrupted if compactions are
-        paused.
-        """
         if start is None and stop is None:
             self._store.compact(None, progress)
             return
@@ -619,7 +204,6 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
 
     @shielded
     def sync(self) -> None:
-        """Make all writes so far durable, whatever the durability setting. Raises StoreFailed."""
         self._store.sync()
 
     def backup(
@@ -642,34 +226,16 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
 
     @shielded
     def verify(self, progress: Progress | None = None) -> Report:
-        """Read and check every byte of every file. Damage is reported in the result, not raised."""
         return verify_store(self._store, progress)
 
     def stats(self) -> dict[str, Any]:
-        """Return statistics of the store, as nested dicts; the names include units."""
         self._store.group_commit.check_not_closed()
         return self._store.stats()
 
     @shielded
     def close(self) -> None:
-        """Make all writes durable, and release the directory; idempotent.
-
-        With `backup_to`, it then raises BackupFailed if the bucket may lack writes.
-        """
-        leases.forget(self, lambda db: db._store)
+        leases.forget(self)
         self._store.close()
-
-    def __enter__(self) -> Self:
-        notice_fork()
-        self._store.check_open()
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        try:
-            self.close()
-        except BackupFailed:  # it is logged, and must not hide the exception that ends the block
-            if exc[0] is None:
-                raise
 
     def __repr__(self) -> str:
         state = "closed" if self._store.closed is not None else f"at {self.position}"
@@ -684,14 +250,233 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
             )
         return _reopen, (store.directory, store.options, self._keyspace)
 
+    # -- primitives --------------------------------------------------------------------------------
+
+    def _check_open(self) -> None:
+        notice_fork()
+        self._store.check_open()
+
+    @property
+    def _resource(self) -> Store:
+        return self._store
+
+    @property
+    def _limits(self) -> Limits:
+        return self._max_key, self._max_value
+
+    def _position(self) -> Position:
+        return self._store.position
+
+    def _in_keyspace(self, number: int) -> Self:
+        return type(self)(self._store, number, self._wait)
+
+    def _ack_level(self, acks: int | Acks) -> None:
+        if acks:
+            raise no_replicas_error()
+
+    def _open_view(self, at_least: Position | None) -> SnapshotView:
+        if at_least is not None:
+            self._check_reached(at_least)
+        return SnapshotView(self._store, self._keyspace, self._wait)
+
+    def _begin(
+        self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]
+    ) -> TransactionView:
+        if lock_s is None:
+            return TransactionView(self)
+        return ExclusiveView(self, HeldLock(self).acquire(lock_s))
+
+    def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
+        for kind, key, value, _ in writes:  # a shared handle may not have known the store's limits
+            if kind != DELETE_RANGE:
+                check_key(key, self._max_key)
+                check_value(value or b"", self._max_value)
+        self.commit(changes_of(self._store, self._keyspace, writes, {}))
+
+    def _chunks(self, wanted: Scan, at_least: Position | None) -> Chunks:
+        view, limit = self._open_view(at_least), wanted.limit
+        try:
+            if limit is None or limit > wanted.chunk:
+                yield from view.chunks(wanted)
+                return
+            pairs = view.first(limit, b"", wanted.start, wanted.stop, wanted.reverse)
+        finally:
+            view.close()
+        if pairs:
+            yield pairs
+
+    def _watch_source(
+        self, prefix: bytes, after: str | Position | None, *, copies: bool
+    ) -> LocalSource:
+        from marram.api.embedded.watch import LocalSource
+        from marram.api.handles.watch import parse_after
+        from marram.foundation.coding.event import Scope
+        from marram.storage.store.wait_queue import ThreadListener
+
+        scope = Scope(self._keyspace, prefix)
+        source = LocalSource(
+            self._store, scope, parse_after(after), ThreadListener(), copies=copies
+        )
+        source.check()
+        return source
+
+    def _run(self, call: Call[T], /) -> T:
+        return Handlers(self._store, self._keyspace, self._wait).run(call)
+
+    # -- single keys; get(), put() and delete() are in KeyMethods ----------------------------------
+
+    def _compare_and_set(
+        self, key: bytes, expected: bytes | None, new: bytes | None, ttl_ms: int, acks: Acks | None
+    ) -> bool:
+        if new is not None:
+            check_value(new, self._max_value)
+
+        def change(entry: Stored | None) -> list[Change] | None:
+            if (None if entry is None else string_of(entry)) != expected:
+                return None
+            if new is None:
+                return [] if entry is None else [delete(self._keyspace, key)]
+            if ttl_ms == KEEP_TTL:
+                return [put(self._keyspace, key, new, 0 if entry is None else deadline_of(entry))]
+            return [put(self._keyspace, key, new, self._deadline_ms(ttl_ms))]
+
+        return self._modify(key, change)
+
+    def _increment(self, key: bytes, by: int, ttl_ms: int, create: bool) -> int | None:
+        sums: list[int] = []
+
+        def change(entry: Stored | None) -> list[Change] | None:
+            if entry is None and not create:
+                return None
+            sums.append(added(None if entry is None else string_of(entry), by))
+            deadline_ms = self._deadline_ms(ttl_ms) if entry is None else deadline_of(entry)
+            return [put(self._keyspace, key, b"%d" % sums[0], deadline_ms)]
+
+        return sums[0] if self._modify(key, change) else None
+
+    def _pop(self, key: bytes) -> bytes | None:
+        taken: list[bytes] = []
+
+        def change(entry: Stored | None) -> list[Change] | None:
+            if entry is None:
+                return None
+            taken.append(string_of(entry))
+            return [delete(self._keyspace, key)]
+
+        return taken[0] if self._modify(key, change) else None
+
+    def _setdefault(self, key: bytes, default: bytes) -> bytes:
+        while (value := self.get(key)) is None:
+            if self._compare_and_set(key, None, default, 0, None):
+                return default
+        return value
+
+    @shielded_if_plain
+    def _ttl(self, key: bytes) -> float | None:
+        key = check_key(key, self._max_key)
+        store = self._store
+        committed = store.positions.committed
+        entry = newest_entry(store.writer, self._keyspace, key)
+        entry = committed_entry(store, self._wait, self._keyspace, key, entry, committed)
+        now_ms = store.now_ms()
+        if entry is None or is_gone(entry, now_ms):
+            raise NotFound(repr(key))
+        deadline_ms = deadline_of(entry)
+        return (deadline_ms - now_ms) / 1000 if deadline_ms else None
+
+    def _expire(self, key: bytes, ttl_ms: int) -> bool:
+        return self._modify(
+            key, lambda entry: None if entry is None else [self._expiry(key, ttl_ms)]
+        )
+
+    def _persist(self, key: bytes) -> bool:
+        def change(entry: Stored | None) -> list[Change] | None:
+            if entry is None or not deadline_of(entry):
+                return None
+            return [expire(self._keyspace, key, 0)]
+
+        return self._modify(key, change)
+
+    # -- many keys ---------------------------------------------------------------------------------
+
+    @signal_safe
+    def _expire_many(self, keys: list[bytes], ttl_ms: int) -> list[bool]:
+        store = self._store
+        for key in keys:
+            check_key(key, self._max_key)
+        store.group_commit.check_outermost()
+        with store.lock:
+            store.writer.wait_for_turn()
+            store.check_open()
+            found = {key: live_entry(store, self._keyspace, key) is not None for key in keys}
+            changes = [self._expiry(key, ttl_ms) for key in keys if found[key]]
+            sequence = store.write(Batch(None, changes)) if changes else store.last
+        self._wait(sequence)
+        return list(found.values())
+
+    @shielded_if_plain
+    def _commit_if(
+        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
+        timeout_s: float, acks: Acks | None,
+    ) -> Outcome:  # fmt: skip
+        until_ms = self._deadline_ms(ttl_ms)
+        return conditional.commit_if(self, expected, writes, add, timeout_s, until_ms)
+
+    def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
+        keys, values = checked_columns(pairs, self._max_key, self._max_value)
+        if ttl_ms:
+            deadline_ms = self._deadline_ms(ttl_ms)
+            self.commit([put(self._keyspace, key, value, deadline_ms) for key, value in pairs])
+        else:
+            self._write(puts_of(None, self._keyspace, keys, values))
+
+    @shielded_if_plain
+    def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:
+        if at_least is not None:
+            self._check_reached(at_least)
+        store = self._store
+        committed = store.positions.committed
+        found = store.engine.spaces[self._keyspace].get_many(keys)
+        usage = store.writer.usage
+        if usage is not None:
+            for key, entry in zip(keys, found, strict=True):
+                if entry is not None:
+                    usage.touch(key)
+        if store.positions.last != committed:
+            found = [
+                committed_entry(store, self._wait, self._keyspace, key, entry, committed)
+                for key, entry in zip(keys, found, strict=True)
+            ]
+        if _STRINGS.issuperset(map(type, found)):
+            return found  # type: ignore[return-value]
+        return [
+            self._unwrap(key, entry, None) if entry is not None and is_string(entry) else None
+            for key, entry in zip(keys, found, strict=True)
+        ]
+
+    def _count(self, start: bytes, stop: bytes | None, type_: str | None) -> int:
+        counted = Counted(self._keyspace, start, stop, counting.type_number(type_))
+        found = self._count_at_once(counted)
+        return self._count_slowly(counted) if found is None else found
+
+    @shielded
+    def _keys_of(
+        self, start: bytes, stop: bytes | None, type_: str | None, limit: int | None
+    ) -> list[bytes]:
+        where = (self._keyspace, start, stop)
+        keys, sequence = counting.list_keys(self._store, where, counting.type_number(type_), limit)
+        self._wait(sequence)
+        return keys
+
     # -- private -----------------------------------------------------------------------------------
 
-    def _deadline_ms(self, ttl: Duration | None) -> int:
-        return 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
+    def _deadline_ms(self, ttl_ms: int) -> int:
+        return ttl_ms and self._store.now_ms() + ttl_ms
 
-    def _runs(self, key: bytes) -> tuple[Run, bytes]:
-        run = Handlers(self._store, self._keyspace, self._wait).run
-        return run, check_key(key, self._max_key)
+    def _expiry(self, key: bytes, ttl_ms: int) -> Change:
+        """Return the change that makes a key expire in so many ms; for 0, its deletion."""
+        keyspace = self._keyspace
+        return expire(keyspace, key, self._deadline_ms(ttl_ms)) if ttl_ms else delete(keyspace, key)
 
     @shielded_if_plain
     def _write(self, batch: Batch) -> None:
@@ -721,6 +506,7 @@ class DB(KeyMethods, Elements, Recipes["Transaction"], WholeStore):
         change: gets the key's entry, or None if the key is missing, and returns the changes to
         write.
         """
+        check_key(key, self._max_key)
         store = self._store
         store.group_commit.check_outermost()
         with store.lock:

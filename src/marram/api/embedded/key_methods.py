@@ -18,6 +18,7 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
+from marram.api.handles.acks import Acks
 from marram.errors import Behind, InvalidArgument, Moved, Reentered, StoreFailed, StoreFull
 from marram.foundation.arguments import (
     Duration,
@@ -55,7 +56,7 @@ Wait = Callable[[int], None]
 """How a method waits until a sequence number is committed, before it returns its result.
 
 For threads this is Store.wait(), which blocks. AsyncDB passes a function that only notes the
-number, and awaits the commit afterwards (aio.py).
+number, and awaits the commit afterwards (aio_db.py).
 """
 
 
@@ -126,7 +127,7 @@ class KeyMethods:
         ttl: Duration | None = None,
         *,
         keep_ttl: bool = False,
-        acks: int = 0,
+        acks: int | Acks = 0,
     ) -> None:
         """Set `key` to `value`, and return once that is as durable as the options require.
 
@@ -168,7 +169,7 @@ class KeyMethods:
         if self._positions.committed < sequence:
             self._wait(sequence)
 
-    def delete(self, key: bytes, *, acks: int = 0) -> bool:
+    def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         """Delete `key`; return whether it existed."""
         if acks:
             raise no_replicas_error()

@@ -1,4 +1,4 @@
-"""Snapshot: the read-only view of one position that DB.snapshot() returns.
+"""SnapshotView: a store in this process at one position; see View in handles/views.py.
 
 Every answer is as of one position and one time: keys expire by the clock at which the snapshot was
 taken. That position is committed before anything is returned. A snapshot stays readable after the
@@ -10,15 +10,15 @@ Threading: any thread. Each slice of a scan briefly takes the store's lock.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from itertools import chain
-from typing import Any, Self, TypeVar, overload
+from collections.abc import Iterator
+from typing import Any
 
 from marram.api.embedded.key_methods import Wait
-from marram.api.handles.hiding import Hiding
-from marram.api.handles.mapping import Ordered
+from marram.api.handles.scans import Chunks, Pair, Scan
+from marram.api.handles.views import View
+from marram.api.handles.writes import Limits
 from marram.errors import InvalidArgument
-from marram.foundation.arguments import checked_count, scan_bounds, to_bytes
+from marram.foundation.arguments import checked_count, scan_bounds
 from marram.foundation.coding.entry import Stored, is_string, string_of
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
@@ -28,36 +28,27 @@ from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, Absent, Pin, Rows
 from marram.storage.store.store import Store
 
-T = TypeVar("T")
-
 CHUNK_ROWS = knob("embedded.snapshot.chunk_rows", SLICE_KEYS)
 """The number of rows that a scan yields at a time, by default."""
 
 _EXAMINED_MIN = 4
 
-_MISSING: Any = object()
 
 # A closed snapshot's pin. The real one would keep the map in memory after a hand-over.
 _RELEASED: Any = Absent(InvalidArgument("the snapshot is closed"))
 
 
-class Snapshot(Ordered, Hiding):
-    """A read-only view of the store at one point in time.
+class SnapshotView(View):
+    """A pinned state of one keyspace. It is released when it is closed or garbage collected."""
 
-    Close it, so that old versions can be dropped.
-    """
-
-    __slots__ = ("_keyspace", "_now_ms", "_pin", "_sequence", "_store", "is_closed")
-
-    _hidden = ("entries", "first", "held", "pin")
+    __slots__ = ("_keyspace", "_now_ms", "_pin", "_sequence", "_store")
+    chunk_rows = CHUNK_ROWS
 
     def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
-        """Use DB.snapshot(). Returns once the snapshot's position is committed."""
-        self.is_closed: bool = True  # until there is something to release
+        """Returns once the snapshot's position is committed."""
         self._store = store
         self._keyspace = keyspace
         self._pin: Pin = store.snapshot()
-        self.is_closed = False
         self._sequence = self._pin.position
         self._now_ms = store.now_ms()
         try:
@@ -77,19 +68,16 @@ class Snapshot(Ordered, Hiding):
 
     @property
     def position(self) -> Position:
-        """The position that the snapshot shows."""
         return self._store.position_at(self._sequence)
 
-    @overload
-    def get(self, key: bytes) -> bytes | None: ...
-    @overload
-    def get(self, key: bytes, default: T) -> bytes | T: ...
-    def get(self, key: bytes, default: Any = None) -> Any:
-        """Return the value of `key` in the snapshot, or `default` if the key is missing."""
-        entry = self.held(to_bytes(key, "key"))
-        if entry is None:
-            return default
-        return entry if isinstance(entry, bytes) else string_of(entry)
+    @property
+    def limits(self) -> Limits:
+        options = self._store.options
+        return options.max_key_bytes, options.max_value_bytes
+
+    def get(self, key: bytes) -> bytes | None:
+        entry = self.held(key)
+        return entry if entry is None or isinstance(entry, bytes) else string_of(entry)
 
     @shielded_if_plain
     def held(self, key: bytes) -> Stored | None:
@@ -99,9 +87,7 @@ class Snapshot(Ordered, Hiding):
         return None if entry is None or is_gone(entry, self._now_ms) else entry
 
     @shielded_if_plain
-    def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        """Return the values of `keys`, with None for missing ones. Raises WrongType."""
-        wanted = [to_bytes(key, "key") for key in keys]
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         self._check()
         now_ms = self._now_ms
         return [
@@ -110,33 +96,15 @@ class Snapshot(Ordered, Hiding):
             else None
             if is_gone(entry, now_ms)
             else string_of(entry)
-            for entry in self._pin.get_many(self._keyspace, wanted)
+            for entry in self._pin.get_many(self._keyspace, keys)
         ]
 
-    def scan(
-        self,
-        prefix: bytes = b"",
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Like DB.scan(), at the snapshot's position."""
-        return chain.from_iterable(self.scan_chunks(prefix, start, stop, reverse, limit))
-
-    def scan_chunks(
-        self,
-        prefix: bytes = b"",
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        chunk: int = CHUNK_ROWS,
-    ) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Like scan(), but yield lists of at most `chunk` pairs."""
-        left = checked_count(limit, "limit")
-        for rows in self.entries(prefix, start, stop, reverse, left, chunk):
-            pairs = _strings(rows)
+    def chunks(self, wanted: Scan) -> Chunks:
+        left = wanted.limit
+        for rows in self.entries(
+            b"", wanted.start, wanted.stop, wanted.reverse, left, wanted.chunk
+        ):
+            pairs = self._pairs(rows)
             if left is not None:  # the limit counts pairs, not the collections that were skipped
                 pairs = pairs[:left]
                 left -= len(pairs)
@@ -148,7 +116,7 @@ class Snapshot(Ordered, Hiding):
     def first(
         self, count: int, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool
     ) -> list[tuple[bytes, bytes]]:
-        """Return the first `count` pairs of scan().
+        """Return the first `count` pairs of a scan.
 
         For a short scan this is cheaper than a generator.
         """
@@ -198,6 +166,9 @@ class Snapshot(Ordered, Hiding):
                 left -= len(rows)
             yield rows
 
+    def _pairs(self, rows: Rows) -> list[Pair]:
+        return _strings(rows)
+
     @shielded_if_plain
     def _begin(self, low: bytes, high: bytes | None, reverse: bool, wanted: int) -> Iterator[Rows]:
         return self._pin.scan(
@@ -210,27 +181,20 @@ class Snapshot(Ordered, Hiding):
         return next(scan, None)
 
     def close(self) -> None:
-        """Release the snapshot; idempotent."""
-        if not self.is_closed:
-            self.is_closed = True
-            pin, self._pin = self._pin, _RELEASED
-            if self._store.closed is None and pin is not _RELEASED:
-                self._store.release(pin)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self.close()
+        pin, self._pin = self._pin, _RELEASED
+        if pin is not _RELEASED and self._store.closed is None:
+            self._store.release(pin)
 
     def __del__(self) -> None:
-        if hasattr(self, "is_closed"):  # else a signal handler raised before __init__() set it
-            self.close()
+        try:  # noqa: SIM105 - suppress() would take a fifth of a short snapshot's time
+            SnapshotView.close(self)
+        except AttributeError:  # __init__() has raised before there was a pin
+            pass
 
     def _check(self) -> None:
         if self._store.closed is not None and not self._store.has_moved:
             self._store.check_open()
-        if self.is_closed:
+        if self._pin is _RELEASED:
             raise InvalidArgument("the snapshot is closed")
 
 

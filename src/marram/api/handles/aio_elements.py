@@ -1,32 +1,41 @@
 """The collections of elements.py for asyncio: the same calls, awaited.
 
 Python's container protocols can't be awaited, so methods take their place: `await h.get(field)` for
-h[field], put() for an assignment, contains() for `in`, and count() for len(). This module adds
-`async for`.
+h[field], put() for an assignment, contains() for `in`, and count() for len(). This module has
+these, and `async for`.
 
-Not here: the methods, which are generated (element_methods.py).
+Not here: the other methods (aio_element_methods.py).
 Threading: on the loop of the handle that they came from.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from typing import Any
 
 from marram.api.handles import element_calls as calls
-from marram.api.handles.element_methods import (
+from marram.api.handles.aio_element_methods import (
     AsyncHashMethods,
     AsyncListMethods,
-    AsyncRun,
     AsyncSetMethods,
     AsyncSortedSetMethods,
 )
 from marram.api.handles.elements import PIECE
+from marram.foundation.arguments import MISSING
 
 
 class AsyncHash(AsyncHashMethods):
     """A mapping of fields to values, in insertion order."""
 
     __slots__ = ()
+
+    async def contains(self, field: bytes) -> bool:
+        """Return whether `field` exists."""
+        return await self._run(calls.hash_contains(self.key, field))
+
+    async def count(self) -> int:
+        """Return the number of fields."""
+        return await self._run(calls.hash_count(self.key))
 
     async def clear(self) -> None:
         """Delete all present fields. A field that is added meanwhile may remain."""
@@ -42,6 +51,29 @@ class AsyncList(AsyncListMethods):
 
     __slots__ = ()
 
+    async def get(self, index: int, default: Any = MISSING) -> bytes | Any:
+        """Return the element at `index`; a negative index counts from the end.
+
+        If there is none, return `default`, or raise NoElement if no default is given.
+        """
+        return await self._run(calls.list_get(self.key, index, default))
+
+    async def put(self, index: int, value: bytes) -> None:
+        """Replace the element at `index`. Raises NoElement."""
+        await self._run(calls.list_put(self.key, index, value))
+
+    async def range(self, start: int | None = 0, stop: int | None = None) -> list[bytes]:
+        """Return the elements [start, stop), as a slice of a Python list would."""
+        return await self._run(calls.list_range(self.key, start, stop))
+
+    async def contains(self, value: bytes) -> bool:
+        """Return whether an element is equal to `value`."""
+        return await self._run(calls.list_contains(self.key, value))
+
+    async def count(self) -> int:
+        """Return the number of elements."""
+        return await self._run(calls.list_count(self.key))
+
     async def __aiter__(self) -> AsyncIterator[bytes]:
         """Iterate from the first element, in pieces; concurrent writes may be seen."""
         start = 0
@@ -56,6 +88,14 @@ class AsyncSet(AsyncSetMethods):
 
     __slots__ = ()
 
+    async def contains(self, member: bytes) -> bool:
+        """Return whether `member` is in the set."""
+        return await self._run(calls.set_contains(self.key, member))
+
+    async def count(self) -> int:
+        """Return the number of members."""
+        return await self._run(calls.set_count(self.key))
+
     async def __aiter__(self) -> AsyncIterator[bytes]:
         for member in await self.copy():
             yield member
@@ -66,35 +106,14 @@ class AsyncSortedSet(AsyncSortedSetMethods):
 
     __slots__ = ()
 
+    async def contains(self, member: bytes) -> bool:
+        """Return whether `member` is in the set."""
+        return await self._run(calls.sorted_contains(self.key, member))
+
+    async def count(self) -> int:
+        """Return the number of members."""
+        return await self._run(calls.sorted_count(self.key))
+
     async def __aiter__(self) -> AsyncIterator[bytes]:
         for member in await self.copy():
             yield member
-
-
-class AsyncElements:
-    """The methods of an asynchronous handle that return its collections."""
-
-    __slots__ = ()
-
-    def _runs(self, key: bytes) -> tuple[AsyncRun, bytes]:
-        """Return the function that runs calls, and the checked key.
-
-        Raises InvalidType, InvalidArgument.
-        """
-        raise AssertionError("each kind of handle implements this")
-
-    def hash(self, key: bytes) -> AsyncHash:
-        """Return the hash at `key`; it is empty if the key is missing."""
-        return AsyncHash(*self._runs(key))
-
-    def list(self, key: bytes) -> AsyncList:
-        """Return the list at `key`; it is empty if the key is missing."""
-        return AsyncList(*self._runs(key))
-
-    def set(self, key: bytes) -> AsyncSet:
-        """Return the set at `key`; it is empty if the key is missing."""
-        return AsyncSet(*self._runs(key))
-
-    def sorted_set(self, key: bytes) -> AsyncSortedSet:
-        """Return the sorted set at `key`; it is empty if the key is missing."""
-        return AsyncSortedSet(*self._runs(key))

@@ -1,242 +1,169 @@
-"""The asyncio methods of scans, batches, snapshots and transactions, for every kind of store.
+"""The batch, the snapshot and the transaction of every handle, for asyncio.
 
-These are abstract classes. Their subclasses do the reading and committing: embedded/aio.py for a
-store in this process, client/views.py for servers, foreign/views.py for other engines. The
-client's classes for threads are generated from this file (client/blocking.py).
+A back end supplies an AsyncView: the store at one position. A snapshot reads from a view. A
+transaction also records what it reads and writes, and gives that to the view to commit. The views
+are in embedded/snapshot.py and embedded/transaction.py, client/views.py and foreign/views.py.
 
+Not here: the checks and the records of the writes (writes.py).
 Threading: each object by one task or thread at a time.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterable, Iterable
-from typing import Any, Protocol, Self, TypeVar, overload
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Final, Protocol, Self, TypeVar, overload
 
-from marram.api.handles.aio_watch import AsyncSource, AsyncWatch
-from marram.api.handles.awaitables import CHUNK_ROWS, Chunks, Keys, Lists, Rows, ScanArguments
-from marram.api.handles.hiding import Hiding
-from marram.api.handles.loading import PORTION, Items, Pair, Portion, async_batches
-from marram.api.handles.watch import checked_timeout
-from marram.foundation.arguments import NOT_GIVEN, Duration
-from marram.foundation.coding.entry import WrongType
+from marram.api.handles.acks import Acks
+from marram.api.handles.aio_operators import AsyncSnapshotOperators, AsyncTransactionOperators
+from marram.api.handles.pending import Overlay
+from marram.api.handles.scans import (
+    CHUNK_ROWS,
+    AsyncChunks,
+    AsyncRows,
+    Pair,
+    Scan,
+    async_rows,
+    checked_scan,
+)
+from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, ReadsAndWrites, Write
+from marram.errors import Conflict, Moved
+from marram.foundation.arguments import Duration, ended, to_bytes
 from marram.foundation.coding.position import Position
+from marram.foundation.knobs import knob
 
 T = TypeVar("T")
 
+# The smallest chunk of a transaction's scan with a limit: its deletions hide some rows.
+_STORED_ROWS_MIN: Final = knob("handles.views.stored_rows_min", 32)
 
-class AsyncScans(Hiding):
-    """The methods of a handle that iterate: over its keys, their changes, or pairs to store."""
+
+class AsyncView(ABC):
+    """The store at one position. Its arguments are checked. After close(), reads raise."""
 
     __slots__ = ()
 
-    _hidden = ("pool", "target")
+    chunk_rows: int = CHUNK_ROWS
+    """The size of a scan's chunks, unless the caller chooses one."""
 
     @property
-    def _portion(self) -> Portion:
-        return PORTION
+    def limits(self) -> Limits:
+        """The longest key and value that a transaction accepts."""
+        return ANY_SIZE
 
-    async def load(
-        self, items: Items | AsyncIterable[Pair], ttl: Duration | None = None, *, acks: Any = 0
-    ) -> int:
-        """Store any number of pairs, as fast as possible and in bounded memory; return how many.
-
-        ttl, acks: as for put_many().
-
-        This is not atomic. The pairs are written in order, in batches of about 1 MiB, so an error
-        or a crash leaves some of them stored. Loading the same pairs again is harmless.
-        """
-        from asyncio import sleep
-
-        count = 0
-        async for batch in async_batches(items, self._portion):
-            await self.put_many(batch, ttl, acks=acks)
-            count += len(batch)
-            await sleep(0)  # a write that needs no sync doesn't let other tasks run
-        return count
-
-    def scan(
-        self,
-        prefix: bytes = b"",
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        *,
-        at_least: Position | None = None,
-    ) -> Rows:
-        """Iterate over the pairs with start <= key < stop and the prefix, in key order.
-
-        The scan is point-in-time consistent. In a cluster each shard is read at its own point in
-        time, and each key appears once.
-
-        reverse: descending order. limit: the most pairs to return.
-        at_least: read only once the store has reached this position. Raises Behind otherwise.
-        """
-        return Rows(
-            self._chunks(ScanArguments(prefix, start, stop, reverse, limit, CHUNK_ROWS), at_least)
-        )
-
-    def scan_chunks(
-        self,
-        prefix: bytes = b"",
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        chunk: int = CHUNK_ROWS,
-        *,
-        at_least: Position | None = None,
-    ) -> Lists:
-        """Like scan(), but yield lists of at most `chunk` pairs.
-
-        Over a network, each is a round trip.
-        """
-        return Lists(
-            self._chunks(ScanArguments(prefix, start, stop, reverse, limit, chunk), at_least)
-        )
-
-    def __aiter__(self) -> Keys:
-        """Iterate over the keys in order."""
-        return Keys(self.scan())
-
-    def watch(
-        self,
-        prefix: bytes = b"",
-        after: str | Position | None = None,
-        *,
-        snapshot: bool = False,
-        timeout: Duration | None = None,
-        timeout_s: Duration | None = NOT_GIVEN,
-    ) -> AsyncWatch:
-        """`async for event in db.watch()`: iterate over changes as they are committed.
-
-        The arguments are those of DB.watch(). The feed starts when the watch is awaited, entered
-        with `async with`, or asked for its first event; LogGone is raised then.
-        """
-        timeout_s = checked_timeout(timeout, timeout_s)
-        return AsyncWatch(self._watch_source(prefix, after, copies=snapshot), timeout_s)
+    @property
+    @abstractmethod
+    def position(self) -> Position:
+        """The position that reads see."""
 
     @abstractmethod
-    async def put_many(self, items: Items, ttl: Any = None, *, acks: Any = 0) -> None:
-        """Set many keys in one atomic batch."""
+    async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return the values of `keys`, with None for missing ones. Raises WrongType."""
+
+    async def get(self, key: bytes) -> bytes | None:
+        """As get_many(), for one key."""
+        return (await self.get_many([key]))[0]
 
     @abstractmethod
-    def _watch_source(
-        self, prefix: bytes, after: str | Position | None, *, copies: bool
-    ) -> AsyncSource:
-        """Return the source of events for watch()."""
+    def chunks(self, wanted: Scan) -> AsyncChunks:
+        """Return the rows of a scan."""
+
+    def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> AsyncChunks:
+        """Return the rows of a scan, with a transaction's writes in their places."""
+        limit, chunk = wanted.limit, wanted.chunk
+        if limit is not None:
+            chunk = min(chunk, max(limit, _STORED_ROWS_MIN))
+        return AsyncOverlaid(self.chunks(wanted._replace(limit=None, chunk=chunk)), overlay, wanted)
+
+    async def commit(self, done: ReadsAndWrites) -> None:
+        """Commit the writes, unless something that was read has changed. Raises Conflict.
+
+        Only a view that was opened for a transaction has this. The caller closes it afterwards.
+        """
+        raise AssertionError("a snapshot commits nothing")
 
     @abstractmethod
-    def _chunks(self, wanted: ScanArguments, at_least: Position | None) -> Chunks: ...
+    async def close(self) -> None:
+        """Release the view, and the write lock if it has that; idempotent."""
 
 
-class Collects(Protocol):
-    """Collects the changes of a transaction."""
+class AsyncBatchTarget(Protocol):
+    """What a batch needs of its handle; see aio_operations.py."""
 
-    def put(
-        self, key: bytes, value: bytes, ttl: Duration | None, *, keep_ttl: bool = False
-    ) -> object:
-        """Add a put. Raises InvalidType, InvalidArgument."""
-        ...
+    @property
+    def _limits(self) -> Limits: ...
 
-    def delete(self, key: bytes) -> object:
-        """Add a deletion. Raises InvalidType, InvalidArgument."""
-        ...
+    def _check_open(self) -> None: ...
+
+    async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None: ...
 
 
-class CollectsRanges(Protocol):
-    """Collects the changes of a batch."""
+class AsyncBatch(BatchWrites):
+    """Collects changes, and commits them atomically when its `async with` block ends normally."""
 
-    def put(self, key: bytes, value: bytes, ttl: Duration | None) -> object:
-        """Add a put. Raises InvalidType, InvalidArgument."""
-        ...
+    __slots__ = ("_acks", "_db")
 
-    def delete(self, key: bytes) -> object:
-        """Add a deletion. Raises InvalidType, InvalidArgument."""
-        ...
-
-    def delete_range(self, start: bytes, stop: bytes | None) -> object:
-        """Add the deletion of [start, stop). Raises InvalidType."""
-        ...
-
-    def __len__(self) -> int: ...
-
-
-class AsyncBatch(ABC):
-    """Collects changes for one atomic commit."""
-
-    __slots__ = ()
-
-    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
-        """Set a key when the batch commits."""
-        self._changes.put(key, value, ttl)
-
-    def delete(self, key: bytes) -> None:
-        """Delete a key when the batch commits. The key need not exist."""
-        self._changes.delete(key)
-
-    def delete_range(self, start: bytes, stop: bytes | None) -> None:
-        """Delete the keys in [start, stop) when the batch commits. stop=None: no upper bound."""
-        self._changes.delete_range(start, stop)
-
-    def __len__(self) -> int:
-        return len(self._changes)
+    def __init__(self, db: AsyncBatchTarget, acks: Acks | None = None) -> None:
+        """The same as db.batch()."""
+        BatchWrites.__init__(self, db._limits)
+        self._db = db
+        self._acks = acks
 
     async def __aenter__(self) -> Self:
+        self._db._check_open()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await self._end(commits=kind is None)
+        await self.end(commits=kind is None)
 
-    @property
-    @abstractmethod
-    def _changes(self) -> CollectsRanges: ...
-
-    @abstractmethod
-    async def _end(self, *, commits: bool) -> None:
+    async def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
+        writes, self._writes = self._writes, None
+        if commits and writes:
+            await self._db._commit_batch(writes, self._acks)
 
 
-class _AsyncView(ABC):
-    """The reads that snapshots and transactions share; all are at one position."""
+class _AsyncReads(ABC):
+    """The reads that snapshots and transactions share."""
 
-    __slots__ = ()
+    __slots__ = ("_view",)
+    _view: AsyncView
 
     @property
-    @abstractmethod
     def position(self) -> Position:
         """The position that reads see.
 
         Raises CrossSlot in a cluster of several shards, until a key has selected one of them.
         """
+        return self._view.position
 
     @overload
     async def get(self, key: bytes) -> bytes | None: ...
+
     @overload
     async def get(self, key: bytes, default: T) -> bytes | T: ...
-    async def get(self, key: bytes, default: Any = None) -> Any:
-        """Return the value of `key` in this view, or `default` if the key is missing."""
-        value = await self._value(key)
+
+    async def get(self, key: bytes, default: object = None) -> object:
+        """Return the value of `key` at this position, or `default` if the key is missing."""
+        value = await self._value(to_bytes(key, "key"))
         return default if value is None else value
 
-    async def contains(self, key: bytes) -> bool:
-        """Return whether `key` exists in this view."""
-        try:
-            return await self._value(key) is not None
-        except WrongType:
-            return True
-
     def scan(
-        self,
-        prefix: bytes = b"",
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-    ) -> Rows:
-        """Iterate over this view's pairs with start <= key < stop and the prefix, in key order."""
-        return Rows(self._chunks(ScanArguments(prefix, start, stop, reverse, limit, CHUNK_ROWS)))
+        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
+        reverse: bool = False, limit: int | None = None,
+    ) -> AsyncRows:  # fmt: skip
+        """Iterate over the pairs with start <= key < stop and the prefix, in key order."""
+        return async_rows(self.scan_chunks(prefix, start, stop, reverse, limit))
+
+    def scan_chunks(
+        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
+        reverse: bool = False, limit: int | None = None, chunk: int | None = None,
+    ) -> AsyncChunks:  # fmt: skip
+        """Like scan(), but yield lists of at most `chunk` pairs."""
+        chunk = self._view.chunk_rows if chunk is None else chunk
+        return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk))
 
     async def __aenter__(self) -> Self:
         return self
@@ -245,74 +172,100 @@ class _AsyncView(ABC):
     async def _value(self, key: bytes) -> bytes | None: ...
 
     @abstractmethod
-    def _chunks(self, wanted: ScanArguments) -> Chunks: ...
+    def _chunks(self, wanted: Scan) -> AsyncChunks: ...
 
 
-class AsyncSnapshot(_AsyncView):
+class AsyncSnapshot(_AsyncReads, AsyncSnapshotOperators):
     """A read-only view of the store at one position. Close it, so that old versions can be dropped.
 
     In a cluster of several shards it shows one shard: that of the first key that is read. Keys of
     other shards then raise CrossSlot. So does every range whose keys don't share a {tag}.
     """
 
-    __slots__ = ()
+    __slots__ = ("is_closed",)
 
-    @abstractmethod
+    def __init__(self, view: AsyncView) -> None:
+        """Use snapshot() of a handle."""
+        self._view = view
+        self.is_closed: bool = False
+
     async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
         """Return the values of `keys`, with None for missing ones. Raises WrongType."""
+        return await self._view.get_many([to_bytes(key, "key") for key in keys])
 
-    def scan_chunks(
-        self,
-        prefix: bytes = b"",
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        chunk: int = CHUNK_ROWS,
-    ) -> Lists:
-        """Like scan(), but yield lists of at most `chunk` pairs."""
-        return Lists(self._chunks(ScanArguments(prefix, start, stop, reverse, limit, chunk)))
-
-    @abstractmethod
     async def close(self) -> None:
         """Release the snapshot; idempotent."""
+        self.is_closed = True
+        await self._view.close()
 
     async def __aexit__(self, *exc: object) -> None:
         await self.close()
 
+    async def _value(self, key: bytes) -> bytes | None:
+        return await self._view.get(key)
 
-class AsyncTransaction(_AsyncView):
+    def _chunks(self, wanted: Scan) -> AsyncChunks:
+        return self._view.chunks(wanted)
+
+
+class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
     """An optimistic transaction: it commits only if nothing that it read has changed since.
 
-    Reads see one snapshot, and the transaction's own writes. In a cluster of several shards all its
-    keys must be in one shard, as for a snapshot.
+    Reads see one snapshot, and the transaction's own writes. A scanned range counts as read: if
+    another writer adds a key to it, that is a conflict. In a cluster of several shards all its keys
+    must be in one shard, as for a snapshot.
     """
 
-    __slots__ = ()
+    __slots__ = ("_db", "_done", "_has_ended", "_shows_writes")
+
+    def __init__(self, db: AsyncBatchTarget, view: AsyncView) -> None:
+        """Use transaction() of a handle."""
+        self._db = db  # also keeps a shared store open, which closes with its last handle
+        self._view = view
+        self._done = ReadsAndWrites(view.limits)
+        self._has_ended = False
+        self._shows_writes = True  # also after the commit, but not once they are discarded
 
     def put(
         self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
     ) -> None:
-        """Set a key when the transaction commits.
+        """Set a key when the transaction commits. A time to live counts from then.
 
         keep_ttl: keep the time to live that the key has. That counts as reading the key.
         """
-        self._writes.put(key, value, ttl, keep_ttl=keep_ttl)
+        if self._has_ended:
+            raise ended("transaction")
+        self._done.put(key, value, ttl, keep_ttl)
 
     def delete(self, key: bytes) -> None:
         """Delete a key when the transaction commits. The key need not exist."""
-        self._writes.delete(key)
+        if self._has_ended:
+            raise ended("transaction")
+        self._done.delete(key)
 
-    @abstractmethod
     async def commit(self) -> None:
         """Commit now. A `with` block does this when it ends normally.
 
         Raises Conflict or CrossSlot; nothing is written then.
         """
+        if self._has_ended:
+            return
+        try:
+            self._has_ended, self._shows_writes = True, False
+            await self._view.commit(self._done)
+            self._shows_writes = True
+        except Conflict:
+            with suppress(Moved):
+                self._db._check_open()  # if the handle was closed, running it again would not help
+            raise
+        finally:
+            await self._view.close()
 
-    @abstractmethod
     async def rollback(self) -> None:
         """Discard the writes. A `with` block does this when it ends with an exception."""
+        if not self._has_ended:
+            self._has_ended, self._shows_writes = True, False
+        await self._view.close()
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
@@ -320,6 +273,53 @@ class AsyncTransaction(_AsyncView):
         else:
             await self.rollback()
 
-    @property
-    @abstractmethod
-    def _writes(self) -> Collects: ...
+    async def _value(self, key: bytes) -> bytes | None:
+        done = self._done
+        if self._shows_writes and key in done.written.newest:
+            return done.written.newest[key]
+        done.keys[key] = None
+        return await self._view.get(key)
+
+    def _chunks(self, wanted: Scan) -> AsyncChunks:
+        return self._view.overlaid_chunks(wanted, self._done.read_range(wanted.start, wanted.stop))
+
+
+class AsyncOverlaid:
+    """The chunks of a scan as a transaction sees them."""
+
+    __slots__ = ("_high", "_left", "_low", "_merged", "_overlay", "_stored", "_wanted")
+
+    def __init__(self, stored: AsyncChunks, overlay: Overlay, wanted: Scan) -> None:
+        """stored: the store's rows in the range of `wanted`, without its limit."""
+        self._stored: AsyncChunks | None = stored  # None after its last chunk
+        self._overlay = overlay
+        self._wanted = wanted
+        self._left = wanted.limit
+        self._merged: Iterator[Pair] = iter(())
+        self._low, self._high = wanted.start, wanted.stop  # what comes after `_merged`
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[Pair]:
+        left, chunk = self._left, self._wanted.chunk
+        while not (
+            found := list(islice(self._merged, chunk if left is None else min(chunk, left)))
+        ):
+            if self._stored is None or left == 0:
+                raise StopAsyncIteration
+            self._merge(await anext(self._stored, None))
+        if left is not None:
+            self._left = left - len(found)
+        return found
+
+    def _merge(self, stored: list[Pair] | None) -> None:
+        """Lay the writes over the range up to a chunk's last key; for None, over all the rest."""
+        low, high, reverse = self._low, self._high, self._wanted.reverse
+        if stored is None:
+            self._stored = None
+        elif reverse:
+            low = self._high = stored[-1][0]
+        else:
+            high = self._low = stored[-1][0] + b"\0"
+        self._merged = self._overlay.over(stored or (), low, high, reverse)

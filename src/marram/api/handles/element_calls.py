@@ -1,10 +1,9 @@
-"""The methods of hashes, lists, sets and sorted sets, each declared once as a Call.
+"""The Call behind each method of hashes, lists, sets and sorted sets.
 
 A function here checks the arguments, and returns the Redis commands to run and a function that
 reads their replies. The embedded store runs the commands' handlers itself (embedded/handlers.py); a
-client sends the commands to its server (client/elements.py). The classes with these methods are
-generated: hash_get() becomes Hash.get() and AsyncHash.get(), with the same docstring. After a
-change, run `python tools/generate.py`.
+client sends the commands to its server (client/elements.py). The methods that run these calls, with
+their docstrings, are in aio_element_methods.py: hash_get() is behind Hash.get().
 
 * An invalid argument raises before anything is sent or changed.
 * A reply of the wrong type raises ProtocolError; it never becomes a wrong value.
@@ -54,12 +53,10 @@ _NO_SUM: Final = (
 
 
 def hash_get(key: bytes, field: bytes, default: Any = None) -> Call[bytes | Any]:
-    """Return the value of `field`, or `default` if it is missing."""
     return _asks(key, [b"HGET", key, _field(field)], lambda r: _or(default, bytes, r))
 
 
 def hash_get_many(key: bytes, fields: Iterable[bytes]) -> Call[list[bytes | None]]:
-    """Return the values of `fields` in order, read atomically; None for missing ones."""
     wanted = [_field(field) for field in fields]
     if not wanted:
         return _nothing([])
@@ -67,12 +64,10 @@ def hash_get_many(key: bytes, fields: Iterable[bytes]) -> Call[list[bytes | None
 
 
 def hash_put(key: bytes, field: bytes, value: bytes) -> Call[None]:
-    """Set `field` to `value`."""
     return hash_update(key, [(field, value)])
 
 
 def hash_update(key: bytes, items: Items) -> Call[None]:
-    """Set many fields atomically. items: a mapping, or pairs."""
     command = [b"HSET", key]
     for field, value in _pairs(items):
         command += (_field(field), to_bytes(value, "value"))
@@ -80,20 +75,14 @@ def hash_update(key: bytes, items: Items) -> Call[None]:
 
 
 def hash_delete(key: bytes, field: bytes) -> Call[bool]:
-    """Delete `field`; return whether it existed."""
     return _changes(key, [b"HDEL", key, _field(field)], _yes)
 
 
 def hash_delete_many(key: bytes, fields: Iterable[bytes]) -> Call[int]:
-    """Delete fields atomically; return how many of them existed."""
     return _many(key, b"HDEL", [_field(field) for field in fields])
 
 
 def hash_pop(key: bytes, field: bytes, default: Any = MISSING) -> Call[bytes | Any]:
-    """Delete `field` and return its value.
-
-    If it is missing, return `default`, or raise NotFound if no default is given.
-    """
     field = _field(field)
 
     def read(replies: list[Reply]) -> Any:
@@ -103,42 +92,28 @@ def hash_pop(key: bytes, field: bytes, default: Any = MISSING) -> Call[bytes | A
 
 
 def hash_setdefault(key: bytes, field: bytes, default: bytes = b"") -> Call[bytes]:
-    """Set `field` to `default` if it is missing, atomically; return its value."""
     field, default = _field(field), to_bytes(default, "value")
     commands = [(b"HSETNX", key, field, default), (b"HGET", key, field)]
     return Call(commands, lambda replies: _of(bytes, replies[1]), writes=True, key=key)
 
 
 def hash_increment(key: bytes, field: bytes, by: int = 1) -> Call[int]:
-    """Add `by` to the integer that `field` stores as text; return the sum.
-
-    A missing field counts as 0.
-    Raises InvalidArgument if the value is no integer, or the sum does not fit in 64 bits.
-    """
     return _changes(key, [b"HINCRBY", key, _field(field), _whole(by, "by")], _int)
 
 
 def hash_expire(
     key: bytes, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
 ) -> Call[bool]:
-    """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
-
-    Setting the field again removes its time to live. The time is capped at a thousand years.
-    seconds: another name of `ttl`.
-    """
     left_ms = min(expiry_ms(ttl, seconds), _LONGEST_MS)
     command = [b"HPEXPIRE", key, b"%d" % left_ms, *_one(field)]
     return _changes(key, command, lambda reply: _first(reply) > 0)
 
 
 def hash_persist(key: bytes, field: bytes) -> Call[bool]:
-    """Remove the time to live of `field`; return whether it had one."""
     return _changes(key, [b"HPERSIST", key, *_one(field)], lambda reply: _first(reply) > 0)
 
 
 def hash_ttl(key: bytes, field: bytes) -> Call[float | None]:
-    """Return the seconds until `field` expires; None if it never does. Raises NotFound."""
-
     def read(reply: Reply) -> float | None:
         left_ms = _first(reply)
         if left_ms == -2:
@@ -154,12 +129,10 @@ def hash_any(key: bytes) -> Call[bytes | None]:
 
 
 def hash_contains(key: bytes, field: bytes) -> Call[bool]:
-    """Return whether `field` exists."""
     return _asks(key, [b"HEXISTS", key, _field(field)], _yes)
 
 
 def hash_count(key: bytes) -> Call[int]:
-    """Return the number of fields."""
     return _asks(key, [b"HLEN", key], _int)
 
 
@@ -169,7 +142,6 @@ def hash_fields(key: bytes) -> Call[list[bytes]]:
 
 
 def hash_copy(key: bytes) -> Call[dict[bytes, bytes]]:
-    """Return all fields and their values as a dict, read atomically."""
     return _asks(key, [b"HGETALL", key], lambda reply: _of(dict, reply))
 
 
@@ -177,25 +149,18 @@ def hash_copy(key: bytes) -> Call[dict[bytes, bytes]]:
 
 
 def list_append(key: bytes, value: bytes) -> Call[None]:
-    """Add `value` after the last element."""
     return list_extend(key, [value])
 
 
 def list_appendleft(key: bytes, value: bytes) -> Call[None]:
-    """Add `value` before the first element."""
     return list_extendleft(key, [value])
 
 
 def list_extend(key: bytes, values: Iterable[bytes]) -> Call[None]:
-    """Add values after the last element, atomically."""
     return _pushed(key, b"RPUSH", values)
 
 
 def list_extendleft(key: bytes, values: Iterable[bytes]) -> Call[None]:
-    """Add values before the first element, one by one, so the last value ends up first.
-
-    This is what collections.deque does.
-    """
     return _pushed(key, b"LPUSH", values)
 
 
@@ -205,11 +170,6 @@ def _pushed(key: bytes, name: bytes, values: Iterable[bytes]) -> Call[None]:
 
 
 def list_pop(key: bytes, index: int = -1, *, default: Any = MISSING) -> Call[bytes | Any]:
-    """Remove and return the last element; with index 0, the first.
-
-    If the list is empty, return `default`, or raise NoElement if no default is given. Raises
-    InvalidArgument for any other index.
-    """
     if int(_whole(index, "index")) not in (0, -1):
         raise InvalidArgument("a list can only pop at its ends: pop() or pop(0)")
     if index == 0:
@@ -218,25 +178,15 @@ def list_pop(key: bytes, index: int = -1, *, default: Any = MISSING) -> Call[byt
 
 
 def list_popleft(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
-    """Remove and return the first element.
-
-    If the list is empty, return `default`, or raise NoElement if no default is given.
-    """
     return _changes(key, [b"LPOP", key], lambda reply: _element(reply, default))
 
 
 def list_get(key: bytes, index: int, default: Any = MISSING) -> Call[bytes | Any]:
-    """Return the element at `index`; a negative index counts from the end.
-
-    If there is none, return `default`, or raise NoElement if no default is given.
-    """
     command = [b"LINDEX", key, _whole(index, "index")]
     return _asks(key, command, lambda reply: _element(reply, default))
 
 
 def list_put(key: bytes, index: int, value: bytes) -> Call[None]:
-    """Replace the element at `index`. Raises NoElement."""
-
     def read(replies: list[Reply]) -> None:
         reply = replies[0]
         if isinstance(reply, ErrorReply) and reply.text in _NO_INDEX:
@@ -248,27 +198,19 @@ def list_put(key: bytes, index: int, value: bytes) -> Call[None]:
 
 
 def list_range(key: bytes, start: int | None = 0, stop: int | None = None) -> Call[list[bytes]]:
-    """Return the elements [start, stop), as a slice of a Python list would."""
     ends = _ends(start, stop)
     return _asks(key, [b"LRANGE", key, *ends], _strings) if ends else _nothing([])
 
 
 def list_trim(key: bytes, start: int | None = 0, stop: int | None = None) -> Call[None]:
-    """Keep the elements [start, stop) and remove all others."""
     return _changes(key, [b"LTRIM", key, *(_ends(start, stop) or (b"1", b"0"))], _done)
 
 
 def list_clear(key: bytes) -> Call[None]:
-    """Remove all elements."""
     return list_trim(key, 0, 0)
 
 
 def list_remove(key: bytes, value: bytes) -> Call[None]:
-    """Remove the first element equal to `value`.
-
-    Raises InvalidArgument (a ValueError) if there is none.
-    """
-
     def read(reply: Reply) -> None:
         if not _yes(reply):
             raise _not_in_list()
@@ -277,11 +219,6 @@ def list_remove(key: bytes, value: bytes) -> Call[None]:
 
 
 def list_index(key: bytes, value: bytes) -> Call[int]:
-    """Return the index of the first element equal to `value`.
-
-    Raises InvalidArgument (a ValueError) if there is none.
-    """
-
     def read(reply: Reply) -> int:
         if reply is None:
             raise _not_in_list()
@@ -297,17 +234,14 @@ def list_occurrences(key: bytes, value: bytes) -> Call[int]:
 
 
 def list_contains(key: bytes, value: bytes) -> Call[bool]:
-    """Return whether an element is equal to `value`."""
     return _asks(key, [b"LPOS", key, to_bytes(value, "value")], lambda reply: reply is not None)
 
 
 def list_count(key: bytes) -> Call[int]:
-    """Return the number of elements."""
     return _asks(key, [b"LLEN", key], _int)
 
 
 def list_copy(key: bytes) -> Call[list[bytes]]:
-    """Return all elements as a list, read atomically."""
     return list_range(key)
 
 
@@ -315,22 +249,18 @@ def list_copy(key: bytes) -> Call[list[bytes]]:
 
 
 def set_add(key: bytes, member: bytes) -> Call[bool]:
-    """Add a member; return whether it is new."""
     return _changes(key, [b"SADD", key, _member(member)], _yes)
 
 
 def set_update(key: bytes, members: Iterable[bytes]) -> Call[int]:
-    """Add members atomically; return how many of them are new."""
     return _many(key, b"SADD", [_member(member) for member in members])
 
 
 def set_discard(key: bytes, member: bytes) -> Call[bool]:
-    """Remove a member; return whether it was in the set."""
     return _changes(key, [b"SREM", key, _member(member)], _yes)
 
 
 def set_remove(key: bytes, member: bytes) -> Call[None]:
-    """Remove a member. Raises NotFound."""
     member = _member(member)
 
     def read(reply: Reply) -> None:
@@ -341,36 +271,27 @@ def set_remove(key: bytes, member: bytes) -> Call[None]:
 
 
 def set_difference_update(key: bytes, members: Iterable[bytes]) -> Call[int]:
-    """Remove members atomically; return how many of them were in the set."""
     return _many(key, b"SREM", [_member(member) for member in members])
 
 
 def set_pop(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
-    """Remove and return a random member.
-
-    If the set is empty, return `default`, or raise NotFound if no default is given.
-    """
     return _changes(key, [b"SPOP", key], lambda r: _popped(_or(None, bytes, r), None, default))
 
 
 def set_clear(key: bytes) -> Call[None]:
-    """Remove all members."""
     # DEL would take any type, and a full server refuses the commands that store a set.
     return _changes(key, [b"SPOP", key, b"%d" % 2**62], _done)
 
 
 def set_contains(key: bytes, member: bytes) -> Call[bool]:
-    """Return whether `member` is in the set."""
     return _asks(key, [b"SISMEMBER", key, _member(member)], _yes)
 
 
 def set_count(key: bytes) -> Call[int]:
-    """Return the number of members."""
     return _asks(key, [b"SCARD", key], _int)
 
 
 def set_copy(key: bytes) -> Call[set[bytes]]:
-    """Return all members as a set, read atomically."""
     return _asks(key, [b"SMEMBERS", key], lambda r: set(_strings(list(_of(SetReply, r).items))))
 
 
@@ -378,12 +299,10 @@ def set_copy(key: bytes) -> Call[set[bytes]]:
 
 
 def sorted_get(key: bytes, member: bytes, default: Any = None) -> Call[float | Any]:
-    """Return the score of `member`, or `default` if it is missing."""
     return _asks(key, [b"ZSCORE", key, _member(member)], lambda r: _or(default, float, r))
 
 
 def sorted_get_many(key: bytes, members: Iterable[bytes]) -> Call[list[float | None]]:
-    """Return the scores of `members` in order, read atomically; None for missing ones."""
     wanted = [_member(member) for member in members]
     if not wanted:
         return _nothing([])
@@ -391,12 +310,10 @@ def sorted_get_many(key: bytes, members: Iterable[bytes]) -> Call[list[float | N
 
 
 def sorted_put(key: bytes, member: bytes, score: float) -> Call[None]:
-    """Set the score of `member`, adding the member if it is missing."""
     return sorted_update(key, [(member, score)])
 
 
 def sorted_update(key: bytes, items: Scores) -> Call[None]:
-    """Set the scores of many members atomically. items: a mapping, or pairs."""
     command = [b"ZADD", key]
     for member, score in _pairs(items):
         command += (_score(score), _member(member))
@@ -404,15 +321,10 @@ def sorted_update(key: bytes, items: Scores) -> Call[None]:
 
 
 def sorted_delete(key: bytes, member: bytes) -> Call[bool]:
-    """Remove `member`; return whether it was in the set."""
     return _changes(key, [b"ZREM", key, _member(member)], _yes)
 
 
 def sorted_pop(key: bytes, member: bytes, default: Any = MISSING) -> Call[float | Any]:
-    """Remove `member` and return its score.
-
-    If it is missing, return `default`, or raise NotFound if no default is given.
-    """
     member = _member(member)
 
     def read(replies: list[Reply]) -> Any:
@@ -422,42 +334,25 @@ def sorted_pop(key: bytes, member: bytes, default: Any = MISSING) -> Call[float 
 
 
 def sorted_setdefault(key: bytes, member: bytes, default: float = 0.0) -> Call[float]:
-    """Add `member` with the score `default` if it is missing, atomically; return its score."""
     member = _member(member)
     commands = [(b"ZADD", key, b"NX", _score(default), member), (b"ZSCORE", key, member)]
     return Call(commands, lambda replies: _of(float, replies[1]), writes=True, key=key)
 
 
 def sorted_increment(key: bytes, member: bytes, by: float = 1.0) -> Call[float]:
-    """Add `by` to the score of `member`; return the sum. A missing member counts as 0.
-
-    Raises InvalidArgument if the sum is not a number, as with opposite infinities.
-    """
     command = [b"ZINCRBY", key, _score(by), _member(member)]
     return _changes(key, command, lambda reply: _of(float, reply))
 
 
 def sorted_popmin(key: bytes, default: Any = MISSING) -> Call[tuple[bytes, float] | Any]:
-    """Remove the member with the lowest score, and return (member, score).
-
-    If the set is empty, return `default`, or raise NotFound if no default is given.
-    """
     return _changes(key, [b"ZPOPMIN", key], lambda reply: _popped_pair(reply, default))
 
 
 def sorted_popmax(key: bytes, default: Any = MISSING) -> Call[tuple[bytes, float] | Any]:
-    """Remove the member with the highest score, and return (member, score).
-
-    If the set is empty, return `default`, or raise NotFound if no default is given.
-    """
     return _changes(key, [b"ZPOPMAX", key], lambda reply: _popped_pair(reply, default))
 
 
 def sorted_rank(key: bytes, member: bytes, reverse: bool = False) -> Call[int | None]:
-    """Return how many members come before `member`; None if it is missing.
-
-    reverse: count those that come after it.
-    """
     name = b"ZREVRANK" if reverse else b"ZRANK"
     return _asks(key, [name, key, _member(member)], lambda r: None if r is None else _int(r))
 
@@ -465,10 +360,6 @@ def sorted_rank(key: bytes, member: bytes, reverse: bool = False) -> Call[int | 
 def sorted_by_rank(
     key: bytes, start: int | None = 0, stop: int | None = None, reverse: bool = False
 ) -> Call[list[tuple[bytes, float]]]:
-    """Return (member, score) for the ranks [start, stop), as in a slice; lowest score first.
-
-    reverse: highest score first, with ranks counted from there.
-    """
     ends = _ends(start, stop)
     if ends is None:
         return _nothing([])
@@ -483,7 +374,6 @@ def sorted_by_score(
     reverse: bool = False,
     limit: int | None = None,
 ) -> Call[list[tuple[bytes, float]]]:
-    """Return (member, score) for start <= score < stop, lowest score first. None: no bound."""
     low, high = _bounds(start, stop)
     command = [b"ZRANGE", key, low, high, b"BYSCORE"]
     if reverse:
@@ -496,7 +386,6 @@ def sorted_by_score(
 
 
 def sorted_remove_by_rank(key: bytes, start: int | None = 0, stop: int | None = None) -> Call[int]:
-    """Remove the members with the ranks [start, stop); return how many were removed."""
     ends = _ends(start, stop)
     return _changes(key, [b"ZREMRANGEBYRANK", key, *ends], _int) if ends else _nothing(0)
 
@@ -504,27 +393,22 @@ def sorted_remove_by_rank(key: bytes, start: int | None = 0, stop: int | None = 
 def sorted_remove_by_score(
     key: bytes, start: float | None = None, stop: float | None = None
 ) -> Call[int]:
-    """Remove the members with start <= score < stop; return how many were removed."""
     return _changes(key, [b"ZREMRANGEBYSCORE", key, *_bounds(start, stop)], _int)
 
 
 def sorted_clear(key: bytes) -> Call[None]:
-    """Remove all members."""
     return _changes(key, [b"ZREMRANGEBYRANK", key, b"0", b"-1"], _done)
 
 
 def sorted_contains(key: bytes, member: bytes) -> Call[bool]:
-    """Return whether `member` is in the set."""
     return _asks(key, [b"ZSCORE", key, _member(member)], lambda reply: reply is not None)
 
 
 def sorted_count(key: bytes) -> Call[int]:
-    """Return the number of members."""
     return _asks(key, [b"ZCARD", key], _int)
 
 
 def sorted_copy(key: bytes) -> Call[dict[bytes, float]]:
-    """Return all members and their scores as a dict, read atomically; lowest score first."""
     return _asks(key, [b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"], lambda r: dict(_members(r)))
 
 

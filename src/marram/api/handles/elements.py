@@ -9,7 +9,7 @@ db.hash(key) and the like return these objects. They keep no data: each method r
 * Each method is atomic, with two exceptions. Iterating over a list fetches it in pieces, and may
   see concurrent writes. Hash.clear() first reads the fields, and then deletes them.
 
-Not here: the other methods, which are generated (element_methods.py).
+Not here: the other methods (element_methods.py).
 Threading: any thread, as the handle that they came from.
 """
 

@@ -9,6 +9,8 @@ Threading: classes are changed only while they are created.
 from __future__ import annotations
 
 from abc import ABCMeta
+from collections.abc import Callable
+from operator import attrgetter
 from typing import Any, ClassVar, Final
 
 FORMER_NAMES: Final = {
@@ -49,3 +51,17 @@ def add_former_names(cls: type) -> None:
     for former, name in FORMER_NAMES.items():
         if hasattr(cls, name) and former not in vars(cls):
             setattr(cls, former, getattr(cls, name))
+
+
+def _of_view(name: str) -> Callable[..., object]:
+    method_of = attrgetter(f"_view.{name}")
+    return lambda self, *args, **kwargs: method_of(self)(*args, **kwargs)
+
+
+class OfEmbeddedSnapshots(Hiding):
+    """The members that snapshots had before they had views. Only embedded views have them."""
+
+    __slots__ = ()
+    _hidden = ("entries", "first", "held", "pin")
+    entries, first, held = _of_view("entries"), _of_view("first"), _of_view("held")
+    pin = property(attrgetter("_view.pin"))

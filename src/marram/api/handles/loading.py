@@ -2,7 +2,7 @@
 
 survey() is the inner loop of `marram load`, whose rows also have keyspaces, deadlines and types.
 
-Not here: the methods themselves, which are in mapping.py and aio_views.py.
+Not here: the methods themselves, which are in operators.py and aio_operators.py.
 Threading: each call by one thread or task.
 """
 

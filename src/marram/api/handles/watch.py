@@ -22,6 +22,11 @@ from marram.foundation.coding.position import Position
 class Closable(Protocol):
     """What the sources for threads (Source) and for tasks (AsyncSource) have in common."""
 
+    @property
+    def position(self) -> str:
+        """The position after the events that were delivered; "" if there is none yet."""
+        ...
+
     def close(self) -> None:
         """Release everything, and wake a waiting reader; idempotent, from any thread."""
         ...

@@ -4,13 +4,10 @@ A recipe uses only keys, TTLs, transactions and the change feed, so it works in 
 embedded store, a server and a cluster. Locks, queues and memoization are written once, as
 coroutines, and steps.py lets threads run them without an event loop.
 
-How handles offer them
-    methods.py      the recipe methods of asynchronous handles
-    blocking.py     the same for threads, with Lock, Queue and Job; mostly generated
-
 Building blocks
     steps.py        runs one coroutine on both blocking and asynchronous handles
     retry.py        run(): a transaction that is retried after a conflict
+    aio_retry.py    its signature for asyncio
     leases.py       keeps a key with a TTL alive while its owner lives
 
 Locks, queues and memoization
@@ -19,12 +16,15 @@ Locks, queues and memoization
     queue_keys.py   the keys of a queue
     queue.py        queue(): adds jobs and hands them to workers
     jobs.py         completes or retries a job that was taken
+    blocking.py     Lock, Queue and Job, for threads
     memo.py         memoize(): caches the results of functions
 
 Typed views
     coded.py        what a view contains; encodes arguments and decodes results
     aio_typed.py    typed(): a view with typed keys and values, for asyncio
-    typed.py        the same for threads, as a mapping; partly generated
+    typed.py        the same for threads, as a mapping
+    aio_typed_methods.py  most methods of both
+    typed_methods.py      its generated twin for threads
     typed_watch.py  the change feed of a view
     sampling.py     the random choice of sample()
     keys.py         order-preserving encodings of keys
@@ -37,6 +37,6 @@ Typed views
     plain_bytes.py  its bytes; compiled
     plain_classes.py  the classes that a program adds to it
 
-Opening a store imports at most methods.py, blocking.py, steps.py and leases.py. The other modules
-are imported on first use.
+Opening a store imports at most retry.py, steps.py and leases.py. The other modules are imported on
+first use.
 """

@@ -1,185 +1,27 @@
-"""The recipes for threads, generated from methods.py, lock.py, queue.py and jobs.py.
+"""Lock, Queue and Job: the recipes for threads.
 
-Edit those files, then run `python tools/generate.py`. Only the part above the marked line is
-written by hand. The other modules of this folder are imported on first use, so opening a store does
-not load them.
+Each wraps the object that has the logic (lock.py, queue.py, jobs.py), and runs its coroutines to
+their end without an event loop (steps.py). Pickles name these classes, and what they wrap.
 
-Threading: Recipes as its handle; a queue from any thread; a lock or a job by one thread at a time.
+Threading: a queue from any thread; a lock or a job by one thread at a time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Generic, Self, TypeVar, overload
 
+from marram.api.handles.operations import Operations
 from marram.api.recipes import steps
+from marram.api.recipes.lock import AsyncLock
+from marram.api.recipes.steps import AnyTransaction, Writer
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 if TYPE_CHECKING:
     from marram.api.recipes.codecs import Codec
     from marram.api.recipes.jobs import AsyncJob
-    from marram.api.recipes.lock import AsyncLock
-    from marram.api.recipes.memo import Memoize
-    from marram.api.recipes.queue import AsyncQueue, Counts, Entry
-    from marram.api.recipes.typed import TypedDB
+    from marram.api.recipes.queue import Counts, Entry
 
-K = TypeVar("K")
 V = TypeVar("V")
-T = TypeVar("T")
-Tx = TypeVar("Tx")
-
-
-class Recipes(Generic[Tx]):
-    """The recipe methods of a blocking handle. Tx: the type of its transactions."""
-
-    __slots__ = ()
-
-    def run(self, function: Callable[[Tx], T], attempts: int = 50) -> T:
-        """Call `function` with a transaction, commit it, and return the function's result.
-
-        After a conflict the function is called again, with a growing pause between attempts, so its
-        other side effects must be safe to repeat. Raises Conflict if all `attempts` conflict. If
-        the function raises, nothing is written and the exception is passed on.
-        """
-        from marram.api.recipes.retry import run
-
-        result: T = steps.finished(run(self, function, attempts))
-        return result
-
-    # -- generated from here on --
-
-    def lock(
-        self, name: str, ttl: Duration = 30.0, *, wait: bool = True, timeout: Duration | None = None
-    ) -> Lock:
-        """`with db.lock("nightly") as lock`: a lock with one holder, also across machines.
-
-        ttl: how long the lock stays taken after its holder has died, in seconds.
-        wait, timeout: entering the block raises Locked if the lock is not free at once
-        (wait=False), or within `timeout` seconds. By default it waits without a limit.
-
-        lock.token is a fencing token: it grows with every holder, so the protected resource can
-        refuse a smaller token than it has already seen.
-        """
-        from marram.api.recipes.lock import AsyncLock, timeout_of
-
-        return Lock(AsyncLock(self, name, ttl, timeout_of(wait, timeout)))
-
-    @overload
-    def queue(
-        self,
-        name: str,
-        value: type[V] | Codec[V],
-        *,
-        lease: Duration = 30.0,
-        attempts: int | None = None,
-    ) -> Queue[V]: ...
-
-    @overload
-    def queue(
-        self,
-        name: str,
-        value: Literal["str"],
-        *,
-        lease: Duration = 30.0,
-        attempts: int | None = None,
-    ) -> Queue[str]: ...
-
-    @overload
-    def queue(
-        self,
-        name: str,
-        value: Literal["bytes"],
-        *,
-        lease: Duration = 30.0,
-        attempts: int | None = None,
-    ) -> Queue[bytes]: ...
-
-    @overload
-    def queue(
-        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
-    ) -> Queue[Any]: ...
-
-    def queue(
-        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
-    ) -> Queue[Any]:
-        """`for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
-
-        value: the type of the jobs, as for typed().
-        lease: the seconds after which the job of a worker that died goes to another worker.
-        attempts: how often a job is handed out before it becomes a dead letter. It is stored
-        with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
-        """
-        from marram.api.recipes.codecs import value_codec
-        from marram.api.recipes.queue import AsyncQueue
-
-        return Queue(AsyncQueue(self, name, value_codec(value), lease, attempts))
-
-    def memoize(
-        self,
-        ttl: Duration | None = None,
-        *,
-        ignore: Sequence[str] = (),
-        name: str | None = None,
-        version: int | str = 0,
-        value: Any = None,
-        hold: Duration = 30.0,
-    ) -> Memoize:
-        """`@db.memoize(ttl=60)`: cache a function's results in the store.
-
-        If several callers need the same result, one computes it and the others wait. Arguments may
-        be numbers, strings, bytes, dates, dataclasses, enums, and lists, tuples, dicts and sets of
-        these. The result is decoded according to the return annotation; typed() lists the supported
-        types. The decorated function gets a forget() with the same arguments.
-
-        ttl: how long a result is kept, in seconds.
-        ignore: the names of arguments that don't affect the result.
-        name: identifies the function, in place of its module and name.
-        version: changing it invalidates all results.
-        value: a codec to use in place of the return annotation.
-        hold: the seconds after which another caller takes over from one that died while computing.
-        """
-        from marram.api.recipes.memo import Memoize
-
-        return Memoize(self, ttl, ignore, name, version, value, hold)
-
-    @overload
-    def typed(
-        self, key: type[K] | Codec[K], value: type[V] | Codec[V], prefix: bytes | str = b""
-    ) -> TypedDB[K, V]: ...
-
-    @overload
-    def typed(
-        self, key: type[K] | Codec[K], value: Literal["str"], prefix: bytes | str = b""
-    ) -> TypedDB[K, str]: ...
-
-    @overload
-    def typed(
-        self, key: type[K] | Codec[K], value: Literal["bytes"], prefix: bytes | str = b""
-    ) -> TypedDB[K, bytes]: ...
-
-    @overload
-    def typed(
-        self, key: type[K] | Codec[K], value: Any, prefix: bytes | str = b""
-    ) -> TypedDB[K, Any]: ...
-
-    @overload
-    def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]: ...
-
-    def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]:
-        """Return a view of this store with typed keys and values, as an ordered mapping.
-
-        key: str, bytes, int, float, datetime, date, UUID, or a tuple[...] of these.
-        value: "json", "msgpack", "str", "bytes", "numpy", or a type: int, list[str],
-        NDArray[float32], a dataclass, a class of pydantic or msgspec, and the like.
-        prefix: what all keys of the view start with; it sees no other keys.
-
-        `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
-        InvalidType if there is no codec for a type, and Unsupported if a package is missing.
-        """
-        from marram.api.recipes.coded import codecs_of
-        from marram.api.recipes.typed import TypedDB
-
-        return TypedDB(self, *codecs_of(key, value, prefix))
 
 
 class Lock:
@@ -187,9 +29,9 @@ class Lock:
 
     __slots__ = ("_waited",)
 
-    def __init__(self, waited: AsyncLock) -> None:
+    def __init__(self, db: Operations, name: str, ttl: Duration, timeout: Duration | None) -> None:
         """Use lock() of a handle."""
-        self._waited = waited
+        self._waited = AsyncLock(db, name, ttl, timeout)
 
     @property
     def key(self) -> bytes:
@@ -239,9 +81,13 @@ class Queue(Generic[V]):
 
     __slots__ = ("_waited",)
 
-    def __init__(self, waited: AsyncQueue[V]) -> None:
+    def __init__(
+        self, db: Operations, name: str, values: Codec[V], lease: Duration, attempts: int | None
+    ) -> None:
         """Use queue() of a handle."""
-        self._waited = waited
+        from marram.api.recipes.queue import AsyncQueue
+
+        self._waited = AsyncQueue(db, name, values, lease, attempts)
 
     @property
     def name(self) -> str:
@@ -249,7 +95,12 @@ class Queue(Generic[V]):
         return self._waited.name
 
     def put(
-        self, value: V, delay: Duration = 0, on: Any = None, *, attempts: int | None = None
+        self,
+        value: V,
+        delay: Duration = 0,
+        on: Writer | None = None,
+        *,
+        attempts: int | None = None,
     ) -> str:
         """Add a job, and return its id.
 
@@ -345,7 +196,7 @@ class Job(Generic[V]):
         """The id that put() returned."""
         return self._waited.id
 
-    def done(self, on: Any = None) -> None:
+    def done(self, on: AnyTransaction | None = None) -> None:
         """Complete the job, which deletes it from the queue.
 
         on: a transaction; the job is completed if and only if that commits. A batch won't do.

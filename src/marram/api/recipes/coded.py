@@ -19,6 +19,7 @@ from itertools import chain, count
 from numbers import Number
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
+from marram.api.handles.writes import BatchWrites
 from marram.api.recipes.codecs import REFUSALS, Codec, decoded, decoded_many, encoded, value_codec
 from marram.api.recipes.columns import column_of
 from marram.api.recipes.keys import KeyCodec, key_codec
@@ -96,7 +97,7 @@ class Coded(Generic[K, V]):
         """Call put(), and return its result. That of a batch has no `keep_ttl`."""
         if not keep_ttl:
             return self._db.put(self.key(key), self._data(value), ttl)
-        if not hasattr(self._db, "get"):
+        if isinstance(self._db, BatchWrites):
             raise InvalidArgument("keep_ttl needs a transaction: a batch cannot read the key")
         return self._db.put(self.key(key), self._data(value), ttl, keep_ttl=True)
 

@@ -12,14 +12,15 @@ Threading: one thread or task at a time for each object.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Final, Generic, Self, TypeVar
 
+from marram.api.handles.writes import BatchWrites
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.queue_keys import Deliveries, QueueKeys
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import done
+from marram.api.recipes.steps import AnyHandle, AnyTransaction, done
 from marram.errors import Error, InvalidArgument, JobLost
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.env import posix_env
@@ -33,37 +34,11 @@ NOT_DELIVERED: Final = Deliveries(0)
 FIRST_DELIVERY: Final = Deliveries(1)
 
 
-class JobSteps(Protocol):
-    """A store's own way to do a queue's three frequent commits. Each step is atomic."""
-
-    async def add(self, job: bytes, data: bytes, state: bytes, row: bytes) -> None:
-        """Put the two keys of a new job, `job` and `state`, with these values."""
-        ...
-
-    async def claim(
-        self, keys: QueueKeys, start: bytes, holder: bytes, lease_ms: int
-    ) -> tuple[bytes, bytes] | None:
-        """Take the oldest ready job from id `start` on, and return its id and its value.
-
-        Returns None and changes nothing if there is no such job, or it has been delivered before.
-        """
-        ...
-
-    async def complete(self, taken: bytes, lease: bytes, job: bytes, state: bytes) -> bool:
-        """Delete these three keys if `taken` has the value `state`; return whether it had."""
-        ...
-
-
-def job_steps_of(db: Any) -> JobSteps | None:
-    """Return the steps of a handle's store, or None if it has only transactions."""
-    return getattr(db, "_job_steps", None)
-
-
 class AsyncJob(Generic[V]):
     """A taken job. `async with job` calls done() at the end, or retry() after an exception."""
 
     def __init__(
-        self, db: Any, keys: QueueKeys, id_: bytes, deliveries: Deliveries, limit: int
+        self, db: AnyHandle, keys: QueueKeys, id_: bytes, deliveries: Deliveries, limit: int
     ) -> None:
         """Use take() of a queue. limit: how many attempts the job has."""
         self._db = db
@@ -89,7 +64,7 @@ class AsyncJob(Generic[V]):
         self._lease = Lease(self._db, lease_s)
         self._lease.keep(self._lease_key)
 
-    async def done(self, on: Any = None) -> None:
+    async def done(self, on: AnyTransaction | None = None) -> None:
         """Complete the job, which deletes it from the queue.
 
         on: a transaction; the job is completed if and only if that commits. A batch won't do.
@@ -98,7 +73,7 @@ class AsyncJob(Generic[V]):
         """
         if on is None:
             await self._end(self._complete())
-        elif hasattr(on, "get"):
+        elif not isinstance(on, BatchWrites):
             await self._delete_keys(on)
             self._has_ended = True
         else:
@@ -118,7 +93,7 @@ class AsyncJob(Generic[V]):
         until_ms = posix_env().wall_ms() + delay_ms(delay)
         row = Deliveries(self.attempt, reason).encode()
 
-        async def give_back(transaction: Any) -> None:
+        async def give_back(transaction: AnyTransaction) -> None:
             await self._check(transaction)
             keys, id_ = self._keys, self._id
             transaction.delete(keys.taken + id_)
@@ -162,12 +137,12 @@ class AsyncJob(Generic[V]):
 
     # -- private -----------------------------------------------------------------------------------
 
-    async def _check(self, transaction: Any) -> None:
+    async def _check(self, transaction: AnyTransaction) -> None:
         """Raise JobLost unless the job is still taken, and by this worker."""
         if await done(transaction.get(self._keys.taken + self._id)) != self._row:
             raise self._lost()
 
-    async def _delete_keys(self, transaction: Any) -> None:
+    async def _delete_keys(self, transaction: AnyTransaction) -> None:
         """Delete all keys of the job. Raises JobLost."""
         await self._check(transaction)
         for key in self._own_keys():
@@ -177,13 +152,13 @@ class AsyncJob(Generic[V]):
         return self._keys.taken + self._id, self._lease_key, self._keys.job + self._id
 
     async def _complete(self) -> None:
-        steps = job_steps_of(self._db)
+        steps = self._db._job_steps
         if steps is None:
             await self._run(self._delete_keys)
         elif not await steps.complete(*self._own_keys(), self._row):
             raise self._lost()
 
-    def _run(self, work: Any) -> Awaitable[None]:
+    def _run(self, work: Callable[[AnyTransaction], Awaitable[None]]) -> Awaitable[None]:
         return run(self._db, work, _FOR_EVER, (self._keys.taken + self._id,))
 
     async def _end(self, step: Awaitable[None]) -> None:

@@ -19,12 +19,11 @@ from __future__ import annotations
 
 import queue
 import threading
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
-from marram.api.recipes.steps import done, finished, is_async
+from marram.api.recipes.steps import AnyHandle, done, finished
 from marram.errors import Closed, Error, InvalidArgument
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.env import Task, posix_env
@@ -34,7 +33,6 @@ from marram.foundation.knobs import knob
 if TYPE_CHECKING:
     import asyncio
 
-H = TypeVar("H")
 
 _RENEWALS_PER_TTL: Final = 3
 _TICKS_PER_TTL: Final = 6
@@ -46,12 +44,13 @@ _KEYS_AT_ONCE: Final = knob("recipes.leases.keys_at_once", 10_000)
 class Lease:
     """Renews the TTL of one key at a time, until end()."""
 
-    def __init__(self, db: Any, ttl: Duration) -> None:
+    _kept: _Kept | None = None
+
+    def __init__(self, db: AnyHandle, ttl: Duration) -> None:
         """ttl: the seconds that the key outlives its owner. Raises InvalidArgument."""
         self._db = db
         self.ttl: float = checked_ttl(ttl)
         self._entered_by = 0
-        self._kept: _Kept | None = None
 
     def enter(self) -> None:
         """Record which process enters the owner's `with` block."""
@@ -65,7 +64,7 @@ class Lease:
     def keep(self, key: bytes) -> None:
         """Start renewing `key`, which the caller has written with this TTL."""
         loop = None
-        if is_async(self._db):
+        if self._db._is_async:
             import asyncio
 
             loop = asyncio.get_running_loop()
@@ -82,16 +81,12 @@ class Lease:
             _renewer.leases.pop(self._kept, None)
 
     def __del__(self) -> None:
-        if hasattr(self, "_kept"):
-            self.end()
+        self.end()
 
 
-def forget(db: H, closes: Callable[[H], object]) -> None:
-    """A handle is being closed: stop renewing its leases, and leave no thread that has none.
-
-    closes: returns what a handle's close() closes, which is the same for all of its keyspaces.
-    """
-    _renewer.forget(lambda other: isinstance(other, type(db)) and closes(other) is closes(db))
+def forget(db: AnyHandle) -> None:
+    """Stop renewing the leases of a store that is being closed. Leave no thread that has none."""
+    _renewer.forget(db._resource)
 
 
 def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
@@ -106,7 +101,7 @@ def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
 class _Kept:
     """A key to renew. loop: that of an asynchronous handle. renewed_ns: None while in flight."""
 
-    db: Any
+    db: AnyHandle
     loop: asyncio.AbstractEventLoop | None
     ttl: float
     key: bytes
@@ -137,11 +132,11 @@ class _Renewer:
         elif kept.ttl / _TICKS_PER_TTL < self._tick_s:
             self._wakeups.put(False)
 
-    def forget(self, is_closing: Callable[[object], bool]) -> None:
+    def forget(self, resource: object) -> None:
         """Stop renewing some handles' leases. If no others are left, end the thread, and wait."""
         notice_fork()
         for kept in self.leases.copy():
-            if is_closing(kept.db):
+            if kept.db._resource is resource:
                 self.leases.pop(kept, None)
         if not self.leases and self._has_thread.locked() and self._thread is not None:
             self._wakeups.put(True)
@@ -184,7 +179,7 @@ class _Renewer:
         for kept in leases:
             renewed_ns = kept.renewed_ns
             if renewed_ns is not None and soon_ns - renewed_ns > kept.ttl * 1e9 / _RENEWALS_PER_TTL:
-                shard = kept.db._shard_of(kept.key) if hasattr(kept.db, "_shard_of") else None
+                shard = kept.db._shard_of(kept.key)
                 due.setdefault((id(kept.db), shard, kept.loop, kept.ttl), []).append(kept)
         for group in due.values():
             self._begin(group)

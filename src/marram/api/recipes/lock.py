@@ -26,9 +26,19 @@ from typing import Any, Final, Self
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.lock_keys import counter_of, is_sweep_due, read_floor, sweep
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import changed, countdown, done, rows, with_snapshot
+from marram.api.recipes.steps import (
+    AnyHandle,
+    AnySnapshot,
+    AnyTransaction,
+    changed,
+    countdown,
+    done,
+    rows,
+    with_snapshot,
+)
 from marram.errors import Error, InvalidArgument, InvalidType, Locked, LockLost, StoreFull
-from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
+from marram.foundation.arguments import NOT_GIVEN, Duration, renamed
+from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 
 _FOR_EVER: Final = 2**62
@@ -37,7 +47,9 @@ _FOR_EVER: Final = 2**62
 class AsyncLock:
     """A fair lock; `async with` acquires and releases it. It is not reentrant."""
 
-    def __init__(self, db: Any, name: str, ttl: Duration, timeout: Duration | None = None) -> None:
+    def __init__(
+        self, db: AnyHandle, name: str, ttl: Duration, timeout: Duration | None = None
+    ) -> None:
         """Use lock() of a handle."""
         if not isinstance(name, str):
             raise InvalidType(f"a lock's name must be a str, not {name!r}")
@@ -71,7 +83,7 @@ class AsyncLock:
         timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
         time_left = countdown(self._timeout if timeout is NOT_GIVEN else timeout)
         queue: list[bytes] = []
-        at: Any = None
+        at: Position | None = None
         token = 0
         try:
             while not queue or self.key != queue[0]:
@@ -102,7 +114,7 @@ class AsyncLock:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
         key, self.key, self.token = self.key, b"", 0
         try:
-            was_held = key and await done(self._db.compare_and_set(key, self._owner, None))
+            was_held = key != b"" and await done(self._db.compare_and_set(key, self._owner, None))
         finally:
             self._lease.end()
         if not was_held:
@@ -139,7 +151,7 @@ class AsyncLock:
                 await sweep(self._db, kept_names=0)
             return int(await run(self._db, self._enqueue, _FOR_EVER))
 
-    async def _enqueue(self, transaction: Any) -> int:
+    async def _enqueue(self, transaction: AnyTransaction) -> int:
         """Append an entry to the queue, and return its token."""
         counter = await done(transaction.get(self._queue))
         self._is_new_name = not counter
@@ -150,22 +162,11 @@ class AsyncLock:
         transaction.put(self.key, self._owner, self._lease.ttl)
         return token
 
-    async def _read_queue(self) -> tuple[list[bytes], Any]:
+    async def _read_queue(self) -> tuple[list[bytes], Position]:
         """Return the keys in the queue, and the position of the snapshot they were read from."""
 
-        async def look(snapshot: Any) -> tuple[list[bytes], Any]:
+        async def look(snapshot: AnySnapshot) -> tuple[list[bytes], Position]:
             found = await rows(snapshot.scan(prefix=self._queue + b"/"))
             return [key for key, _ in found], snapshot.position
 
         return await with_snapshot(self._db, look)
-
-
-def timeout_of(wait: bool, timeout: Duration | None) -> float | None:
-    """Convert the arguments of lock() to seconds. Raises InvalidType, InvalidArgument."""
-    if not isinstance(wait, bool):
-        raise InvalidType(f"wait must be True or False, not {wait!r}; for a limit, use timeout=")
-    if timeout is None:
-        return None if wait else 0
-    if not wait:
-        raise InvalidArgument("wait=False is timeout=0: give only one of them")
-    return to_seconds(timeout, "timeout")

@@ -21,11 +21,11 @@ Threading: as the handle; the coroutines are steps (steps.py).
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote
 
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import done, rows
+from marram.api.recipes.steps import AnyHandle, AnyTransaction, done, rows
 from marram.errors import ServerError
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob
@@ -48,13 +48,13 @@ def counter_of(name: str) -> bytes:
     return f"{LOCKS}{{{quote(name, safe='')}}}".encode()
 
 
-async def read_floor(db: Any, transaction: Any) -> int:
+async def read_floor(db: AnyHandle, transaction: AnyTransaction) -> int:
     """Return the floor, for a transaction that has just found a counter missing."""
 
-    async def read(reader: Any) -> int:
+    async def read(reader: AnyTransaction) -> int:
         return int(await done(reader.get(FLOOR)) or 0)
 
-    if _shard_of(db, FLOOR) is None:
+    if db._shard_of(FLOOR) is None:
         return await read(transaction)
     # It may be on another shard. Unlike get(), a transaction reads from no replica and no cache.
     try:
@@ -70,18 +70,18 @@ def is_sweep_due() -> bool:
     return posix_env().random_bytes(1)[0] % _NAMES_PER_SWEEP == 0
 
 
-async def sweep(db: Any, kept_names: int = KEPT_NAMES) -> None:
+async def sweep(db: AnyHandle, kept_names: int = KEPT_NAMES) -> None:
     """Delete some counters of locks that are free, the oldest first. Raises as commit_if() does."""
     stored, counters = await done(db.get(FLOOR)), await _free_counters(db)
     floor, now_ms = int(stored or 0), posix_env().wall_ms()
     if floor >= now_ms:  # the clock has stepped back, and new tokens follow the floor
         now_ms = floor + _KEPT_MS
     surplus = len(counters) - kept_names
-    by_shard: dict[object, dict[bytes, bytes | None]] = {_shard_of(db, FLOOR): {FLOOR: stored}}
+    by_shard: dict[object, dict[bytes, bytes | None]] = {db._shard_of(FLOOR): {FLOOR: stored}}
     highest = 0
     for at, (token, key) in enumerate(counters[:_DELETED_MAX]):
         if token < now_ms - (0 if at < surplus else _KEPT_MS):
-            by_shard.setdefault(_shard_of(db, key), {})[key] = b"%d" % token
+            by_shard.setdefault(db._shard_of(key), {})[key] = b"%d" % token
             highest = token
     for expected in by_shard.values() if highest else ():  # the floor's shard is the first
         writes: dict[bytes, bytes | None] = dict.fromkeys(expected)
@@ -91,7 +91,7 @@ async def sweep(db: Any, kept_names: int = KEPT_NAMES) -> None:
             return  # another client is sweeping, or has acquired one of the locks
 
 
-async def _free_counters(db: Any) -> list[tuple[int, bytes]]:
+async def _free_counters(db: AnyHandle) -> list[tuple[int, bytes]]:
     """Return (token, key) of some counters that have no entries, sorted."""
     # From either end, so that many locks that are held don't hide the others for ever.
     reverse = posix_env().random_bytes(1)[0] % 2 == 1
@@ -102,8 +102,3 @@ async def _free_counters(db: Any) -> list[tuple[int, bytes]]:
         for key, value in found[: _SCANNED_KEYS - 1]  # the last one's entries may be cut off
         if key.endswith(b"}") and key not in held and value.isdigit()
     )
-
-
-def _shard_of(db: Any, key: bytes) -> object:
-    """Return what is equal for the keys of one shard; None if the handle is not a server's."""
-    return db._shard_of(key) if hasattr(db, "_shard_of") else None

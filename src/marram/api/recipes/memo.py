@@ -41,18 +41,27 @@ from typing import (
     Protocol,
     Self,
     TypeVar,
-    cast,
     overload,
 )
 from urllib.parse import quote
 
+from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.operations import Operations
+from marram.api.handles.writes import ttl_ms_of
 from marram.api.recipes.codecs import REFUSALS, decoded, decoded_many, encoded, to_json, value_codec
 from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import changed, done, finished, is_async
+from marram.api.recipes.steps import (
+    AnyHandle,
+    AnyTransaction,
+    changed,
+    done,
+    finished,
+)
 from marram.errors import Error, InvalidArgument, InvalidType, ServerError, StoreFull
-from marram.foundation.arguments import Duration
+from marram.foundation.arguments import LOCK_WAIT_S, Duration
 from marram.foundation.coding.entry import WrongType
+from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
 
@@ -124,7 +133,7 @@ class AsyncMemoized(Protocol[P, R_co]):
 class Memoize:
     """The decorator that a handle's memoize() returns. The fields are that method's arguments."""
 
-    db: Any
+    db: AnyHandle
     ttl: Duration | None
     ignore: Sequence[str]
     name: str | None
@@ -147,16 +156,16 @@ class Memoize:
         results = _Results(self, function)
         if inspect.iscoroutinefunction(function):
             return _wrap_async(results, function)
-        if is_async(self.db):
+        if not isinstance(self.db, Operations):
             raise InvalidType("an asynchronous handle memoizes only coroutine functions: async def")
-        return _wrap(results, function)
+        return _wrap(self.db, results, function)
 
 
-def _wrap(results: _Results, function: Callable[..., Any]) -> Any:
+def _wrap(db: Operations, results: _Results, function: Callable[..., Any]) -> Any:
     """Wrap a function. The wrapper is a real function, so it works as a method or in frameworks."""
 
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return results.call(args, kwargs)
+        return results.call(db, args, kwargs)
 
     def forget(*args: Any, **kwargs: Any) -> bool:
         return finished(results.forget(args, kwargs))
@@ -190,7 +199,7 @@ class _ClaimOutcome(NamedTuple):
 
     result: bytes | None
     owner: bytes
-    at: Any
+    at: Position | None
 
 
 class _Results:
@@ -202,7 +211,7 @@ class _Results:
         self._ttl = None if given.ttl is None else checked_ttl(given.ttl)
         self._hold = checked_ttl(given.hold, "hold")
         # A task must not block its event loop, so steps on a blocking handle run on a thread.
-        self._uses_thread = inspect.iscoroutinefunction(function) and not is_async(given.db)
+        self._uses_thread = inspect.iscoroutinefunction(function) and not given.db._is_async
         name = given.name or _name_of(function)
         self._signature = inspect.signature(function)
         kinds = [each.kind for each in self._signature.parameters.values()]
@@ -219,7 +228,6 @@ class _Results:
         self._values = value_codec(kind)
         self._closure_parts = list(map(_json, _closure_form(function)))
         self._heads = {name: b"[%b," % _json(name) for name in self._signature.parameters}
-        self._has_commit = hasattr(given.db, "_commit_with_ttl")
         version = quote(str(given.version), safe="")
         self._prefix = f"{MEMO}{quote(name, safe='.<>')}/{version}/".encode()
 
@@ -240,16 +248,16 @@ class _Results:
         # The braces are a hash tag, which keeps a result and its claim on one shard.
         return b"%b{%b}" % (self._prefix, digest.encode())
 
-    def call(self, args: Any, kwargs: Any) -> Any:
+    def call(self, db: Operations, args: Any, kwargs: Any) -> Any:
         """answer() for a plain function. HOT: it needs no coroutine unless callers meet."""
         key = self.key(*args, **kwargs)
-        stored = self._db.get(key)
+        stored = db.get(key)
         if stored is not None:
             try:
                 return self._decoded(stored, key)
             except WrongType:
                 pass
-        elif self._has_commit and (made := self._compute_at_once(key, args, kwargs)) is not None:
+        elif (made := self._compute_at_once(db, key, args, kwargs)) is not None:
             return self._decoded(made, key)
         return finished(self._answer(key, stored, args, kwargs))
 
@@ -278,14 +286,14 @@ class _Results:
                 pass
         return decoded(self._values, result, key)
 
-    def _compute_at_once(self, key: bytes, args: Any, kwargs: Any) -> bytes | None:
+    def _compute_at_once(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> bytes | None:
         """Claim, compute and store a result, with two commits; None if the claim is refused."""
-        db, claim, owner = self._db, key + _CLAIM, _owner_ids.new()
+        claim, owner = key + _CLAIM, _owner_ids.new()
         try:
             try:
-                if not db._commit_with_ttl({key: None, claim: None}, {claim: owner}, self._hold):
+                if not _commit(db, {key: None, claim: None}, {claim: owner}, self._hold):
                     return None
-            except (StoreFull, ServerError):  # an owner of release 0.2 lacks the command
+            except (StoreFull, ServerError):  # a server of release 0.2 lacks the command
                 return None
             with _Computing(self, key, owner):
                 made = self._function(*args, **kwargs)
@@ -293,7 +301,7 @@ class _Results:
                     made = finished(done(made))
                 result = encoded(self._values, made, "result")
                 try:
-                    db._commit_with_ttl({claim: owner}, {key: result, claim: None}, self._ttl)
+                    _commit(db, {claim: owner}, {key: result, claim: None}, self._ttl)
                 except (StoreFull, InvalidArgument):  # there is no room for it, or it is too long
                     db.compare_and_set(claim, owner, None)
         except BaseException:  # also if the claim was interrupted: it may have committed
@@ -343,7 +351,7 @@ class _Results:
                 await self._do(_release_claim, key, owner)
         return result
 
-    async def _wait(self, key: bytes, at: Any) -> None:
+    async def _wait(self, key: bytes, at: Position | None) -> None:
         if self._uses_thread:
             import asyncio
 
@@ -406,14 +414,19 @@ _owner_ids: Final = _OwnerIds()
 in_child(_owner_ids.reset)
 
 
+def _commit(db: Operations, expected: Values, writes: Values, ttl: float | None) -> Outcome:
+    """commit_if(), with a time to live for the keys that it puts."""
+    return db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None)
+
+
 # -- steps (steps.py) ------------------------------------------------------------------------------
 
 
-def _get(db: Any, key: bytes) -> Awaitable[bytes | None]:
+def _get(db: AnyHandle, key: bytes) -> Awaitable[bytes | None]:
     return done(db.get(key))
 
 
-async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
+async def _claim(db: AnyHandle, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
     """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
     if await done(db.compare_and_set(key + _CLAIM, None, owner, ttl=hold_s)):
         result = await _get(db, key)  # another caller may have finished just now
@@ -421,7 +434,7 @@ async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutc
             await _release_claim(db, key, owner)
         return _ClaimOutcome(result, owner if result is None else b"", None)
 
-    async def work(transaction: Any) -> _ClaimOutcome:
+    async def work(transaction: AnyTransaction) -> _ClaimOutcome:
         result = await done(transaction.get(key))
         if result is not None:
             return _ClaimOutcome(result, b"", None)
@@ -431,15 +444,16 @@ async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutc
             transaction.put(key + _CLAIM, owner, hold_s)
         return _ClaimOutcome(None, taken or owner, at)
 
-    return cast(_ClaimOutcome, await run(db, work, _FOR_EVER))
+    outcome: _ClaimOutcome = await run(db, work, _FOR_EVER)
+    return outcome
 
 
 async def _store_result(
-    db: Any, key: bytes, owner: bytes, result: bytes, ttl: float | None
+    db: AnyHandle, key: bytes, owner: bytes, result: bytes, ttl: float | None
 ) -> None:
     """Store a result and delete the claim, unless `owner` has lost the claim."""
 
-    async def work(transaction: Any) -> None:
+    async def work(transaction: AnyTransaction) -> None:
         if await done(transaction.get(key + _CLAIM)) == owner:
             transaction.put(key, result, ttl)
             transaction.delete(key + _CLAIM)
@@ -447,12 +461,12 @@ async def _store_result(
     await run(db, work, _FOR_EVER)
 
 
-async def _release_claim(db: Any, key: bytes, owner: bytes) -> None:
+async def _release_claim(db: AnyHandle, key: bytes, owner: bytes) -> None:
     await done(db.compare_and_set(key + _CLAIM, owner, None))
 
 
-async def _forget(db: Any, key: bytes) -> bool:
-    async def work(transaction: Any) -> bool:
+async def _forget(db: AnyHandle, key: bytes) -> bool:
+    async def work(transaction: AnyTransaction) -> bool:
         was_there = await done(transaction.get(key)) is not None
         transaction.delete(key)
         transaction.delete(key + _CLAIM)

@@ -31,16 +31,16 @@ from contextlib import suppress
 from functools import partial
 from math import ceil
 from numbers import Real
-from typing import Any, Final, Generic, NamedTuple, Self, TypeVar, overload
+from typing import Final, Generic, NamedTuple, Self, TypeVar, overload
 
+from marram.api.handles.job_steps import JobSteps
+from marram.api.handles.scans import Pair
 from marram.api.recipes.codecs import Codec, decoded, encoded
 from marram.api.recipes.jobs import (
     FIRST_DELIVERY,
     NOT_DELIVERED,
     AsyncJob,
-    JobSteps,
     delay_ms,
-    job_steps_of,
 )
 from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.queue_keys import (
@@ -53,7 +53,19 @@ from marram.api.recipes.queue_keys import (
     read_deliveries,
 )
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import backoff, changed, countdown, done, pause, rows, with_snapshot
+from marram.api.recipes.steps import (
+    AnyHandle,
+    AnySnapshot,
+    AnyTransaction,
+    Writer,
+    backoff,
+    changed,
+    countdown,
+    done,
+    pause,
+    rows,
+    with_snapshot,
+)
 from marram.errors import (
     Conflict,
     ConnectionLost,
@@ -66,6 +78,7 @@ from marram.errors import (
 from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
+from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob
 
@@ -115,7 +128,7 @@ class _ReadyJobs(NamedTuple):
     """The oldest ready jobs as of position `at`, and the seconds until more may be due."""
 
     ids: list[bytes]
-    at: Any = None
+    at: Position | None = None
     wait_s: float = 0.0
 
 
@@ -124,7 +137,7 @@ class AsyncQueue(Generic[V]):
 
     def __init__(
         self,
-        db: Any,
+        db: AnyHandle,
         name: str,
         values: Codec[V],
         lease: Duration = 30.0,
@@ -146,7 +159,12 @@ class AsyncQueue(Generic[V]):
         self._first = b""  # the oldest ready job last seen; until that check, scans start here
 
     async def put(
-        self, value: V, delay: Duration = 0, on: Any = None, *, attempts: int | None = None
+        self,
+        value: V,
+        delay: Duration = 0,
+        on: Writer | None = None,
+        *,
+        attempts: int | None = None,
     ) -> str:
         """Add a job, and return its id.
 
@@ -166,7 +184,7 @@ class AsyncQueue(Generic[V]):
         if on is not None:
             await done(on.put(*job))
             await done(on.put(*state))
-        elif (steps := job_steps_of(self._db)) is not None:
+        elif (steps := self._db._job_steps) is not None:
             await steps.add(*job, *state)
         else:
             await done(self._db.put_many([job, state]))
@@ -241,7 +259,7 @@ class AsyncQueue(Generic[V]):
         """Give a dead job one more attempt. Return False if no dead job has this id."""
         id_ = job_id.encode()
 
-        async def work(transaction: Any) -> bool:
+        async def work(transaction: AnyTransaction) -> bool:
             row = await done(transaction.get(self._keys.dead + id_))
             if row is not None:
                 transaction.delete(self._keys.dead + id_)
@@ -261,7 +279,7 @@ class AsyncQueue(Generic[V]):
         states = [key for key, _ in delayed if id_of(key) == id_]
         states += [prefix + id_ for prefix in (keys.ready, keys.taken, keys.dead)]
 
-        async def work(transaction: Any) -> bool:
+        async def work(transaction: AnyTransaction) -> bool:
             was_there = await done(transaction.get(keys.job + id_)) is not None
             row = await done(transaction.get(keys.taken + id_))
             if row is not None:
@@ -277,7 +295,7 @@ class AsyncQueue(Generic[V]):
     async def _wait_for_job(self, time_left: Callable[[], float]) -> AsyncJob[V] | None:
         """take(), for as long as the server answers."""
         pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
-        steps = job_steps_of(self._db)
+        steps = self._db._job_steps
         while True:
             if steps is not None and posix_env().monotonic_ns() < self._requeue_at_ns:
                 job = await self._take_oldest(steps)
@@ -339,15 +357,15 @@ class AsyncQueue(Generic[V]):
                 return _ReadyJobs(ids)
 
     async def _read_state(
-        self, snapshot: Any
-    ) -> tuple[list[Any], list[Any], list[Any], _ReadyJobs]:
+        self, snapshot: AnySnapshot
+    ) -> tuple[list[Pair], list[Pair], list[Pair], _ReadyJobs]:
         """Read the taken jobs, their leases, the next delayed job, and the oldest ready jobs."""
         taken = await rows(snapshot.scan(self._keys.taken))
         leases = await rows(snapshot.scan(self._keys.held)) if taken else []
         delayed = await rows(snapshot.scan(self._keys.delayed, limit=1))
         return taken, leases, delayed, _ReadyJobs(await self._ready(snapshot), snapshot.position)
 
-    async def _ready(self, part: Any, start: bytes = b"") -> list[bytes]:
+    async def _ready(self, part: AnyHandle | AnySnapshot, start: bytes = b"") -> list[bytes]:
         """Return the ids of the oldest ready jobs, from id `start` on.
 
         With the lsm engine, a scan steps over the tombstones of all earlier jobs until they are
@@ -360,7 +378,9 @@ class AsyncQueue(Generic[V]):
             self._first = ids[0]
         return ids
 
-    async def _requeue(self, abandoned: list[bytes], now_ms: int, transaction: Any) -> None:
+    async def _requeue(
+        self, abandoned: list[bytes], now_ms: int, transaction: AnyTransaction
+    ) -> None:
         """Requeue the delayed jobs that are due, and the taken jobs whose lease has expired."""
         keys = self._keys
         stop = keys.delayed_until(now_ms + 1)
@@ -387,7 +407,7 @@ class AsyncQueue(Generic[V]):
         holder = posix_env().random_bytes(8)
         before: list[tuple[bytes, Deliveries]] = []
 
-        async def work(transaction: Any) -> tuple[bytes, Deliveries] | None:
+        async def work(transaction: AnyTransaction) -> tuple[bytes, Deliveries] | None:
             row = await done(transaction.get(keys.ready + id_))
             if row is None:
                 return None
@@ -448,7 +468,12 @@ class AsyncQueue(Generic[V]):
                 await run(self._db, undo, _FOR_EVER)
 
     async def _put_back(
-        self, id_: bytes, holder: bytes, row: bytes, deliveries: Deliveries, transaction: Any
+        self,
+        id_: bytes,
+        holder: bytes,
+        row: bytes,
+        deliveries: Deliveries,
+        transaction: AnyTransaction,
     ) -> None:
         """Undo _take(), if it did commit and this holder still has the lease."""
         keys = self._keys

@@ -54,6 +54,10 @@ class QueueKeys:
         """Return a job's lease key. Each delivery has its own: an earlier worker may still run."""
         return b"%s%s.%d" % (self.held, id_, deliveries.times)
 
+    def first_lease_key(self, id_: bytes) -> bytes:
+        """Return the lease key of a job's first delivery."""
+        return self.lease_key(id_, Deliveries(1))
+
     def delayed_until(self, time_ms: int, id_: bytes = b"") -> bytes:
         """Return the key of a delayed job; without `id_`, the prefix of all jobs due then."""
         return b"%s%015d/%s" % (self.delayed, time_ms, id_)

@@ -10,17 +10,44 @@ Threading: as the handle; run() is a step (steps.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from marram.api.recipes.steps import backoff, done, pause
+from marram.api.handles.operations import Operations
+from marram.api.handles.views import Transaction
+from marram.api.recipes.steps import (
+    AnyHandle,
+    backoff,
+    done,
+    finished,
+    pause,
+)
 from marram.errors import Conflict, InvalidArgument
+
+T = TypeVar("T")
 
 _PAUSE_S: Final = 0.001
 _PAUSE_MAX_S: Final = 0.1
 
 
+class Retrying(Operations):
+    """The base of Handle that has run(). Its type differs too much from that in aio_retry.py."""
+
+    __slots__ = ()
+
+    def run(self, function: Callable[[Transaction], T], attempts: int = 50) -> T:
+        """Call `function` with a transaction, commit it, and return the function's result.
+
+        After a conflict the function is called again, with a growing pause between attempts, so its
+        other side effects must be safe to repeat.
+        Raises Conflict if all `attempts` conflict. If the function raises, nothing is written and
+        the exception is passed on.
+        """
+        result: T = finished(run(self, function, attempts))
+        return result
+
+
 async def run(
-    db: Any, function: Callable[[Any], Any], attempts: int, reads: Sequence[bytes] = ()
+    db: AnyHandle, function: Callable[..., Any], attempts: int, reads: Sequence[bytes] = ()
 ) -> Any:
     """Return the function's result once its transaction has committed.
 
@@ -34,10 +61,10 @@ async def run(
     if attempts < 1:
         raise InvalidArgument(f"attempts must be at least 1, not {attempts!r}")
     pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
-    prefetches = reads and hasattr(db, "_transaction_with")
     while True:
         attempts -= 1
-        transaction = await done(db._transaction_with(reads) if prefetches else db.transaction())
+        begun = db._transaction_with(reads)
+        transaction = begun if isinstance(begun, Transaction) else await begun
         try:
             result = await done(function(transaction))
             await done(transaction.commit())

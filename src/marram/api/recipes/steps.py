@@ -10,13 +10,31 @@ Threading: pure functions; a step runs where its handle may be used.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
-from marram.errors import ConnectionLost, InvalidArgument, LogGone, NotLeader, Unsupported
+from marram.api.handles.awaitables import Opening
+from marram.errors import (
+    ConnectionLost,
+    InvalidArgument,
+    InvalidType,
+    LogGone,
+    NotLeader,
+    Unsupported,
+)
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.event import Event
+from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+
+if TYPE_CHECKING:
+    from marram.api.handles import aio_operations, aio_views, operations, views
+
+    AnyHandle = operations.Operations | aio_operations.AsyncOperations
+    AnySnapshot = views.Snapshot | aio_views.AsyncSnapshot
+    AnyTransaction = views.Transaction | aio_views.AsyncTransaction
+else:  # only annotations use them, and a program for threads does not load the classes for asyncio
+    AnyHandle = AnySnapshot = AnyTransaction = object
 
 T = TypeVar("T")
 
@@ -26,9 +44,10 @@ _TRIES: Final = 5
 _FOR_EVER_S: Final = 10**9
 
 
-def is_async(db: Any) -> bool:
-    """Return whether a handle is asynchronous."""
-    return hasattr(type(db), "__aiter__")
+class Writer(Protocol):
+    """A batch, a transaction or a handle."""
+
+    def put(self, key: bytes, value: bytes, /) -> object: ...
 
 
 async def done(result: Awaitable[T] | T) -> T:
@@ -39,15 +58,16 @@ async def done(result: Awaitable[T] | T) -> T:
     return result
 
 
-async def rows(found: Any) -> list[Any]:
+async def rows(found: Iterable[T] | AsyncIterable[T]) -> list[T]:
     """Collect a blocking or asynchronous scan into a list."""
-    return [row async for row in found] if hasattr(found, "__aiter__") else list(found)
+    return [row async for row in found] if isinstance(found, AsyncIterable) else list(found)
 
 
-async def with_snapshot(db: Any, look: Callable[[Any], Awaitable[T]]) -> T:
+async def with_snapshot(db: AnyHandle, look: Callable[[AnySnapshot], Awaitable[T]]) -> T:
     """Return look(snapshot). If the snapshot's server is lost, retry with a new snapshot."""
     for left in reversed(range(_TRIES)):
-        snapshot = await done(db.snapshot())
+        opened = db.snapshot()
+        snapshot = await opened if isinstance(opened, Opening) else opened
         try:
             return await look(snapshot)
         except (ConnectionLost, NotLeader):
@@ -58,9 +78,9 @@ async def with_snapshot(db: Any, look: Callable[[Any], Awaitable[T]]) -> T:
     raise AssertionError("the last try returns or raises")
 
 
-async def pause(db: Any, seconds: float) -> None:
+async def pause(db: AnyHandle, seconds: float) -> None:
     """Sleep: the task for an asynchronous handle, the thread for a blocking one."""
-    if is_async(db):
+    if db._is_async:
         import asyncio
 
         await asyncio.sleep(seconds)
@@ -69,9 +89,9 @@ async def pause(db: Any, seconds: float) -> None:
 
 
 async def changed(
-    db: Any,
+    db: AnyHandle,
     prefix: bytes,
-    after: Any,
+    after: Position | None,
     wait_s: float,
     matters: Callable[[Event], bool] = lambda _: True,
     poll_s: float = _POLL_S,
@@ -87,7 +107,9 @@ async def changed(
         watch = db.watch(prefix, after, timeout=wait_s)
         try:
             while True:
-                event = await anext(watch, None) if is_async(db) else next(watch, None)
+                event = (
+                    next(watch, None) if isinstance(watch, Iterator) else await anext(watch, None)
+                )
                 if event is None or matters(event) or left_s() <= 0:
                     return
         finally:
@@ -121,6 +143,17 @@ def countdown(timeout: Duration | None) -> Callable[[], float]:
     now_ns = posix_env().monotonic_ns
     until_ns = now_ns() + int(min(seconds, _FOR_EVER_S) * 1e9)
     return lambda: (until_ns - now_ns()) / 1e9
+
+
+def timeout_of(wait: bool, timeout: Duration | None) -> float | None:
+    """Convert the arguments of lock() to seconds. Raises InvalidType, InvalidArgument."""
+    if not isinstance(wait, bool):
+        raise InvalidType(f"wait must be True or False, not {wait!r}; for a limit, use timeout=")
+    if timeout is None:
+        return None if wait else 0
+    if not wait:
+        raise InvalidArgument("wait=False is timeout=0: give only one of them")
+    return to_seconds(timeout, "timeout")
 
 
 def backoff(first_s: float, most_s: float) -> Callable[[], float]:

@@ -22,7 +22,7 @@ from typing import Any
 
 import marram
 from marram.api.embedded.db import DB
-from marram.api.embedded.snapshot import Snapshot
+from marram.api.handles.views import Snapshot
 from marram.foundation.coding.batch import (
     DELETE_RANGE,
     PUT,

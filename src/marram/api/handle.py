@@ -1,55 +1,75 @@
-"""The methods through which an asynchronous handle offers the recipes.
+# Generated from aio_handle.py by tools/generate.py. Don't edit.
+"""Handle: the type of all handles for threads, with their collections and recipes.
 
-This module has their signatures, types and docstrings. The work is done by the modules beside it,
-which are imported on first use, so opening a store loads none of them. The methods for threads are
-generated from these (blocking.py): after a change, run `python tools/generate.py`.
+The methods on keys are in handles/operations.py. Those here build on them, and are the
+same for every back end. The recipes are imported on first use, so opening a store does not load
+them.
 
-Threading: as the handle.
+Threading: as the back end.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from marram.foundation.arguments import Duration
+from marram.api.handles.elements import Hash, List, Set, SortedSet
+from marram.api.recipes.retry import Retrying
+from marram.api.recipes.steps import timeout_of
+from marram.commands.call import Call
+from marram.foundation.arguments import Duration, check_key
 
 if TYPE_CHECKING:
-    from marram.api.recipes.aio_typed import AsyncTypedDB
+    from marram.api.recipes.blocking import Lock, Queue
     from marram.api.recipes.codecs import Codec
-    from marram.api.recipes.lock import AsyncLock
     from marram.api.recipes.memo import Memoize
-    from marram.api.recipes.queue import AsyncQueue
+    from marram.api.recipes.typed import TypedDB
 
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
-Tx = TypeVar("Tx")
 
 
-class AsyncRecipes(Generic[Tx]):
-    """The recipe methods of an asynchronous handle. Tx: the type of its transactions."""
+class Handle(Retrying):
+    """A handle on one keyspace of a store, for threads: a directory, a server, etcd or PostgreSQL.
+
+    Annotate with this class where any of them will do.
+    """
 
     __slots__ = ()
 
-    @overload
-    async def run(self, function: Callable[[Tx], Awaitable[T]], attempts: int = 50) -> T: ...
-    @overload
-    async def run(self, function: Callable[[Tx], T], attempts: int = 50) -> T: ...
-    async def run(self, function: Callable[[Tx], Any], attempts: int = 50) -> Any:
-        """Call `function` with a transaction, commit it, and return the function's result.
+    # -- collections -------------------------------------------------------------------------------
 
-        `function` may be a coroutine function. After a conflict it is called again, as by DB.run().
-        Raises Conflict if all `attempts` conflict, and whatever the function raises.
-        """
-        from marram.api.recipes.retry import run
+    def hash(self, key: bytes) -> Hash:
+        """Return the hash at `key`; it is empty if the key is missing."""
+        return Hash(self._run, self._collection_key(key))
 
-        return await run(self, function, attempts)
+    def list(self, key: bytes) -> List:
+        """Return the list at `key`; it is empty if the key is missing."""
+        return List(self._run, self._collection_key(key))
+
+    def set(self, key: bytes) -> Set:
+        """Return the set at `key`; it is empty if the key is missing."""
+        return Set(self._run, self._collection_key(key))
+
+    def sorted_set(self, key: bytes) -> SortedSet:
+        """Return the sorted set at `key`; it is empty if the key is missing."""
+        return SortedSet(self._run, self._collection_key(key))
+
+    def _collection_key(self, key: bytes) -> bytes:
+        """Return the checked key. Raises Unsupported if the back end has no collections."""
+        return check_key(key, self._limits[0])
+
+    def _run(self, call: Call[T], /) -> T:
+        """The primitive of collections: run a call of element_calls.py. Pickles name it."""
+        self._refuse("collections")
+
+    # -- recipes -----------------------------------------------------------------------------------
 
     def lock(
         self, name: str, ttl: Duration = 30.0, *, wait: bool = True, timeout: Duration | None = None
-    ) -> AsyncLock:
-        """`async with db.lock("nightly") as lock`: a lock with one holder, also across machines.
+    ) -> Lock:
+        """`with db.lock("nightly") as lock`: a lock with one holder, also across machines.
 
         ttl: how long the lock stays taken after its holder has died, in seconds.
         wait, timeout: entering the block raises Locked if the lock is not free at once
@@ -58,9 +78,9 @@ class AsyncRecipes(Generic[Tx]):
         lock.token is a fencing token: it grows with every holder, so the protected resource can
         refuse a smaller token than it has already seen.
         """
-        from marram.api.recipes.lock import AsyncLock, timeout_of
+        from marram.api.recipes.blocking import Lock
 
-        return AsyncLock(self, name, ttl, timeout_of(wait, timeout))
+        return Lock(self, name, ttl, timeout_of(wait, timeout))
 
     @overload
     def queue(
@@ -70,7 +90,7 @@ class AsyncRecipes(Generic[Tx]):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
-    ) -> AsyncQueue[V]: ...
+    ) -> Queue[V]: ...
     @overload
     def queue(
         self,
@@ -79,7 +99,7 @@ class AsyncRecipes(Generic[Tx]):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
-    ) -> AsyncQueue[str]: ...
+    ) -> Queue[str]: ...
     @overload
     def queue(
         self,
@@ -88,25 +108,25 @@ class AsyncRecipes(Generic[Tx]):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
-    ) -> AsyncQueue[bytes]: ...
+    ) -> Queue[bytes]: ...
     @overload
     def queue(
         self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
-    ) -> AsyncQueue[Any]: ...
+    ) -> Queue[Any]: ...
     def queue(
         self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
-    ) -> AsyncQueue[Any]:
-        """`async for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
+    ) -> Queue[Any]:
+        """`for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
 
         value: the type of the jobs, as for typed().
         lease: the seconds after which the job of a worker that died goes to another worker.
         attempts: how often a job is handed out before it becomes a dead letter. It is stored
         with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
         """
+        from marram.api.recipes.blocking import Queue
         from marram.api.recipes.codecs import value_codec
-        from marram.api.recipes.queue import AsyncQueue
 
-        return AsyncQueue(self, name, value_codec(value), lease, attempts)
+        return Queue(self, name, value_codec(value), lease, attempts)
 
     def memoize(
         self,
@@ -139,22 +159,22 @@ class AsyncRecipes(Generic[Tx]):
     @overload
     def typed(
         self, key: type[K] | Codec[K], value: type[V] | Codec[V], prefix: bytes | str = b""
-    ) -> AsyncTypedDB[K, V]: ...
+    ) -> TypedDB[K, V]: ...
     @overload
     def typed(
         self, key: type[K] | Codec[K], value: Literal["str"], prefix: bytes | str = b""
-    ) -> AsyncTypedDB[K, str]: ...
+    ) -> TypedDB[K, str]: ...
     @overload
     def typed(
         self, key: type[K] | Codec[K], value: Literal["bytes"], prefix: bytes | str = b""
-    ) -> AsyncTypedDB[K, bytes]: ...
+    ) -> TypedDB[K, bytes]: ...
     @overload
     def typed(
         self, key: type[K] | Codec[K], value: Any, prefix: bytes | str = b""
-    ) -> AsyncTypedDB[K, Any]: ...
+    ) -> TypedDB[K, Any]: ...
     @overload
-    def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]: ...
-    def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]:
+    def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]: ...
+    def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]:
         """Return a view of this store with typed keys and values, as an ordered mapping.
 
         key: str, bytes, int, float, datetime, date, UUID, or a tuple[...] of these.
@@ -165,7 +185,7 @@ class AsyncRecipes(Generic[Tx]):
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         """
-        from marram.api.recipes.aio_typed import AsyncTypedDB
         from marram.api.recipes.coded import codecs_of
+        from marram.api.recipes.typed import TypedDB
 
-        return AsyncTypedDB(self, *codecs_of(key, value, prefix))
+        return TypedDB(self, *codecs_of(key, value, prefix))

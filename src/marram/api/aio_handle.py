@@ -1,0 +1,191 @@
+"""AsyncHandle: the type of all handles for asyncio, with their collections and recipes.
+
+The methods on keys are in handles/aio_operations.py. Those here build on them, and are the
+same for every back end. The recipes are imported on first use, so opening a store does not load
+them.
+
+Threading: as the back end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+
+from marram.api.handles.aio_elements import AsyncHash, AsyncList, AsyncSet, AsyncSortedSet
+from marram.api.recipes.aio_retry import AsyncRetrying
+from marram.api.recipes.steps import timeout_of
+from marram.commands.call import Call
+from marram.foundation.arguments import Duration, check_key
+
+if TYPE_CHECKING:
+    from marram.api.recipes.aio_typed import AsyncTypedDB
+    from marram.api.recipes.codecs import Codec
+    from marram.api.recipes.lock import AsyncLock
+    from marram.api.recipes.memo import Memoize
+    from marram.api.recipes.queue import AsyncQueue
+
+K = TypeVar("K")
+V = TypeVar("V")
+T = TypeVar("T")
+
+
+class AsyncHandle(AsyncRetrying):
+    """A handle on one keyspace of a store, for asyncio: a directory, a server, etcd or PostgreSQL.
+
+    Annotate with this class where any of them will do.
+    """
+
+    __slots__ = ()
+
+    # -- collections -------------------------------------------------------------------------------
+
+    def hash(self, key: bytes) -> AsyncHash:
+        """Return the hash at `key`; it is empty if the key is missing."""
+        return AsyncHash(self._run, self._collection_key(key))
+
+    def list(self, key: bytes) -> AsyncList:
+        """Return the list at `key`; it is empty if the key is missing."""
+        return AsyncList(self._run, self._collection_key(key))
+
+    def set(self, key: bytes) -> AsyncSet:
+        """Return the set at `key`; it is empty if the key is missing."""
+        return AsyncSet(self._run, self._collection_key(key))
+
+    def sorted_set(self, key: bytes) -> AsyncSortedSet:
+        """Return the sorted set at `key`; it is empty if the key is missing."""
+        return AsyncSortedSet(self._run, self._collection_key(key))
+
+    def _collection_key(self, key: bytes) -> bytes:
+        """Return the checked key. Raises Unsupported if the back end has no collections."""
+        return check_key(key, self._limits[0])
+
+    async def _run(self, call: Call[T], /) -> T:
+        """The primitive of collections: run a call of element_calls.py. Pickles name it."""
+        self._refuse("collections")
+
+    # -- recipes -----------------------------------------------------------------------------------
+
+    def lock(
+        self, name: str, ttl: Duration = 30.0, *, wait: bool = True, timeout: Duration | None = None
+    ) -> AsyncLock:
+        """`async with db.lock("nightly") as lock`: a lock with one holder, also across machines.
+
+        ttl: how long the lock stays taken after its holder has died, in seconds.
+        wait, timeout: entering the block raises Locked if the lock is not free at once
+        (wait=False), or within `timeout` seconds. By default it waits without a limit.
+
+        lock.token is a fencing token: it grows with every holder, so the protected resource can
+        refuse a smaller token than it has already seen.
+        """
+        from marram.api.recipes.lock import AsyncLock
+
+        return AsyncLock(self, name, ttl, timeout_of(wait, timeout))
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        value: type[V] | Codec[V],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
+    ) -> AsyncQueue[V]: ...
+    @overload
+    def queue(
+        self,
+        name: str,
+        value: Literal["str"],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
+    ) -> AsyncQueue[str]: ...
+    @overload
+    def queue(
+        self,
+        name: str,
+        value: Literal["bytes"],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
+    ) -> AsyncQueue[bytes]: ...
+    @overload
+    def queue(
+        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
+    ) -> AsyncQueue[Any]: ...
+    def queue(
+        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
+    ) -> AsyncQueue[Any]:
+        """`async for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
+
+        value: the type of the jobs, as for typed().
+        lease: the seconds after which the job of a worker that died goes to another worker.
+        attempts: how often a job is handed out before it becomes a dead letter. It is stored
+        with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
+        """
+        from marram.api.recipes.codecs import value_codec
+        from marram.api.recipes.queue import AsyncQueue
+
+        return AsyncQueue(self, name, value_codec(value), lease, attempts)
+
+    def memoize(
+        self,
+        ttl: Duration | None = None,
+        *,
+        ignore: Sequence[str] = (),
+        name: str | None = None,
+        version: int | str = 0,
+        value: Any = None,
+        hold: Duration = 30.0,
+    ) -> Memoize:
+        """`@db.memoize(ttl=60)`: cache a function's results in the store.
+
+        If several callers need the same result, one computes it and the others wait. Arguments may
+        be numbers, strings, bytes, dates, dataclasses, enums, and lists, tuples, dicts and sets of
+        these. The result is decoded according to the return annotation; typed() lists the supported
+        types. The decorated function gets a forget() with the same arguments.
+
+        ttl: how long a result is kept, in seconds.
+        ignore: the names of arguments that don't affect the result.
+        name: identifies the function, in place of its module and name.
+        version: changing it invalidates all results.
+        value: a codec to use in place of the return annotation.
+        hold: the seconds after which another caller takes over from one that died while computing.
+        """
+        from marram.api.recipes.memo import Memoize
+
+        return Memoize(self, ttl, ignore, name, version, value, hold)
+
+    @overload
+    def typed(
+        self, key: type[K] | Codec[K], value: type[V] | Codec[V], prefix: bytes | str = b""
+    ) -> AsyncTypedDB[K, V]: ...
+    @overload
+    def typed(
+        self, key: type[K] | Codec[K], value: Literal["str"], prefix: bytes | str = b""
+    ) -> AsyncTypedDB[K, str]: ...
+    @overload
+    def typed(
+        self, key: type[K] | Codec[K], value: Literal["bytes"], prefix: bytes | str = b""
+    ) -> AsyncTypedDB[K, bytes]: ...
+    @overload
+    def typed(
+        self, key: type[K] | Codec[K], value: Any, prefix: bytes | str = b""
+    ) -> AsyncTypedDB[K, Any]: ...
+    @overload
+    def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]: ...
+    def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]:
+        """Return a view of this store with typed keys and values, as an ordered mapping.
+
+        key: str, bytes, int, float, datetime, date, UUID, or a tuple[...] of these.
+        value: "json", "msgpack", "str", "bytes", "numpy", or a type: int, list[str],
+        NDArray[float32], a dataclass, a class of pydantic or msgspec, and the like.
+        prefix: what all keys of the view start with; it sees no other keys.
+
+        `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
+        InvalidType if there is no codec for a type, and Unsupported if a package is missing.
+        """
+        from marram.api.recipes.aio_typed import AsyncTypedDB
+        from marram.api.recipes.coded import codecs_of
+
+        return AsyncTypedDB(self, *codecs_of(key, value, prefix))

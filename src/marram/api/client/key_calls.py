@@ -1,0 +1,134 @@
+# Generated from aio_key_calls.py by tools/generate.py. Don't edit.
+"""The primitives of a handle on a server that need only single calls, for threads.
+
+A thread runs the twin of this module without any coroutine, which saves a tenth of a call's time.
+
+Not here: the primitives that involve several shards or a snapshot (aio.py).
+Threading: as the handle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, TypeVar
+
+from marram.api.client import calls
+from marram.api.client.ack_levels import acked
+from marram.api.client.calls import Call, read_bool, read_int, read_value
+from marram.api.client.conditional import commit_if_call
+from marram.api.client.elements import in_one_step
+from marram.api.client.near_cache import Unknown
+from marram.api.client.remote import RemoteDB
+from marram.api.client.router import Transport
+from marram.api.handles.acks import Acks
+from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.counting import added
+from marram.api.handles.writes import KEEP_TTL
+from marram.errors import InvalidArgument, NotFound, ServerError
+from marram.foundation.arguments import Duration, to_bytes
+from marram.foundation.coding.position import Position
+from marram.foundation.protocol.replies import Reply
+
+T = TypeVar("T")
+
+
+class KeyCalls(RemoteDB):
+    """The methods on single keys, in terms of _send(). _home: the transport of the first shard."""
+
+    __slots__ = ()
+    _home: Transport
+
+    def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
+        near, key = self._home.near, to_bytes(key, "key")
+        if not key:  # a server would refuse it
+            return default
+        if near is None or at_least is not None:
+            return self._send_read(calls.get(key, default), at_least)
+        found = near.get(key)
+        if isinstance(found, Unknown):
+            found = self._send(near.asked(key))
+        return default if found is None else found
+
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False,
+        acks: int | Acks = 0,
+    ) -> None:  # fmt: skip
+        call = acked(calls.put(key, value, ttl, keep_ttl), acks)
+        near = self._home.near
+        if near is not None and ttl is None and not keep_ttl:
+            call = near.writing(call, [(call.commands[-1][1], call.commands[-1][2])])
+        self._send(call)
+
+    def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
+        return self._send(acked(calls.delete(key), acks))
+
+    def ping(self) -> None:
+        self._send(calls.ping())
+
+    def follow(self, host: str, port: int) -> None:
+        self._send(calls.follow(host, port))
+
+    def cached(self, key: bytes) -> bytes | None:
+        near, key = self._home.near, to_bytes(key, "key")
+        found = None if near is None else near.get(key)
+        return found if isinstance(found, bytes) else None
+
+    def _compare_and_set(
+        self, key: bytes, expected: bytes | None, new: bytes | None, ttl_ms: int, acks: Acks | None
+    ) -> bool:
+        return self._send(acked(calls.compare_and_set(key, expected, new, ttl_ms), acks))
+
+    def _commit_if(
+        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
+        timeout_s: float, acks: Acks | None,
+    ) -> Outcome:  # fmt: skip
+        until_ms = ttl_ms and ttl_ms + self._send(calls.time_ms(next(iter(writes))))
+        wait = calls.lock_wait(timeout_s, self._home.timeout_s)
+        call = commit_if_call(expected, writes, add, wait, self._home.near, until_ms)
+        return self._send(acked(call, acks))
+
+    def _increment(self, key: bytes, by: int, ttl_ms: int, create: bool) -> int | None:
+        def read_sum(replies: list[Reply]) -> int:
+            try:
+                return read_int(replies[-1:])
+            except ServerError as error:
+                if error.code != "ERR":
+                    raise
+                raise InvalidArgument(f"{key!r}: {str(error).partition(' ')[2]}") from None
+
+        if create:
+            call = Call([(b"INCRBY", key, b"%d" % by)], read_sum, writes=True, key=key)
+            if ttl_ms:  # INCRBY can't fail if SET has created the key
+                first = (b"SET", key, b"0", b"NX", *calls.expiry_words(ttl_ms))
+                call = in_one_step(call._replace(commands=[first, *call.commands]))
+            return self._send(call)
+        # INCRBY would create the key: replace the value, if it is still the one that was read.
+        while (seen := self._send(calls.get(key, None))) is not None:
+            total = added(seen, by)
+            if self._compare_and_set(key, seen, b"%d" % total, KEEP_TTL, None):
+                return total
+        return None
+
+    def _pop(self, key: bytes) -> bytes | None:
+        return self._send(Call([(b"GETDEL", key)], read_value, writes=True, key=key))
+
+    def _setdefault(self, key: bytes, default: bytes) -> bytes:
+        command = (b"SET", key, default, b"NX", b"GET")
+        value = self._send(Call([command], read_value, writes=True, key=key))
+        return default if value is None else value
+
+    def _ttl(self, key: bytes) -> float | None:
+        left_ms = self._send(Call([(b"PTTL", key)], read_int, key=key))
+        if left_ms == -2:
+            raise NotFound(repr(key))
+        return None if left_ms == -1 else left_ms / 1000
+
+    def _expire(self, key: bytes, ttl_ms: int) -> bool:
+        command = (b"PEXPIRE", key, b"%d" % ttl_ms)
+        return self._send(Call([command], read_bool, writes=True, key=key))
+
+    def _persist(self, key: bytes) -> bool:
+        return self._send(Call([(b"PERSIST", key)], read_bool, writes=True, key=key))
+
+    def _run(self, call: Call[T], /) -> T:
+        return self._send(in_one_step(call))

@@ -1,0 +1,293 @@
+"""The methods of hashes, lists, sets and sorted sets, for asyncio. Each one runs a single call.
+
+Not here: their commands (element_calls.py), and the container protocols (aio_elements.py).
+Threading: as the handle that a collection came from.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from marram.api.handles import element_calls as calls
+from marram.api.handles.element_calls import MISSING, Items, Scores
+from marram.api.handles.keyed import AsyncRun, Keyed
+from marram.foundation.arguments import NOT_GIVEN, Duration
+
+
+class AsyncHashMethods(Keyed[AsyncRun]):
+    """The methods of AsyncHash that are no operators."""
+
+    __slots__ = ()
+
+    async def get(self, field: bytes, default: Any = None) -> bytes | Any:
+        """Return the value of `field`, or `default` if it is missing."""
+        return await self._run(calls.hash_get(self.key, field, default))
+
+    async def get_many(self, fields: Iterable[bytes]) -> list[bytes | None]:
+        """Return the values of `fields` in order, read atomically; None for missing ones."""
+        return await self._run(calls.hash_get_many(self.key, fields))
+
+    async def put(self, field: bytes, value: bytes) -> None:
+        """Set `field` to `value`."""
+        await self._run(calls.hash_put(self.key, field, value))
+
+    async def update(self, items: Items) -> None:
+        """Set many fields atomically. items: a mapping, or pairs."""
+        await self._run(calls.hash_update(self.key, items))
+
+    async def delete(self, field: bytes) -> bool:
+        """Delete `field`; return whether it existed."""
+        return await self._run(calls.hash_delete(self.key, field))
+
+    async def delete_many(self, fields: Iterable[bytes]) -> int:
+        """Delete fields atomically; return how many of them existed."""
+        return await self._run(calls.hash_delete_many(self.key, fields))
+
+    async def pop(self, field: bytes, default: Any = MISSING) -> bytes | Any:
+        """Delete `field` and return its value.
+
+        If it is missing, return `default`, or raise NotFound if no default is given.
+        """
+        return await self._run(calls.hash_pop(self.key, field, default))
+
+    async def setdefault(self, field: bytes, default: bytes = b"") -> bytes:
+        """Set `field` to `default` if it is missing, atomically; return its value."""
+        return await self._run(calls.hash_setdefault(self.key, field, default))
+
+    async def increment(self, field: bytes, by: int = 1) -> int:
+        """Add `by` to the integer that `field` stores as text; return the sum.
+
+        A missing field counts as 0.
+        Raises InvalidArgument if the value is no integer, or the sum does not fit in 64 bits.
+        """
+        return await self._run(calls.hash_increment(self.key, field, by))
+
+    async def expire(
+        self, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
+    ) -> bool:
+        """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
+
+        Setting the field again removes its time to live. The time is capped at a thousand years.
+        seconds: another name of `ttl`.
+        """
+        return await self._run(calls.hash_expire(self.key, field, seconds, ttl=ttl))
+
+    async def persist(self, field: bytes) -> bool:
+        """Remove the time to live of `field`; return whether it had one."""
+        return await self._run(calls.hash_persist(self.key, field))
+
+    async def ttl(self, field: bytes) -> float | None:
+        """Return the seconds until `field` expires; None if it never does. Raises NotFound."""
+        return await self._run(calls.hash_ttl(self.key, field))
+
+    async def copy(self) -> dict[bytes, bytes]:
+        """Return all fields and their values as a dict, read atomically."""
+        return await self._run(calls.hash_copy(self.key))
+
+
+class AsyncListMethods(Keyed[AsyncRun]):
+    """The methods of AsyncList that are no operators."""
+
+    __slots__ = ()
+
+    async def append(self, value: bytes) -> None:
+        """Add `value` after the last element."""
+        await self._run(calls.list_append(self.key, value))
+
+    async def appendleft(self, value: bytes) -> None:
+        """Add `value` before the first element."""
+        await self._run(calls.list_appendleft(self.key, value))
+
+    async def extend(self, values: Iterable[bytes]) -> None:
+        """Add values after the last element, atomically."""
+        await self._run(calls.list_extend(self.key, values))
+
+    async def extendleft(self, values: Iterable[bytes]) -> None:
+        """Add values before the first element, one by one, so the last value ends up first.
+
+        This is what collections.deque does.
+        """
+        await self._run(calls.list_extendleft(self.key, values))
+
+    async def pop(self, index: int = -1, *, default: Any = MISSING) -> bytes | Any:
+        """Remove and return the last element; with index 0, the first.
+
+        If the list is empty, return `default`, or raise NoElement if no default is given. Raises
+        InvalidArgument for any other index.
+        """
+        return await self._run(calls.list_pop(self.key, index, default=default))
+
+    async def popleft(self, default: Any = MISSING) -> bytes | Any:
+        """Remove and return the first element.
+
+        If the list is empty, return `default`, or raise NoElement if no default is given.
+        """
+        return await self._run(calls.list_popleft(self.key, default))
+
+    async def trim(self, start: int | None = 0, stop: int | None = None) -> None:
+        """Keep the elements [start, stop) and remove all others."""
+        await self._run(calls.list_trim(self.key, start, stop))
+
+    async def clear(self) -> None:
+        """Remove all elements."""
+        await self._run(calls.list_clear(self.key))
+
+    async def remove(self, value: bytes) -> None:
+        """Remove the first element equal to `value`.
+
+        Raises InvalidArgument (a ValueError) if there is none.
+        """
+        await self._run(calls.list_remove(self.key, value))
+
+    async def index(self, value: bytes) -> int:
+        """Return the index of the first element equal to `value`.
+
+        Raises InvalidArgument (a ValueError) if there is none.
+        """
+        return await self._run(calls.list_index(self.key, value))
+
+    async def copy(self) -> list[bytes]:
+        """Return all elements as a list, read atomically."""
+        return await self._run(calls.list_copy(self.key))
+
+
+class AsyncSetMethods(Keyed[AsyncRun]):
+    """The methods of AsyncSet that are no operators."""
+
+    __slots__ = ()
+
+    async def add(self, member: bytes) -> bool:
+        """Add a member; return whether it is new."""
+        return await self._run(calls.set_add(self.key, member))
+
+    async def update(self, members: Iterable[bytes]) -> int:
+        """Add members atomically; return how many of them are new."""
+        return await self._run(calls.set_update(self.key, members))
+
+    async def discard(self, member: bytes) -> bool:
+        """Remove a member; return whether it was in the set."""
+        return await self._run(calls.set_discard(self.key, member))
+
+    async def remove(self, member: bytes) -> None:
+        """Remove a member. Raises NotFound."""
+        await self._run(calls.set_remove(self.key, member))
+
+    async def difference_update(self, members: Iterable[bytes]) -> int:
+        """Remove members atomically; return how many of them were in the set."""
+        return await self._run(calls.set_difference_update(self.key, members))
+
+    async def pop(self, default: Any = MISSING) -> bytes | Any:
+        """Remove and return a random member.
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
+        return await self._run(calls.set_pop(self.key, default))
+
+    async def clear(self) -> None:
+        """Remove all members."""
+        await self._run(calls.set_clear(self.key))
+
+    async def copy(self) -> set[bytes]:
+        """Return all members as a set, read atomically."""
+        return await self._run(calls.set_copy(self.key))
+
+
+class AsyncSortedSetMethods(Keyed[AsyncRun]):
+    """The methods of AsyncSortedSet that are no operators."""
+
+    __slots__ = ()
+
+    async def get(self, member: bytes, default: Any = None) -> float | Any:
+        """Return the score of `member`, or `default` if it is missing."""
+        return await self._run(calls.sorted_get(self.key, member, default))
+
+    async def get_many(self, members: Iterable[bytes]) -> list[float | None]:
+        """Return the scores of `members` in order, read atomically; None for missing ones."""
+        return await self._run(calls.sorted_get_many(self.key, members))
+
+    async def put(self, member: bytes, score: float) -> None:
+        """Set the score of `member`, adding the member if it is missing."""
+        await self._run(calls.sorted_put(self.key, member, score))
+
+    async def update(self, items: Scores) -> None:
+        """Set the scores of many members atomically. items: a mapping, or pairs."""
+        await self._run(calls.sorted_update(self.key, items))
+
+    async def delete(self, member: bytes) -> bool:
+        """Remove `member`; return whether it was in the set."""
+        return await self._run(calls.sorted_delete(self.key, member))
+
+    async def pop(self, member: bytes, default: Any = MISSING) -> float | Any:
+        """Remove `member` and return its score.
+
+        If it is missing, return `default`, or raise NotFound if no default is given.
+        """
+        return await self._run(calls.sorted_pop(self.key, member, default))
+
+    async def setdefault(self, member: bytes, default: float = 0.0) -> float:
+        """Add `member` with the score `default` if it is missing, atomically; return its score."""
+        return await self._run(calls.sorted_setdefault(self.key, member, default))
+
+    async def increment(self, member: bytes, by: float = 1.0) -> float:
+        """Add `by` to the score of `member`; return the sum. A missing member counts as 0.
+
+        Raises InvalidArgument if the sum is not a number, as with opposite infinities.
+        """
+        return await self._run(calls.sorted_increment(self.key, member, by))
+
+    async def popmin(self, default: Any = MISSING) -> tuple[bytes, float] | Any:
+        """Remove the member with the lowest score, and return (member, score).
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
+        return await self._run(calls.sorted_popmin(self.key, default))
+
+    async def popmax(self, default: Any = MISSING) -> tuple[bytes, float] | Any:
+        """Remove the member with the highest score, and return (member, score).
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
+        return await self._run(calls.sorted_popmax(self.key, default))
+
+    async def rank(self, member: bytes, reverse: bool = False) -> int | None:
+        """Return how many members come before `member`; None if it is missing.
+
+        reverse: count those that come after it.
+        """
+        return await self._run(calls.sorted_rank(self.key, member, reverse))
+
+    async def by_rank(
+        self, start: int | None = 0, stop: int | None = None, reverse: bool = False
+    ) -> list[tuple[bytes, float]]:
+        """Return (member, score) for the ranks [start, stop), as in a slice; lowest score first.
+
+        reverse: highest score first, with ranks counted from there.
+        """
+        return await self._run(calls.sorted_by_rank(self.key, start, stop, reverse))
+
+    async def by_score(
+        self,
+        start: float | None = None,
+        stop: float | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> list[tuple[bytes, float]]:
+        """Return (member, score) for start <= score < stop, lowest score first. None: no bound."""
+        return await self._run(calls.sorted_by_score(self.key, start, stop, reverse, limit))
+
+    async def remove_by_rank(self, start: int | None = 0, stop: int | None = None) -> int:
+        """Remove the members with the ranks [start, stop); return how many were removed."""
+        return await self._run(calls.sorted_remove_by_rank(self.key, start, stop))
+
+    async def remove_by_score(self, start: float | None = None, stop: float | None = None) -> int:
+        """Remove the members with start <= score < stop; return how many were removed."""
+        return await self._run(calls.sorted_remove_by_score(self.key, start, stop))
+
+    async def clear(self) -> None:
+        """Remove all members."""
+        await self._run(calls.sorted_clear(self.key))
+
+    async def copy(self) -> dict[bytes, float]:
+        """Return all members and their scores as a dict, read atomically; lowest score first."""
+        return await self._run(calls.sorted_copy(self.key))

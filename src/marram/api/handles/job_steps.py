@@ -1,0 +1,43 @@
+"""JobSteps: what a back end may offer a queue (recipes/queue.py) in place of transactions.
+
+Threading: as the handle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Protocol
+
+
+class JobKeys(Hashable, Protocol):
+    """The prefixes of a queue's keys; see recipes/queue_keys.py."""
+
+    job: bytes
+    ready: bytes
+    taken: bytes
+    held: bytes
+
+    def first_lease_key(self, id_: bytes) -> bytes:
+        """Return the lease key of a job's first delivery."""
+        ...
+
+
+class JobSteps(Protocol):
+    """A store's own way to do a queue's three frequent commits. Each step is atomic."""
+
+    async def add(self, job: bytes, data: bytes, state: bytes, row: bytes) -> None:
+        """Put the two keys of a new job, `job` and `state`, with these values."""
+        ...
+
+    async def claim(
+        self, keys: JobKeys, start: bytes, holder: bytes, lease_ms: int
+    ) -> tuple[bytes, bytes] | None:
+        """Take the oldest ready job from id `start` on, and return its id and its value.
+
+        Returns None and changes nothing if there is no such job, or it has been delivered before.
+        """
+        ...
+
+    async def complete(self, taken: bytes, lease: bytes, job: bytes, state: bytes) -> bool:
+        """Delete these three keys if `taken` has the value `state`; return whether it had."""
+        ...

@@ -1,0 +1,326 @@
+# Generated from aio_views.py by tools/generate.py. Don't edit.
+"""The batch, the snapshot and the transaction of every handle, for threads.
+
+A back end supplies an View: the store at one position. A snapshot reads from a view. A
+transaction also records what it reads and writes, and gives that to the view to commit. The views
+are in embedded/snapshot.py and embedded/transaction.py, client/views.py and foreign/views.py.
+
+Not here: the checks and the records of the writes (writes.py).
+Threading: each object by one task or thread at a time.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Final, Protocol, Self, TypeVar, overload
+
+from marram.api.handles.acks import Acks
+from marram.api.handles.operators import SnapshotOperators, TransactionOperators
+from marram.api.handles.pending import Overlay
+from marram.api.handles.scans import (
+    CHUNK_ROWS,
+    Chunks,
+    Pair,
+    Rows,
+    Scan,
+    checked_scan,
+    rows,
+)
+from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, ReadsAndWrites, Write
+from marram.errors import Conflict, Moved
+from marram.foundation.arguments import Duration, ended, to_bytes
+from marram.foundation.coding.position import Position
+from marram.foundation.knobs import knob
+
+T = TypeVar("T")
+
+# The smallest chunk of a transaction's scan with a limit: its deletions hide some rows.
+_STORED_ROWS_MIN: Final = knob("handles.views.stored_rows_min", 32)
+
+
+class View(ABC):
+    """The store at one position. Its arguments are checked. After close(), reads raise."""
+
+    __slots__ = ()
+
+    chunk_rows: int = CHUNK_ROWS
+    """The size of a scan's chunks, unless the caller chooses one."""
+
+    @property
+    def limits(self) -> Limits:
+        """The longest key and value that a transaction accepts."""
+        return ANY_SIZE
+
+    @property
+    @abstractmethod
+    def position(self) -> Position:
+        """The position that reads see."""
+
+    @abstractmethod
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return the values of `keys`, with None for missing ones. Raises WrongType."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """As get_many(), for one key."""
+        return (self.get_many([key]))[0]
+
+    @abstractmethod
+    def chunks(self, wanted: Scan) -> Chunks:
+        """Return the rows of a scan."""
+
+    def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> Chunks:
+        """Return the rows of a scan, with a transaction's writes in their places."""
+        limit, chunk = wanted.limit, wanted.chunk
+        if limit is not None:
+            chunk = min(chunk, max(limit, _STORED_ROWS_MIN))
+        return Overlaid(self.chunks(wanted._replace(limit=None, chunk=chunk)), overlay, wanted)
+
+    def commit(self, done: ReadsAndWrites) -> None:
+        """Commit the writes, unless something that was read has changed. Raises Conflict.
+
+        Only a view that was opened for a transaction has this. The caller closes it afterwards.
+        """
+        raise AssertionError("a snapshot commits nothing")
+
+    @abstractmethod
+    def close(self) -> None:
+        """Release the view, and the write lock if it has that; idempotent."""
+
+
+class BatchTarget(Protocol):
+    """What a batch needs of its handle; see operations.py."""
+
+    @property
+    def _limits(self) -> Limits: ...
+
+    def _check_open(self) -> None: ...
+
+    def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None: ...
+
+
+class Batch(BatchWrites):
+    """Collects changes, and commits them atomically when its `with` block ends normally."""
+
+    __slots__ = ("_acks", "_db")
+
+    def __init__(self, db: BatchTarget, acks: Acks | None = None) -> None:
+        """The same as db.batch()."""
+        BatchWrites.__init__(self, db._limits)
+        self._db = db
+        self._acks = acks
+
+    def __enter__(self) -> Self:
+        self._db._check_open()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.end(commits=kind is None)
+
+    def end(self, *, commits: bool) -> None:
+        """Commit the collected changes, or discard them."""
+        writes, self._writes = self._writes, None
+        if commits and writes:
+            self._db._commit_batch(writes, self._acks)
+
+
+class _Reads(ABC):
+    """The reads that snapshots and transactions share."""
+
+    __slots__ = ("_view",)
+    _view: View
+
+    @property
+    def position(self) -> Position:
+        """The position that reads see.
+
+        Raises CrossSlot in a cluster of several shards, until a key has selected one of them.
+        """
+        return self._view.position
+
+    @overload
+    def get(self, key: bytes) -> bytes | None: ...
+
+    @overload
+    def get(self, key: bytes, default: T) -> bytes | T: ...
+
+    def get(self, key: bytes, default: object = None) -> object:
+        """Return the value of `key` at this position, or `default` if the key is missing."""
+        value = self._value(to_bytes(key, "key"))
+        return default if value is None else value
+
+    def scan(
+        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
+        reverse: bool = False, limit: int | None = None,
+    ) -> Rows:  # fmt: skip
+        """Iterate over the pairs with start <= key < stop and the prefix, in key order."""
+        return rows(self.scan_chunks(prefix, start, stop, reverse, limit))
+
+    def scan_chunks(
+        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
+        reverse: bool = False, limit: int | None = None, chunk: int | None = None,
+    ) -> Chunks:  # fmt: skip
+        """Like scan(), but yield lists of at most `chunk` pairs."""
+        chunk = self._view.chunk_rows if chunk is None else chunk
+        return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk))
+
+    def __enter__(self) -> Self:
+        return self
+
+    @abstractmethod
+    def _value(self, key: bytes) -> bytes | None: ...
+
+    @abstractmethod
+    def _chunks(self, wanted: Scan) -> Chunks: ...
+
+
+class Snapshot(_Reads, SnapshotOperators):
+    """A read-only view of the store at one position. Close it, so that old versions can be dropped.
+
+    In a cluster of several shards it shows one shard: that of the first key that is read. Keys of
+    other shards then raise CrossSlot. So does every range whose keys don't share a {tag}.
+    """
+
+    __slots__ = ("is_closed",)
+
+    def __init__(self, view: View) -> None:
+        """Use snapshot() of a handle."""
+        self._view = view
+        self.is_closed: bool = False
+
+    def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        """Return the values of `keys`, with None for missing ones. Raises WrongType."""
+        return self._view.get_many([to_bytes(key, "key") for key in keys])
+
+    def close(self) -> None:
+        """Release the snapshot; idempotent."""
+        self.is_closed = True
+        self._view.close()
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    def _value(self, key: bytes) -> bytes | None:
+        return self._view.get(key)
+
+    def _chunks(self, wanted: Scan) -> Chunks:
+        return self._view.chunks(wanted)
+
+
+class Transaction(_Reads, TransactionOperators):
+    """An optimistic transaction: it commits only if nothing that it read has changed since.
+
+    Reads see one snapshot, and the transaction's own writes. A scanned range counts as read: if
+    another writer adds a key to it, that is a conflict. In a cluster of several shards all its keys
+    must be in one shard, as for a snapshot.
+    """
+
+    __slots__ = ("_db", "_done", "_has_ended", "_shows_writes")
+
+    def __init__(self, db: BatchTarget, view: View) -> None:
+        """Use transaction() of a handle."""
+        self._db = db  # also keeps a shared store open, which closes with its last handle
+        self._view = view
+        self._done = ReadsAndWrites(view.limits)
+        self._has_ended = False
+        self._shows_writes = True  # also after the commit, but not once they are discarded
+
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
+    ) -> None:
+        """Set a key when the transaction commits. A time to live counts from then.
+
+        keep_ttl: keep the time to live that the key has. That counts as reading the key.
+        """
+        if self._has_ended:
+            raise ended("transaction")
+        self._done.put(key, value, ttl, keep_ttl)
+
+    def delete(self, key: bytes) -> None:
+        """Delete a key when the transaction commits. The key need not exist."""
+        if self._has_ended:
+            raise ended("transaction")
+        self._done.delete(key)
+
+    def commit(self) -> None:
+        """Commit now. A `with` block does this when it ends normally.
+
+        Raises Conflict or CrossSlot; nothing is written then.
+        """
+        if self._has_ended:
+            return
+        try:
+            self._has_ended, self._shows_writes = True, False
+            self._view.commit(self._done)
+            self._shows_writes = True
+        except Conflict:
+            with suppress(Moved):
+                self._db._check_open()  # if the handle was closed, running it again would not help
+            raise
+        finally:
+            self._view.close()
+
+    def rollback(self) -> None:
+        """Discard the writes. A `with` block does this when it ends with an exception."""
+        if not self._has_ended:
+            self._has_ended, self._shows_writes = True, False
+        self._view.close()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            self.commit()
+        else:
+            self.rollback()
+
+    def _value(self, key: bytes) -> bytes | None:
+        done = self._done
+        if self._shows_writes and key in done.written.newest:
+            return done.written.newest[key]
+        done.keys[key] = None
+        return self._view.get(key)
+
+    def _chunks(self, wanted: Scan) -> Chunks:
+        return self._view.overlaid_chunks(wanted, self._done.read_range(wanted.start, wanted.stop))
+
+
+class Overlaid:
+    """The chunks of a scan as a transaction sees them."""
+
+    __slots__ = ("_high", "_left", "_low", "_merged", "_overlay", "_stored", "_wanted")
+
+    def __init__(self, stored: Chunks, overlay: Overlay, wanted: Scan) -> None:
+        """stored: the store's rows in the range of `wanted`, without its limit."""
+        self._stored: Chunks | None = stored  # None after its last chunk
+        self._overlay = overlay
+        self._wanted = wanted
+        self._left = wanted.limit
+        self._merged: Iterator[Pair] = iter(())
+        self._low, self._high = wanted.start, wanted.stop  # what comes after `_merged`
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> list[Pair]:
+        left, chunk = self._left, self._wanted.chunk
+        while not (
+            found := list(islice(self._merged, chunk if left is None else min(chunk, left)))
+        ):
+            if self._stored is None or left == 0:
+                raise StopIteration
+            self._merge(next(self._stored, None))
+        if left is not None:
+            self._left = left - len(found)
+        return found
+
+    def _merge(self, stored: list[Pair] | None) -> None:
+        """Lay the writes over the range up to a chunk's last key; for None, over all the rest."""
+        low, high, reverse = self._low, self._high, self._wanted.reverse
+        if stored is None:
+            self._stored = None
+        elif reverse:
+            low = self._high = stored[-1][0]
+        else:
+            high = self._low = stored[-1][0] + b"\0"
+        self._merged = self._overlay.over(stored or (), low, high, reverse)

@@ -1,0 +1,298 @@
+"""The primitives of a handle on a shared directory, for asyncio. They follow the store.
+
+Every call runs on one of two handles: an embedded one while this process has the store, and a
+client while a background owner has it. If the store has moved, the call is repeated on the other
+one (rule moved-changes-nothing). A call never changes sides half-way. A snapshot, a scan or a
+transaction stays on the side where it began.
+
+What only a server can do, such as waiting for replicas, moves the store to a background owner.
+
+Not here: making these two handles (handle.py, aio.py), and where the store is (sharing.py).
+Threading: as the subclass.
+"""
+
+from __future__ import annotations
+
+import os
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from typing import Any, Self, TypeVar
+
+from marram.api.aio_handle import AsyncHandle
+from marram.api.client.aio_remote import AsyncRemoteDB
+from marram.api.client.url import Target
+from marram.api.embedded.aio_db import AsyncDB
+from marram.api.handles.acks import Acks
+from marram.api.handles.aio_views import AsyncView
+from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.scans import AsyncChunks, Pair, Scan
+from marram.api.handles.writes import Limits, Write
+from marram.commands.call import Call
+from marram.errors import Closed, Moved
+from marram.foundation.arguments import Columns
+from marram.foundation.coding.position import Position
+from marram.foundation.protocol.replies import Reply
+from marram.shared.backups import backup_path, refusing_backup
+from marram.shared.sharing import Sharing
+from marram.shared.waits import patient_for
+from marram.storage.engines.contract import Progress
+from marram.storage.store.store import Store
+from marram.storage.tools.verify import Report
+
+T = TypeVar("T")
+
+
+class AsyncForwarding(AsyncRemoteDB):
+    """The base of a handle on one keyspace of a shared directory."""
+
+    __slots__ = ()
+    _sharing: Sharing
+    _number: int
+
+    @property
+    def target(self) -> Target:
+        return Target(self._sharing.name, connector=self._sharing)
+
+    async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
+        return await self._forward(lambda db: db.delete(key, acks=acks), acks)
+
+    async def checkpoint(self, progress: Progress | None = None) -> None:
+        await self._forward(lambda db: db.checkpoint(progress))
+
+    async def compact(
+        self, start: bytes | None = None, stop: bytes | None = None,
+        progress: Progress | None = None,
+    ) -> None:  # fmt: skip
+        await self._forward(lambda db: db.compact(start, stop, progress))
+
+    async def verify(self, progress: Progress | None = None) -> Report:
+        return await self._forward(lambda db: db.verify(progress))
+
+    async def backup(
+        self, name: str | os.PathLike[str] | None = None, progress: Progress | None = None, *,
+        target: str | os.PathLike[str] | None = None,
+    ) -> Position:  # fmt: skip
+        """Write a consistent copy into a new directory; return its position.
+
+        name: a plain name makes it beside the shared directory; anything else is a path.
+        target: the same as `name`. progress: as for checkpoint().
+        """
+        path = backup_path(self._sharing.name, name, target)
+        with refusing_backup():
+            return await self._on_either(
+                lambda db: db.backup(path, progress), lambda db: db.backup(path)
+            )
+
+    async def sync(self) -> None:
+        await self._forward(lambda db: db.sync())
+
+    async def stats(self) -> dict[str, Any]:
+        async def here(db: AsyncDB) -> dict[str, Any]:
+            db._check_open()
+            return self._sharing.local_stats(db._store)
+
+        return await self._on_either(here, lambda db: db.stats())
+
+    async def ping(self) -> None:
+        async def here(db: AsyncDB) -> None:
+            db._check_open()
+
+        await self._on_either(here, lambda db: db.ping())
+
+    async def promote(self) -> Position:
+        return await self._at_owner(lambda db: db.promote())
+
+    async def follow(self, host: str, port: int) -> None:
+        await self._at_owner(lambda db: db.follow(host, port))
+
+    def __repr__(self) -> str:
+        sharing = self._sharing
+        state = "alone" if sharing.is_alone else "with other processes"
+        state = "closed" if sharing.is_closed else state
+        return f"<marram.AsyncSharedDB {sharing.name!r} keyspace {self._number} {state}>"
+
+    # -- primitives --------------------------------------------------------------------------------
+
+    def _check_open(self) -> None:
+        self._sharing.store()
+
+    @property
+    def _resource(self) -> Sharing:
+        return self._sharing
+
+    @property
+    def _limits(self) -> Limits:
+        return self._sharing.limits.max_key_bytes, self._sharing.limits.max_value_bytes
+
+    async def _position(self) -> Position:
+        async def here(db: AsyncDB) -> Position:
+            position = await db._position()
+            db._check_open()  # afterwards: else the next owner may be further already
+            return position
+
+        return await self._on_either(here, lambda db: db._position())
+
+    async def _open_view(self, at_least: Position | None) -> AsyncView:
+        return await self._forward(lambda db: db._open_view(at_least))
+
+    async def _begin(
+        self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]
+    ) -> AsyncView:
+        with nullcontext() if lock_s is None else patient_for(lock_s):
+            return await self._forward(lambda db: db._begin(acks, lock_s, reads), acks)
+
+    async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
+        await self._forward(lambda db: db._commit_batch(writes, acks), acks)
+
+    def _chunks(self, wanted: Scan, at_least: Position | None) -> AsyncChunks:
+        return _AsyncChunksOfSide(self, wanted, at_least)
+
+    async def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:
+        return await self._forward(lambda db: db._get_many(keys, at_least))
+
+    async def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
+        await self._forward(lambda db: db._put_many(pairs, ttl_ms, acks), acks)
+
+    async def _count(self, start: bytes, stop: bytes | None, type_: str | None) -> int:
+        return await self._forward(lambda db: db._count(start, stop, type_))
+
+    async def _keys_of(
+        self, start: bytes, stop: bytes | None, type_: str | None, limit: int | None
+    ) -> list[bytes]:
+        return await self._forward(lambda db: db._keys_of(start, stop, type_, limit))
+
+    async def _compare_and_set(
+        self, key: bytes, expected: bytes | None, new: bytes | None, ttl_ms: int, acks: Acks | None
+    ) -> bool:
+        return await self._forward(
+            lambda db: db._compare_and_set(key, expected, new, ttl_ms, acks), acks
+        )
+
+    async def _commit_if(
+        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
+        timeout_s: float, acks: Acks | None,
+    ) -> Outcome:  # fmt: skip
+        with patient_for(timeout_s):
+            return await self._forward(
+                lambda db: db._commit_if(expected, writes, add, ttl_ms, timeout_s, acks), acks
+            )
+
+    async def _increment(self, key: bytes, by: int, ttl_ms: int, create: bool) -> int | None:
+        return await self._forward(lambda db: db._increment(key, by, ttl_ms, create))
+
+    async def _pop(self, key: bytes) -> bytes | None:
+        return await self._forward(lambda db: db._pop(key))
+
+    async def _setdefault(self, key: bytes, default: bytes) -> bytes:
+        return await self._forward(lambda db: db._setdefault(key, default))
+
+    async def _ttl(self, key: bytes) -> float | None:
+        return await self._forward(lambda db: db._ttl(key))
+
+    async def _expire(self, key: bytes, ttl_ms: int) -> bool:
+        return await self._forward(lambda db: db._expire(key, ttl_ms))
+
+    async def _expire_many(self, keys: list[bytes], ttl_ms: int) -> list[bool]:
+        return await self._forward(lambda db: db._expire_many(keys, ttl_ms))
+
+    async def _persist(self, key: bytes) -> bool:
+        return await self._forward(lambda db: db._persist(key))
+
+    async def _first_key(self) -> bytes | None:
+        return await self._forward(lambda db: db._first_key())
+
+    async def _clear(self) -> None:
+        await self._forward(lambda db: db._clear())
+
+    async def _run(self, call: Call[T], /) -> T:
+        return await self._forward(lambda db: db._run(call))
+
+    async def _send(self, call: Call[T]) -> T:
+        return await self._at_owner(lambda db: db._send(call))
+
+    async def _send_read(self, call: Call[T], at_least: Position | None) -> T:
+        return await self._at_owner(lambda db: db._send_read(call, at_least))
+
+    async def _send_each(
+        self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
+    ) -> list[Reply]:
+        return await self._at_owner(lambda db: db._send_each(keys, command))
+
+    async def _send_by_shard(
+        self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]
+    ) -> None:
+        await self._at_owner(lambda db: db._send_by_shard(keys, call_of))
+
+    async def _send_everywhere(self, call: Call[T]) -> list[T]:
+        return await self._at_owner(lambda db: db._send_everywhere(call))
+
+    # -- choosing the side -------------------------------------------------------------------------
+
+    async def _forward(
+        self, work: Callable[[AsyncHandle], Awaitable[T]], acks: int | Acks | None = None
+    ) -> T:
+        """Run `work` where the store is; with acks, at a background owner."""
+        return await (self._at_owner(work) if acks else self._on_either(work, work))
+
+    async def _on_either(
+        self, here: Callable[[AsyncDB], Awaitable[T]],
+        there: Callable[[AsyncRemoteDB], Awaitable[T]],
+    ) -> T:  # fmt: skip
+        """Run `here` if this process has the store, or else `there`."""
+        while True:
+            store = self._sharing.store()
+            try:
+                if store is not None:
+                    return await here(self._embedded(store))
+                return await there(self._remote())
+            except Closed as error:
+                self._sharing.check_moved(error, store)
+
+    async def _at_owner(self, work: Callable[[AsyncRemoteDB], Awaitable[T]]) -> T:
+        while True:
+            self._sharing.store()
+            with suppress(Moved):
+                return await work(self._remote())
+            await self._call_owner()
+
+    @abstractmethod
+    def _embedded(self, store: Store) -> AsyncDB:
+        """Return the handle on this keyspace of the store, which is in this process."""
+
+    @abstractmethod
+    def _remote(self) -> AsyncRemoteDB:
+        """Return the client of the background owner, on this keyspace."""
+
+    @abstractmethod
+    async def _call_owner(self) -> None:
+        """Return once a background owner has the store."""
+
+
+class _AsyncChunksOfSide:
+    """The chunks of a scan. The first one takes the snapshot, and so chooses the side."""
+
+    __slots__ = ("_at_least", "_db", "_rest", "_wanted")
+
+    def __init__(self, db: AsyncForwarding, wanted: Scan, at_least: Position | None) -> None:
+        self._db = db
+        self._wanted = wanted
+        self._at_least = at_least
+        self._rest: AsyncChunks | None = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[Pair]:
+        if self._rest is not None:
+            return await anext(self._rest)
+        first = await self._db._forward(self._begin)
+        if first is None:
+            raise StopAsyncIteration
+        return first
+
+    async def _begin(self, db: AsyncHandle) -> list[Pair] | None:
+        chunks = db._chunks(self._wanted, self._at_least)
+        first = await anext(chunks, None)
+        self._rest = chunks
+        return first

@@ -1,0 +1,43 @@
+"""Where the backup of a shared directory goes, and how it is refused, on either side of a move.
+
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from marram.errors import InvalidArgument, InvalidType, ServerError
+from marram.foundation.env.paths import expand_home
+
+SERVE_IT = "run `marram serve --backup-to URL` on its directory, which the programs go on using"
+
+
+def backup_path(directory: str, *given: str | os.PathLike[str] | None) -> str:
+    """Return where a backup goes: beside the directory for a plain name. Raises InvalidArgument."""
+    names = [name for name in given if name is not None]
+    if len(names) != 1:
+        raise InvalidArgument("give one name or path for the backup")
+    (name,) = names
+    if not isinstance(name, str | os.PathLike):
+        raise InvalidType(f"the backup's name must be str or a path, not {type(name).__name__}")
+    if isinstance(name, str) and "://" in name:
+        raise InvalidArgument(f"a shared store has no backups at a URL: {SERVE_IT}")
+    if isinstance(name, str) and "/" not in name and name != "~":
+        return os.path.join(os.path.dirname(directory), name)
+    return os.path.abspath(expand_home(os.fspath(name)))
+
+
+class BackupRefused(InvalidArgument, ServerError):
+    """The target cannot take a backup. It is the error of both sides, so either can be caught."""
+
+
+@contextmanager
+def refusing_backup() -> Iterator[None]:
+    """Raise BackupRefused for the refusal of either side."""
+    try:
+        yield
+    except (InvalidArgument, ServerError) as error:
+        raise BackupRefused(str(error)) from None

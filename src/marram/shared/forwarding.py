@@ -1,0 +1,291 @@
+# Generated from aio_forwarding.py by tools/generate.py. Don't edit.
+"""The primitives of a handle on a shared directory, for threads. They follow the store.
+
+Every call runs on one of two handles: an embedded one while this process has the store, and a
+client while a background owner has it. If the store has moved, the call is repeated on the other
+one (rule moved-changes-nothing). A call never changes sides half-way. A snapshot, a scan or a
+transaction stays on the side where it began.
+
+What only a server can do, such as waiting for replicas, moves the store to a background owner.
+
+Not here: making these two handles (handle.py, aio.py), and where the store is (sharing.py).
+Threading: as the subclass.
+"""
+
+from __future__ import annotations
+
+import os
+from abc import abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from typing import Any, Self, TypeVar
+
+from marram.api.client.remote import RemoteDB
+from marram.api.client.url import Target
+from marram.api.embedded.db import DB
+from marram.api.handle import Handle
+from marram.api.handles.acks import Acks
+from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.scans import Chunks, Pair, Scan
+from marram.api.handles.views import View
+from marram.api.handles.writes import Limits, Write
+from marram.commands.call import Call
+from marram.errors import Closed, Moved
+from marram.foundation.arguments import Columns
+from marram.foundation.coding.position import Position
+from marram.foundation.protocol.replies import Reply
+from marram.shared.backups import backup_path, refusing_backup
+from marram.shared.sharing import Sharing
+from marram.shared.waits import patient_for
+from marram.storage.engines.contract import Progress
+from marram.storage.store.store import Store
+from marram.storage.tools.verify import Report
+
+T = TypeVar("T")
+
+
+class Forwarding(RemoteDB):
+    """The base of a handle on one keyspace of a shared directory."""
+
+    __slots__ = ()
+    _sharing: Sharing
+    _number: int
+
+    @property
+    def target(self) -> Target:
+        return Target(self._sharing.name, connector=self._sharing)
+
+    def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
+        return self._forward(lambda db: db.delete(key, acks=acks), acks)
+
+    def checkpoint(self, progress: Progress | None = None) -> None:
+        self._forward(lambda db: db.checkpoint(progress))
+
+    def compact(
+        self, start: bytes | None = None, stop: bytes | None = None,
+        progress: Progress | None = None,
+    ) -> None:  # fmt: skip
+        self._forward(lambda db: db.compact(start, stop, progress))
+
+    def verify(self, progress: Progress | None = None) -> Report:
+        return self._forward(lambda db: db.verify(progress))
+
+    def backup(
+        self, name: str | os.PathLike[str] | None = None, progress: Progress | None = None, *,
+        target: str | os.PathLike[str] | None = None,
+    ) -> Position:  # fmt: skip
+        """Write a consistent copy into a new directory; return its position.
+
+        name: a plain name makes it beside the shared directory; anything else is a path.
+        target: the same as `name`. progress: as for checkpoint().
+        """
+        path = backup_path(self._sharing.name, name, target)
+        with refusing_backup():
+            return self._on_either(lambda db: db.backup(path, progress), lambda db: db.backup(path))
+
+    def sync(self) -> None:
+        self._forward(lambda db: db.sync())
+
+    def stats(self) -> dict[str, Any]:
+        def here(db: DB) -> dict[str, Any]:
+            db._check_open()
+            return self._sharing.local_stats(db._store)
+
+        return self._on_either(here, lambda db: db.stats())
+
+    def ping(self) -> None:
+        def here(db: DB) -> None:
+            db._check_open()
+
+        self._on_either(here, lambda db: db.ping())
+
+    def promote(self) -> Position:
+        return self._at_owner(lambda db: db.promote())
+
+    def follow(self, host: str, port: int) -> None:
+        self._at_owner(lambda db: db.follow(host, port))
+
+    def __repr__(self) -> str:
+        sharing = self._sharing
+        state = "alone" if sharing.is_alone else "with other processes"
+        state = "closed" if sharing.is_closed else state
+        return f"<marram.SharedDB {sharing.name!r} keyspace {self._number} {state}>"
+
+    # -- primitives --------------------------------------------------------------------------------
+
+    def _check_open(self) -> None:
+        self._sharing.store()
+
+    @property
+    def _resource(self) -> Sharing:
+        return self._sharing
+
+    @property
+    def _limits(self) -> Limits:
+        return self._sharing.limits.max_key_bytes, self._sharing.limits.max_value_bytes
+
+    def _position(self) -> Position:
+        def here(db: DB) -> Position:
+            position = db._position()
+            db._check_open()  # afterwards: else the next owner may be further already
+            return position
+
+        return self._on_either(here, lambda db: db._position())
+
+    def _open_view(self, at_least: Position | None) -> View:
+        return self._forward(lambda db: db._open_view(at_least))
+
+    def _begin(self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]) -> View:
+        with nullcontext() if lock_s is None else patient_for(lock_s):
+            return self._forward(lambda db: db._begin(acks, lock_s, reads), acks)
+
+    def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
+        self._forward(lambda db: db._commit_batch(writes, acks), acks)
+
+    def _chunks(self, wanted: Scan, at_least: Position | None) -> Chunks:
+        return _ChunksOfSide(self, wanted, at_least)
+
+    def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:
+        return self._forward(lambda db: db._get_many(keys, at_least))
+
+    def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
+        self._forward(lambda db: db._put_many(pairs, ttl_ms, acks), acks)
+
+    def _count(self, start: bytes, stop: bytes | None, type_: str | None) -> int:
+        return self._forward(lambda db: db._count(start, stop, type_))
+
+    def _keys_of(
+        self, start: bytes, stop: bytes | None, type_: str | None, limit: int | None
+    ) -> list[bytes]:
+        return self._forward(lambda db: db._keys_of(start, stop, type_, limit))
+
+    def _compare_and_set(
+        self, key: bytes, expected: bytes | None, new: bytes | None, ttl_ms: int, acks: Acks | None
+    ) -> bool:
+        return self._forward(lambda db: db._compare_and_set(key, expected, new, ttl_ms, acks), acks)
+
+    def _commit_if(
+        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
+        timeout_s: float, acks: Acks | None,
+    ) -> Outcome:  # fmt: skip
+        with patient_for(timeout_s):
+            return self._forward(
+                lambda db: db._commit_if(expected, writes, add, ttl_ms, timeout_s, acks), acks
+            )
+
+    def _increment(self, key: bytes, by: int, ttl_ms: int, create: bool) -> int | None:
+        return self._forward(lambda db: db._increment(key, by, ttl_ms, create))
+
+    def _pop(self, key: bytes) -> bytes | None:
+        return self._forward(lambda db: db._pop(key))
+
+    def _setdefault(self, key: bytes, default: bytes) -> bytes:
+        return self._forward(lambda db: db._setdefault(key, default))
+
+    def _ttl(self, key: bytes) -> float | None:
+        return self._forward(lambda db: db._ttl(key))
+
+    def _expire(self, key: bytes, ttl_ms: int) -> bool:
+        return self._forward(lambda db: db._expire(key, ttl_ms))
+
+    def _expire_many(self, keys: list[bytes], ttl_ms: int) -> list[bool]:
+        return self._forward(lambda db: db._expire_many(keys, ttl_ms))
+
+    def _persist(self, key: bytes) -> bool:
+        return self._forward(lambda db: db._persist(key))
+
+    def _first_key(self) -> bytes | None:
+        return self._forward(lambda db: db._first_key())
+
+    def _clear(self) -> None:
+        self._forward(lambda db: db._clear())
+
+    def _run(self, call: Call[T], /) -> T:
+        return self._forward(lambda db: db._run(call))
+
+    def _send(self, call: Call[T]) -> T:
+        return self._at_owner(lambda db: db._send(call))
+
+    def _send_read(self, call: Call[T], at_least: Position | None) -> T:
+        return self._at_owner(lambda db: db._send_read(call, at_least))
+
+    def _send_each(
+        self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
+    ) -> list[Reply]:
+        return self._at_owner(lambda db: db._send_each(keys, command))
+
+    def _send_by_shard(
+        self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]
+    ) -> None:
+        self._at_owner(lambda db: db._send_by_shard(keys, call_of))
+
+    def _send_everywhere(self, call: Call[T]) -> list[T]:
+        return self._at_owner(lambda db: db._send_everywhere(call))
+
+    # -- choosing the side -------------------------------------------------------------------------
+
+    def _forward(self, work: Callable[[Handle], T], acks: int | Acks | None = None) -> T:
+        """Run `work` where the store is; with acks, at a background owner."""
+        return self._at_owner(work) if acks else self._on_either(work, work)
+
+    def _on_either(
+        self, here: Callable[[DB], T],
+        there: Callable[[RemoteDB], T],
+    ) -> T:  # fmt: skip
+        """Run `here` if this process has the store, or else `there`."""
+        while True:
+            store = self._sharing.store()
+            try:
+                if store is not None:
+                    return here(self._embedded(store))
+                return there(self._remote())
+            except Closed as error:
+                self._sharing.check_moved(error, store)
+
+    def _at_owner(self, work: Callable[[RemoteDB], T]) -> T:
+        while True:
+            self._sharing.store()
+            with suppress(Moved):
+                return work(self._remote())
+            self._call_owner()
+
+    @abstractmethod
+    def _embedded(self, store: Store) -> DB:
+        """Return the handle on this keyspace of the store, which is in this process."""
+
+    @abstractmethod
+    def _remote(self) -> RemoteDB:
+        """Return the client of the background owner, on this keyspace."""
+
+    @abstractmethod
+    def _call_owner(self) -> None:
+        """Return once a background owner has the store."""
+
+
+class _ChunksOfSide:
+    """The chunks of a scan. The first one takes the snapshot, and so chooses the side."""
+
+    __slots__ = ("_at_least", "_db", "_rest", "_wanted")
+
+    def __init__(self, db: Forwarding, wanted: Scan, at_least: Position | None) -> None:
+        self._db = db
+        self._wanted = wanted
+        self._at_least = at_least
+        self._rest: Chunks | None = None
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> list[Pair]:
+        if self._rest is not None:
+            return next(self._rest)
+        first = self._db._forward(self._begin)
+        if first is None:
+            raise StopIteration
+        return first
+
+    def _begin(self, db: Handle) -> list[Pair] | None:
+        chunks = db._chunks(self._wanted, self._at_least)
+        first = next(chunks, None)
+        self._rest = chunks
+        return first
