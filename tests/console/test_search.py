@@ -91,6 +91,9 @@ def test_keys_of_all_shards_are_listed_in_order_and_changed(browser: Any, tmp_pa
         page.goto("/#/console")
         assert typed(page, f"GET {renamed.decode()}") == "new"
 
+        page.goto("/#/nodes")
+        page.get_by_text("shared by 2 shards").wait_for()
+
         second.stop()
         page.goto(f"/#/keys?prefix={near.decode()}")
         assert listed(page, "1 key; the list is incomplete") == [near.decode()]
