@@ -165,6 +165,7 @@ class DB(KeyMethods, Handle):
     _chunk_rows = SLICE_KEYS
 
     def batch(self, *, acks: int | Acks = 0) -> WriteBatch:
+        """`with db.batch() as b`: collect puts and deletes, and commit them atomically."""
         self._ack_level(acks)
         return WriteBatch(self._store, self._keyspace, self.commit)
 
@@ -229,6 +230,7 @@ class DB(KeyMethods, Handle):
         return verify_store(self._store, progress)
 
     def stats(self) -> dict[str, Any]:
+        """Return statistics of the store, as nested dicts; the names include units."""
         self._store.group_commit.check_not_closed()
         return self._store.stats()
 

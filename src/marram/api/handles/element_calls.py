@@ -53,10 +53,12 @@ _NO_SUM: Final = (
 
 
 def hash_get(key: bytes, field: bytes, default: Any = None) -> Call[bytes | Any]:
+    """See AsyncHash.get()."""
     return _asks(key, [b"HGET", key, _field(field)], lambda r: _or(default, bytes, r))
 
 
 def hash_get_many(key: bytes, fields: Iterable[bytes]) -> Call[list[bytes | None]]:
+    """See AsyncHash.get_many()."""
     wanted = [_field(field) for field in fields]
     if not wanted:
         return _nothing([])
@@ -64,10 +66,12 @@ def hash_get_many(key: bytes, fields: Iterable[bytes]) -> Call[list[bytes | None
 
 
 def hash_put(key: bytes, field: bytes, value: bytes) -> Call[None]:
+    """See AsyncHash.put()."""
     return hash_update(key, [(field, value)])
 
 
 def hash_update(key: bytes, items: Items) -> Call[None]:
+    """See AsyncHash.update()."""
     command = [b"HSET", key]
     for field, value in _pairs(items):
         command += (_field(field), to_bytes(value, "value"))
@@ -75,14 +79,17 @@ def hash_update(key: bytes, items: Items) -> Call[None]:
 
 
 def hash_delete(key: bytes, field: bytes) -> Call[bool]:
+    """See AsyncHash.delete()."""
     return _changes(key, [b"HDEL", key, _field(field)], _yes)
 
 
 def hash_delete_many(key: bytes, fields: Iterable[bytes]) -> Call[int]:
+    """See AsyncHash.delete_many()."""
     return _many(key, b"HDEL", [_field(field) for field in fields])
 
 
 def hash_pop(key: bytes, field: bytes, default: Any = MISSING) -> Call[bytes | Any]:
+    """See AsyncHash.pop()."""
     field = _field(field)
 
     def read(replies: list[Reply]) -> Any:
@@ -92,28 +99,34 @@ def hash_pop(key: bytes, field: bytes, default: Any = MISSING) -> Call[bytes | A
 
 
 def hash_setdefault(key: bytes, field: bytes, default: bytes = b"") -> Call[bytes]:
+    """See AsyncHash.setdefault()."""
     field, default = _field(field), to_bytes(default, "value")
     commands = [(b"HSETNX", key, field, default), (b"HGET", key, field)]
     return Call(commands, lambda replies: _of(bytes, replies[1]), writes=True, key=key)
 
 
 def hash_increment(key: bytes, field: bytes, by: int = 1) -> Call[int]:
+    """See AsyncHash.increment()."""
     return _changes(key, [b"HINCRBY", key, _field(field), _whole(by, "by")], _int)
 
 
 def hash_expire(
     key: bytes, field: bytes, seconds: Duration = NOT_GIVEN, *, ttl: Duration = NOT_GIVEN
 ) -> Call[bool]:
+    """See AsyncHash.expire()."""
     left_ms = min(expiry_ms(ttl, seconds), _LONGEST_MS)
     command = [b"HPEXPIRE", key, b"%d" % left_ms, *_one(field)]
     return _changes(key, command, lambda reply: _first(reply) > 0)
 
 
 def hash_persist(key: bytes, field: bytes) -> Call[bool]:
+    """See AsyncHash.persist()."""
     return _changes(key, [b"HPERSIST", key, *_one(field)], lambda reply: _first(reply) > 0)
 
 
 def hash_ttl(key: bytes, field: bytes) -> Call[float | None]:
+    """See AsyncHash.ttl()."""
+
     def read(reply: Reply) -> float | None:
         left_ms = _first(reply)
         if left_ms == -2:
@@ -129,10 +142,12 @@ def hash_any(key: bytes) -> Call[bytes | None]:
 
 
 def hash_contains(key: bytes, field: bytes) -> Call[bool]:
+    """See AsyncHash.contains()."""
     return _asks(key, [b"HEXISTS", key, _field(field)], _yes)
 
 
 def hash_count(key: bytes) -> Call[int]:
+    """See AsyncHash.count()."""
     return _asks(key, [b"HLEN", key], _int)
 
 
@@ -142,6 +157,7 @@ def hash_fields(key: bytes) -> Call[list[bytes]]:
 
 
 def hash_copy(key: bytes) -> Call[dict[bytes, bytes]]:
+    """See AsyncHash.copy()."""
     return _asks(key, [b"HGETALL", key], lambda reply: _of(dict, reply))
 
 
@@ -149,18 +165,22 @@ def hash_copy(key: bytes) -> Call[dict[bytes, bytes]]:
 
 
 def list_append(key: bytes, value: bytes) -> Call[None]:
+    """See AsyncList.append()."""
     return list_extend(key, [value])
 
 
 def list_appendleft(key: bytes, value: bytes) -> Call[None]:
+    """See AsyncList.appendleft()."""
     return list_extendleft(key, [value])
 
 
 def list_extend(key: bytes, values: Iterable[bytes]) -> Call[None]:
+    """See AsyncList.extend()."""
     return _pushed(key, b"RPUSH", values)
 
 
 def list_extendleft(key: bytes, values: Iterable[bytes]) -> Call[None]:
+    """See AsyncList.extendleft()."""
     return _pushed(key, b"LPUSH", values)
 
 
@@ -170,6 +190,7 @@ def _pushed(key: bytes, name: bytes, values: Iterable[bytes]) -> Call[None]:
 
 
 def list_pop(key: bytes, index: int = -1, *, default: Any = MISSING) -> Call[bytes | Any]:
+    """See AsyncList.pop()."""
     if int(_whole(index, "index")) not in (0, -1):
         raise InvalidArgument("a list can only pop at its ends: pop() or pop(0)")
     if index == 0:
@@ -178,15 +199,19 @@ def list_pop(key: bytes, index: int = -1, *, default: Any = MISSING) -> Call[byt
 
 
 def list_popleft(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
+    """See AsyncList.popleft()."""
     return _changes(key, [b"LPOP", key], lambda reply: _element(reply, default))
 
 
 def list_get(key: bytes, index: int, default: Any = MISSING) -> Call[bytes | Any]:
+    """See AsyncList.get()."""
     command = [b"LINDEX", key, _whole(index, "index")]
     return _asks(key, command, lambda reply: _element(reply, default))
 
 
 def list_put(key: bytes, index: int, value: bytes) -> Call[None]:
+    """See AsyncList.put()."""
+
     def read(replies: list[Reply]) -> None:
         reply = replies[0]
         if isinstance(reply, ErrorReply) and reply.text in _NO_INDEX:
@@ -198,19 +223,24 @@ def list_put(key: bytes, index: int, value: bytes) -> Call[None]:
 
 
 def list_range(key: bytes, start: int | None = 0, stop: int | None = None) -> Call[list[bytes]]:
+    """See AsyncList.range()."""
     ends = _ends(start, stop)
     return _asks(key, [b"LRANGE", key, *ends], _strings) if ends else _nothing([])
 
 
 def list_trim(key: bytes, start: int | None = 0, stop: int | None = None) -> Call[None]:
+    """See AsyncList.trim()."""
     return _changes(key, [b"LTRIM", key, *(_ends(start, stop) or (b"1", b"0"))], _done)
 
 
 def list_clear(key: bytes) -> Call[None]:
+    """See AsyncList.clear()."""
     return list_trim(key, 0, 0)
 
 
 def list_remove(key: bytes, value: bytes) -> Call[None]:
+    """See AsyncList.remove()."""
+
     def read(reply: Reply) -> None:
         if not _yes(reply):
             raise _not_in_list()
@@ -219,6 +249,8 @@ def list_remove(key: bytes, value: bytes) -> Call[None]:
 
 
 def list_index(key: bytes, value: bytes) -> Call[int]:
+    """See AsyncList.index()."""
+
     def read(reply: Reply) -> int:
         if reply is None:
             raise _not_in_list()
@@ -234,14 +266,17 @@ def list_occurrences(key: bytes, value: bytes) -> Call[int]:
 
 
 def list_contains(key: bytes, value: bytes) -> Call[bool]:
+    """See AsyncList.contains()."""
     return _asks(key, [b"LPOS", key, to_bytes(value, "value")], lambda reply: reply is not None)
 
 
 def list_count(key: bytes) -> Call[int]:
+    """See AsyncList.count()."""
     return _asks(key, [b"LLEN", key], _int)
 
 
 def list_copy(key: bytes) -> Call[list[bytes]]:
+    """See AsyncList.copy()."""
     return list_range(key)
 
 
@@ -249,18 +284,22 @@ def list_copy(key: bytes) -> Call[list[bytes]]:
 
 
 def set_add(key: bytes, member: bytes) -> Call[bool]:
+    """See AsyncSet.add()."""
     return _changes(key, [b"SADD", key, _member(member)], _yes)
 
 
 def set_update(key: bytes, members: Iterable[bytes]) -> Call[int]:
+    """See AsyncSet.update()."""
     return _many(key, b"SADD", [_member(member) for member in members])
 
 
 def set_discard(key: bytes, member: bytes) -> Call[bool]:
+    """See AsyncSet.discard()."""
     return _changes(key, [b"SREM", key, _member(member)], _yes)
 
 
 def set_remove(key: bytes, member: bytes) -> Call[None]:
+    """See AsyncSet.remove()."""
     member = _member(member)
 
     def read(reply: Reply) -> None:
@@ -271,27 +310,33 @@ def set_remove(key: bytes, member: bytes) -> Call[None]:
 
 
 def set_difference_update(key: bytes, members: Iterable[bytes]) -> Call[int]:
+    """See AsyncSet.difference_update()."""
     return _many(key, b"SREM", [_member(member) for member in members])
 
 
 def set_pop(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
+    """See AsyncSet.pop()."""
     return _changes(key, [b"SPOP", key], lambda r: _popped(_or(None, bytes, r), None, default))
 
 
 def set_clear(key: bytes) -> Call[None]:
+    """See AsyncSet.clear()."""
     # DEL would take any type, and a full server refuses the commands that store a set.
     return _changes(key, [b"SPOP", key, b"%d" % 2**62], _done)
 
 
 def set_contains(key: bytes, member: bytes) -> Call[bool]:
+    """See AsyncSet.contains()."""
     return _asks(key, [b"SISMEMBER", key, _member(member)], _yes)
 
 
 def set_count(key: bytes) -> Call[int]:
+    """See AsyncSet.count()."""
     return _asks(key, [b"SCARD", key], _int)
 
 
 def set_copy(key: bytes) -> Call[set[bytes]]:
+    """See AsyncSet.copy()."""
     return _asks(key, [b"SMEMBERS", key], lambda r: set(_strings(list(_of(SetReply, r).items))))
 
 
@@ -299,10 +344,12 @@ def set_copy(key: bytes) -> Call[set[bytes]]:
 
 
 def sorted_get(key: bytes, member: bytes, default: Any = None) -> Call[float | Any]:
+    """See AsyncSortedSet.get()."""
     return _asks(key, [b"ZSCORE", key, _member(member)], lambda r: _or(default, float, r))
 
 
 def sorted_get_many(key: bytes, members: Iterable[bytes]) -> Call[list[float | None]]:
+    """See AsyncSortedSet.get_many()."""
     wanted = [_member(member) for member in members]
     if not wanted:
         return _nothing([])
@@ -310,10 +357,12 @@ def sorted_get_many(key: bytes, members: Iterable[bytes]) -> Call[list[float | N
 
 
 def sorted_put(key: bytes, member: bytes, score: float) -> Call[None]:
+    """See AsyncSortedSet.put()."""
     return sorted_update(key, [(member, score)])
 
 
 def sorted_update(key: bytes, items: Scores) -> Call[None]:
+    """See AsyncSortedSet.update()."""
     command = [b"ZADD", key]
     for member, score in _pairs(items):
         command += (_score(score), _member(member))
@@ -321,10 +370,12 @@ def sorted_update(key: bytes, items: Scores) -> Call[None]:
 
 
 def sorted_delete(key: bytes, member: bytes) -> Call[bool]:
+    """See AsyncSortedSet.delete()."""
     return _changes(key, [b"ZREM", key, _member(member)], _yes)
 
 
 def sorted_pop(key: bytes, member: bytes, default: Any = MISSING) -> Call[float | Any]:
+    """See AsyncSortedSet.pop()."""
     member = _member(member)
 
     def read(replies: list[Reply]) -> Any:
@@ -334,25 +385,30 @@ def sorted_pop(key: bytes, member: bytes, default: Any = MISSING) -> Call[float 
 
 
 def sorted_setdefault(key: bytes, member: bytes, default: float = 0.0) -> Call[float]:
+    """See AsyncSortedSet.setdefault()."""
     member = _member(member)
     commands = [(b"ZADD", key, b"NX", _score(default), member), (b"ZSCORE", key, member)]
     return Call(commands, lambda replies: _of(float, replies[1]), writes=True, key=key)
 
 
 def sorted_increment(key: bytes, member: bytes, by: float = 1.0) -> Call[float]:
+    """See AsyncSortedSet.increment()."""
     command = [b"ZINCRBY", key, _score(by), _member(member)]
     return _changes(key, command, lambda reply: _of(float, reply))
 
 
 def sorted_popmin(key: bytes, default: Any = MISSING) -> Call[tuple[bytes, float] | Any]:
+    """See AsyncSortedSet.popmin()."""
     return _changes(key, [b"ZPOPMIN", key], lambda reply: _popped_pair(reply, default))
 
 
 def sorted_popmax(key: bytes, default: Any = MISSING) -> Call[tuple[bytes, float] | Any]:
+    """See AsyncSortedSet.popmax()."""
     return _changes(key, [b"ZPOPMAX", key], lambda reply: _popped_pair(reply, default))
 
 
 def sorted_rank(key: bytes, member: bytes, reverse: bool = False) -> Call[int | None]:
+    """See AsyncSortedSet.rank()."""
     name = b"ZREVRANK" if reverse else b"ZRANK"
     return _asks(key, [name, key, _member(member)], lambda r: None if r is None else _int(r))
 
@@ -360,6 +416,7 @@ def sorted_rank(key: bytes, member: bytes, reverse: bool = False) -> Call[int | 
 def sorted_by_rank(
     key: bytes, start: int | None = 0, stop: int | None = None, reverse: bool = False
 ) -> Call[list[tuple[bytes, float]]]:
+    """See AsyncSortedSet.by_rank()."""
     ends = _ends(start, stop)
     if ends is None:
         return _nothing([])
@@ -374,6 +431,7 @@ def sorted_by_score(
     reverse: bool = False,
     limit: int | None = None,
 ) -> Call[list[tuple[bytes, float]]]:
+    """See AsyncSortedSet.by_score()."""
     low, high = _bounds(start, stop)
     command = [b"ZRANGE", key, low, high, b"BYSCORE"]
     if reverse:
@@ -386,6 +444,7 @@ def sorted_by_score(
 
 
 def sorted_remove_by_rank(key: bytes, start: int | None = 0, stop: int | None = None) -> Call[int]:
+    """See AsyncSortedSet.remove_by_rank()."""
     ends = _ends(start, stop)
     return _changes(key, [b"ZREMRANGEBYRANK", key, *ends], _int) if ends else _nothing(0)
 
@@ -393,22 +452,27 @@ def sorted_remove_by_rank(key: bytes, start: int | None = 0, stop: int | None = 
 def sorted_remove_by_score(
     key: bytes, start: float | None = None, stop: float | None = None
 ) -> Call[int]:
+    """See AsyncSortedSet.remove_by_score()."""
     return _changes(key, [b"ZREMRANGEBYSCORE", key, *_bounds(start, stop)], _int)
 
 
 def sorted_clear(key: bytes) -> Call[None]:
+    """See AsyncSortedSet.clear()."""
     return _changes(key, [b"ZREMRANGEBYRANK", key, b"0", b"-1"], _done)
 
 
 def sorted_contains(key: bytes, member: bytes) -> Call[bool]:
+    """See AsyncSortedSet.contains()."""
     return _asks(key, [b"ZSCORE", key, _member(member)], lambda reply: reply is not None)
 
 
 def sorted_count(key: bytes) -> Call[int]:
+    """See AsyncSortedSet.count()."""
     return _asks(key, [b"ZCARD", key], _int)
 
 
 def sorted_copy(key: bytes) -> Call[dict[bytes, float]]:
+    """See AsyncSortedSet.copy()."""
     return _asks(key, [b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"], lambda r: dict(_members(r)))
 
 
