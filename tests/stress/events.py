@@ -1,7 +1,8 @@
 """What happens to a system while the writers are at work.
 
-Each event is a generator with two pauses. It prepares, and waits until the writers are in the
-middle of a round. Then it happens, and waits until they have finished. Then it ends what lasted.
+Each event is a generator with two pauses. It prepares, and waits for its time, which is mostly in
+the middle of a round. Then it happens, and waits until the writers have finished. Then it ends what
+has lasted.
 """
 
 from __future__ import annotations

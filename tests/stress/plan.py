@@ -103,6 +103,10 @@ class Plan:
     def events(self) -> set[str]:
         return {name for names in self.rounds for name in names}
 
+    def is_idle_at(self, round_: int) -> bool:
+        """Whether the events of a round happen before the writers begin, and not in the middle."""
+        return self.random(f"idle {round_}").random() < 0.3
+
     def knobs(self) -> dict[str, int]:
         """The knobs that are shrunk: none, half or all."""
         share = self.random("knobs").choice((0.5, 1.0)) if self.is_shrunk else 0

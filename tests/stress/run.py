@@ -35,8 +35,8 @@ def run(plan: Plan, system: System) -> None:
     copies = Copies(system, writers)
     events = Events(system, writers, copies)
     copies.begin()
-    for names in plan.rounds:
-        _run_round(names, events, writers)
+    for number, names in enumerate(plan.rounds):
+        _run_round(names, events, writers, plan.is_idle_at(number))
         copies.after_round()
     for writer in writers:
         writer.check_store()
@@ -51,16 +51,20 @@ def run(plan: Plan, system: System) -> None:
     copies.check_stopped()
 
 
-def _run_round(names: tuple[str, ...], events: Events, writers: list[Writer]) -> None:
+def _run_round(
+    names: tuple[str, ...], events: Events, writers: list[Writer], is_idle: bool
+) -> None:
     happening = [events.of(name) for name in names]
     for event in happening:
         next(event)
     halfway = threading.Event()
-    working = [writer.begin(halfway) for writer in writers]
-    halfway.wait()
+    working = [] if is_idle else [writer.begin(halfway) for writer in writers]
+    if working:
+        halfway.wait()
     for name, event in zip(names, happening, strict=True):
         print(f"event: {name}", flush=True)
         next(event)
+    working = working or [writer.begin(halfway) for writer in writers]
     for future in wait(working, return_when=FIRST_EXCEPTION).done:
         future.result()
     for event in reversed(happening):
