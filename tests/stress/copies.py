@@ -191,8 +191,8 @@ class Copies:
         check_command("verify", "--dir", url, *self._key)
         check_command("restore", url, "--dir", target, *self._key)
         self._check(target)
-        if "full" not in self._plan.events:  # else the store may have dropped log that was waiting
-            position, states = self._random.choice(self._past)
+        # On a full disk the store may drop the log that the bucket lacks.
+        for position, states in self._past[:-1] if "full" not in self._plan.events else ():
             target = self._new("past")
             check_command("restore", url, "--dir", target, "--to", position, *self._key)
             _check_directory(target, states)
