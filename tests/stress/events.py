@@ -147,14 +147,14 @@ class Events:
         system = self._system
         visitor = system.new_visitor()
         yield
-        system.allowed.add("Conflict")
+        system.expect_move()
         system.admit(visitor)
         yield
         system.visitor = None
         if visitor.pid:
             system.close_program(visitor)
         keeps_owner = "hold" in system.plan.operations or "feed" in system.plan.copies
-        if not keeps_owner and self._random.random() < 0.7:
+        if not (keeps_owner or system.resident) and self._random.random() < 0.7:
             until("the owner to give the store back", lambda: not system.owner())
 
     def owner(self) -> Event:
@@ -171,7 +171,7 @@ class Events:
     def fork(self) -> Event:
         yield
         if self._system.plan.system == "shared":
-            self._system.allowed.add("Conflict")
+            self._system.expect_move()
         for writer in self._writers:
             writer.forks = 3
         yield

@@ -55,6 +55,7 @@ TRAITS = {
     "password": _SERVED, "password file": _SERVED, "users file": _SERVED, "tls": _SERVED,
     "acks": {"server"}, "lease": {"cluster"}, "lone voter": {"cluster"},
     "encryption": {"embedded", "server", "cluster"}, "no near cache": {"shared"},
+    "resident": {"shared"},
 }  # fmt: skip
 
 BOUNDS = {"none": 12, "refusing": 3, "evicting": 3, "roomy": 2}

@@ -190,10 +190,20 @@ class Embedded(System):
 
 
 class Shared(Embedded):
-    """The program shares the store with visitors, which come without options."""
+    """The program shares the store with visitors, which come without options.
+
+    resident: a visitor that stays from the start, so that the store stays with an owner.
+    """
 
     visitor: Program | None = None
+    resident: Program | None = None
     _options: dict[str, Any] | None = None
+
+    def start(self) -> None:
+        super().start()
+        if "resident" in self.plan.traits:
+            self.resident = self.new_visitor()
+            self._open(self.resident)
 
     def bring_up(self, machine: Machine) -> None:
         if self._options is None:
@@ -202,15 +212,23 @@ class Shared(Embedded):
 
     def shut_down(self, machine: Machine) -> None:
         self.close_program(self.program)
-        if self.visitor is None:
+        if self.visitor is None and self.resident is None:
             self.await_no_owner()
             self._options = None
 
     def stop(self) -> None:
+        resident, self.resident = self.resident, None
+        if resident is not None:
+            self.close_program(resident)
         self.shut_down(self.program)
 
+    def expect_move(self) -> None:
+        """A move ends open transactions."""
+        if self.resident is None:
+            self.allowed.add("Conflict")
+
     def kill_all_on(self, machine: Machine) -> None:
-        self.visitor = None
+        self.visitor = self.resident = None
         super().kill_all_on(machine)
 
     def program_of(self, writer: int) -> Program:
