@@ -150,8 +150,15 @@ class Served(System):
         position = self.leader().position()
         for node in self.nodes if self.plan.system != "shards" else ():
             until(f"{node.name} to catch up", lambda node=node: node.has_reached(position))
-        for node in self.random.sample(self.nodes, len(self.nodes)):
+        order = self.random.sample(self.nodes, len(self.nodes))
+        is_slow = self.plan.system == "cluster" and self.plan.random("stop").random() < 0.5
+        if is_slow:  # the followers stop, and the leader notices that, before it is stopped too
+            order.sort(key=lambda node: node is self.holder)
+        for node in order[:-1]:
             self.shut_down(node)
+        if is_slow and len(order) > 1:
+            until("the leader to step down", lambda: not order[-1].is_primary())
+        self.shut_down(order[-1])
 
     def leader(self) -> Server:
         return self.holder

@@ -155,7 +155,7 @@ class System:
         if "bucket" in self.plan.copies:
             url = self.bucket.as_uri()
             options = {"backup_to": url, "restore_from": url}
-            options["backup_every"] = self.random.choice((1, 1, 3600))
+            options["backup_every"] = self.plan.random("uploads").choice((1, 3600))
             if "bucket replica" in self.plan.copies:
                 options["backup_every"] = 1
         if "encryption" in self.plan.traits:
