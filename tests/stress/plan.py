@@ -55,7 +55,7 @@ TRAITS = {
     "password": _SERVED, "password file": _SERVED, "users file": _SERVED, "tls": _SERVED,
     "acks": {"server"}, "lease": {"cluster"}, "lone voter": {"cluster"},
     "encryption": {"embedded", "server", "cluster"}, "no near cache": {"shared"},
-    "resident": {"shared"},
+    "resident": {"shared"}, "slow start": _SERVED,
 }  # fmt: skip
 
 BOUNDS = {"none": 12, "refusing": 3, "evicting": 3, "roomy": 2}

@@ -71,6 +71,8 @@ class Servers:
         server = Server(self._system.folder / name, self._system.shim)
         server.address = Address(self._host, self._ports.pop(), self._password, self._certificate)
         server.engine, server.role = engine, role
+        if "slow start" in self._system.plan.traits and name != "reader":
+            server.set_slow(80)  # until the system serves
         if "users file" in self._system.plan.traits:
             (users := server.folder / "users").touch()
             server.role["users_file"] = users
@@ -136,6 +138,8 @@ class Served(System):
 
     def connect(self) -> None:
         """Give the program a new handle. It does not know a replica, whose reads may be stale."""
+        for node in self.nodes:
+            node.set_slow(0)
         known = [self.holder] if self.plan.system == "server" else self.nodes
         self.open_program(self.program, self.servers.url(known), timeout=PATIENCE_S / 2)
 
