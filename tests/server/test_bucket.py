@@ -326,10 +326,11 @@ def test_the_commands_take_a_url(tmp_path: Path, monkeypatch: Any, capfdbinary: 
 
 
 @pytest.mark.parametrize("place", ["backup_dir", "backup_to"])
+@pytest.mark.parametrize("kept", [0, 1000])
 def test_a_restart_keeps_the_log_that_no_backup_has_yet(
-    tmp_path: Path, objects: Unreliable, place: str
+    tmp_path: Path, objects: Unreliable, place: str, kept: int
 ) -> None:
-    root, small = str(tmp_path / "backups"), {"replica_log_bytes": 1000, "backup_every": "1h"}
+    root, small = str(tmp_path / "backups"), {"replica_log_bytes": kept, "backup_every": "1h"}
     with serving(tmp_path, **{place: root}, **small) as running:
         until(lambda: figures(running)["backup"]["last_ms"])
         objects.fault = lambda *_: "refused"

@@ -154,12 +154,15 @@ def is_store(env: Env, directory: str) -> bool:
     return False
 
 
-def recover(env: Env, directory: str, note: CloseNote | None, options: Options) -> Recovered:
+def recover(
+    env: Env, directory: str, note: CloseNote | None, options: Options, *, is_held: bool = False
+) -> Recovered:
     """Recover the store in `directory`.
 
     note: how far the last clean close synced the log. With options.read_only no file is changed,
     and the log must not be written. Raises Corruption, UnsupportedFormat, OSError; InvalidArgument
     if options.engine is not the store's engine.
+    is_held: a reader needs the old logs, even if options.replica_log_bytes keeps none.
     """
     generation = layout.read_version(env, directory)
     found = layout.numbered(env.list_dir(directory))
@@ -169,7 +172,7 @@ def recover(env: Env, directory: str, note: CloseNote | None, options: Options) 
     headers, _ = log_headers(env, directory, logs)
     logs = [header.number for header in headers]
     kept: list[LogHeader] = []
-    if options.replica_log_bytes:
+    if options.replica_log_bytes or is_held:
         older = [number for number in found["logfile"] if number < generation]
         kept = kept_headers(env, directory, headers[0], older)
     ahead_ms = read_ahead(env, directory)

@@ -175,7 +175,7 @@ class Store(StoreAccess):
                 note = upgrade(lock, directory, options, note)
             else:
                 env, note = readable(env, directory, note)
-            recovered = recovery.recover(env, directory, note, options)
+            recovered = recovery.recover(env, directory, note, options, is_held=bool(holder))
             if not options.read_only:
                 with contextlib.suppress(OSError):  # a full disk must not keep the store closed
                     write_compression(env, directory, options.compression)
