@@ -155,8 +155,8 @@ class Options:
     replica_log_bytes: int = option(
         0, "how much log from before the last checkpoint to keep, for replicas that are "
         "disconnected and for change feeds that start at an earlier position; 0 for none. A "
-        "replica that needs more takes a full copy. What a connected replica or an open change "
-        "feed still needs is kept as long as the disk has room",
+        "replica that needs more takes a full copy. What a connected replica still needs is kept "
+        "as long as the disk has room",
         unit="bytes", server_default=256 * MIB,
     )
     replica_log_age_s: int = option(
