@@ -240,14 +240,13 @@ class Copies:
         return self._system.persistently(lambda: self._system.program.ask("position"))
 
     def _changes(self, caller: Caller, *request: Any) -> list[marram.Event] | None:
-        """The log is kept for an open watch, unless the store changes hands or its disk is full."""
+        """Return None if the log is gone, where docs/watch.md allows that."""
         system = self._system
         try:
             return system.persistently(lambda: caller.ask(system.program, "changes", *request))
         except Raised as error:
-            if error.name == "LogGone" and (
-                "Conflict" in system.allowed or "full" in self._plan.events
-            ):
+            has_moved, was_full = "Conflict" in system.allowed, "full" in self._plan.events
+            if error.name == "LogGone" and (has_moved or was_full or system.keeps_little_log):
                 return None
             raise
 

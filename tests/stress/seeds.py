@@ -1,14 +1,15 @@
 """The seeds that CI runs: `make stress SEEDS=ci`."""
 
 OF_FAULTS = (
-    28,  # after an outage, a scan asked only a shard without slots
+    28,  # after an outage, a scan asked only a shard without slots, and a feed followed that shard
+    265,  # with replica_log_bytes=0, a restart removed the log that the bucket lacked
 )
 """Those that have found a fault."""
 
 _COVERING = (
     1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26,
-    27, 29, 30, 31, 32, 35, 38, 49, 50, 54, 67, 69, 74, 90, 92, 93, 113, 135, 185, 191, 194, 237,
-    244, 263, 283, 327, 331, 333, 352, 375,
+    27, 29, 30, 31, 32, 35, 38, 50, 55, 59, 74, 82, 89, 104, 113, 135, 153, 182, 187, 234, 237, 249,
+    263, 283, 287, 297, 327, 331, 352, 361,
 )  # fmt: skip
 
 OF_CI = tuple(sorted({*OF_FAULTS, *_COVERING}))

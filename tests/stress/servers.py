@@ -72,7 +72,7 @@ class Servers:
         server.address = Address(self._host, self._ports.pop(), self._password, self._certificate)
         server.engine, server.role = engine, role
         if "slow start" in self._system.plan.traits and name != "reader":
-            server.set_slow(80)  # until the system serves
+            server.set_slow(self._system.plan.random("slow start").choice((60, 130)))
         if "users file" in self._system.plan.traits:
             (users := server.folder / "users").touch()
             server.role["users_file"] = users

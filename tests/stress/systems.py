@@ -48,6 +48,7 @@ class System:
         self.machines: list[Machine] = []
         self.allowed = {"Locked"} if "exclusive" in plan.operations else set()
         self.is_disk_full = False
+        self.keeps_little_log = False  # then a server may drop what an open watch has not read
         self.exit_stack = ExitStack()
         self.bucket, self.key_file = folder / "bucket", folder / "key"
         self._lives: Counter[str] = Counter()
@@ -148,6 +149,9 @@ class System:
         if plan.bound != "none":
             max_bytes, policies = _BOUNDS[plan.bound]
             options |= {"max_bytes": max_bytes, "eviction": plan.random("policy").choice(policies)}
+        if plan.system != "embedded" and options.get("replica_log_bytes", is_server):
+            is_little = options.get("replica_log_bytes") == 10_000
+            self.keeps_little_log |= is_little or options.get("replica_log_age_s") == 1
         print(f"{name} opens with {options}", flush=True)
         return options | {"engine": engine, "durability": plan.durability}
 
