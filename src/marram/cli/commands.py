@@ -89,7 +89,9 @@ _EXTRAS: Final = {
 _ABOUT: Final = """Usage: marram COMMAND [OPTIONS]
 
 A durable key/value store: a library, a server and these tools.
-`marram COMMAND --help` describes a command."""
+`marram COMMAND --help` describes a command.
+
+Commands:"""
 
 
 def overview() -> str:
