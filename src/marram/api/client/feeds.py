@@ -143,6 +143,7 @@ class Feeds:
         self._removed: set[str] = set()
         self._wanted: dict[Route, None] = {}  # the shards to ask for their status
         self._asked: dict[Route, Question] = {}
+        self._earlier: list[Question] = []  # those that were in flight at the last hurry()
         self._copied: dict[str, ShardStatus] | None = None  # set until the copies are accepted
         self._lost: dict[Route, tuple[Timeouts, int]] = {}  # unreachable, and since when
         self._ready: list[Event] = []
@@ -164,6 +165,7 @@ class Feeds:
 
     def hurry(self) -> None:
         """Reset is_quiet, so that every shard has to be asked again."""
+        self._earlier = list(self._asked.values())
         for feed in self._feeds.values():
             feed.is_quiet = feed.route is None
 
@@ -211,6 +213,8 @@ class Feeds:
                     self._check_copy(self._copied)
             else:
                 self._received(feed, found)
+                if any(question is each for each in self._earlier):
+                    feed.is_quiet = False  # the shard may have changed since it gave this answer
         except LogGone as error:
             self._restart(error)
 
