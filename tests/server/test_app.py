@@ -25,7 +25,7 @@ from marram.foundation.protocol.replies import ErrorReply, Simple
 from marram.server.app import Server, StartFailed, serve
 from marram.server.config import ServerConfig
 from marram.server.screen import lines
-from tests.server.serving import Client, GatedEnv, Running, config_for, serving, wire
+from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, config_for, serving, wire
 from tests.simulated.faulty import Fault, FaultyEnv
 
 OK = Simple("OK")
@@ -498,3 +498,13 @@ def test_on_a_terminal_the_ready_line_comes_first(tmp_path: Path) -> None:
 def test_wrong_passwords_are_answered_as_such(tmp_path: Path) -> None:
     with serving(tmp_path, password="x") as running, running.connect() as client:
         assert isinstance(client.ask(b"AUTH", b"y"), ErrorReply)
+
+
+def test_a_client_that_comes_during_the_stop_is_not_told_of_too_many_clients(
+    tmp_path: Path,
+) -> None:
+    """That happens if its TLS handshake ends after the listener was closed."""
+    with serving(tmp_path) as running:
+        running.call(lambda server: setattr(server.clients, "closing", True))
+        with socket.create_connection(running.address(), DEADLINE_S) as late:
+            assert late.recv(100) == b""

@@ -295,7 +295,8 @@ class Connection(PendingReplies):
         if registry.closing or (is_full and not registry.evict_unauthenticated()):
             self._traffic.rejected_connections += 1
             self.stalled = CLOSING
-            self.transport.write(self._too_many())
+            if not registry.closing:
+                self.transport.write(self._too_many())
             self.transport.close()
             return
         registry.connections.add(self)
