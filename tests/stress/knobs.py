@@ -37,6 +37,8 @@ SPECIAL = {
     "env.layout.copy_size": (3000, 20_000),
     "lsm.compaction.unsent_bytes": (20_000,),
     "client.connection.receive_bytes": (500, 4096),
+    # A greeting has to be small: before it, TLS's session tickets would look like a hang-up.
+    "client.connection.small_bytes": (500, 3000),
     # The footer has to be in the first read.
     "sstable.reader.tail_bytes": (256, 1000),
 }
@@ -46,10 +48,13 @@ SPECIAL = {
 @functools.cache
 def declared() -> list[str]:
     """The names of all knobs."""
-    return sorted(
-        name for path in SOURCE.rglob("*.py") for name in _DECLARATION.findall(path.read_text())
-        if path.name != "knobs.py"
-    )  # fmt: skip
+    return sorted(name for text in sources() for name in _DECLARATION.findall(text))
+
+
+def sources() -> list[str]:
+    """The modules that declare knobs. A generated one repeats those of its origin."""
+    texts = (path.read_text() for path in SOURCE.rglob("*.py"))
+    return [text for text in texts if "import knob" in text and not text.startswith("# Generated")]
 
 
 def small_value(name: str, random: Random) -> int:

@@ -45,7 +45,7 @@ EVENTS = {
 COPIES = {
     "backup": _OWN - {"shards"}, "series": _LOCAL | {"server"}, "convert": _OWN - {"shards"},
     "bucket": {"embedded", "server", "cluster"}, "bucket replica": {"embedded", "server"},
-    "replica": {"server"}, "dump": set(SYSTEMS), "rdb": {"server", "cluster"},
+    "replica": {"server"}, "dump": _OWN | {"postgres"}, "rdb": {"server", "cluster"},
     "import": {"server", "cluster"}, "migrate": _LOCAL | {"postgres"}, "feed": set(SYSTEMS),
 }  # fmt: skip
 

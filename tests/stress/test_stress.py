@@ -56,10 +56,7 @@ def test_each_command_makes_a_copy_or_is_left_out_for_a_reason() -> None:
 
 
 def test_each_knob_is_found_and_has_a_name_of_its_own() -> None:
-    sources = [
-        text for path in knobs.SOURCE.rglob("*.py") if "import knob" in (text := path.read_text())
-    ]
-    calls = sum(text.count("knob(") for text in sources)
+    calls = sum(text.count("knob(") for text in knobs.sources())
 
     assert calls == len(knobs.declared()) == len(set(knobs.declared()))
     assert knobs.SPECIAL.keys() <= set(knobs.declared())
