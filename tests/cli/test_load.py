@@ -62,6 +62,19 @@ def test_every_form_of_a_file_gives_the_same_records(cli):
         assert (done.text, stored(str(number), "u:")) == ("OK (2 records)\n", USERS), data
 
 
+@pytest.mark.parametrize("header", [",id,language", "n,ID,language"])
+def test_a_cell_that_says_the_keys_name_is_not_the_header(cli, header):
+    cli.ok("load", "--key", "id", stdin=f"{header}\n0,a,en\n1,b,id\n2,c,de\n".encode())
+    languages = {key: record["language"] for key, record in stored().items()}
+    assert languages == {"a": "en", "b": "id", "c": "de"}
+
+
+@pytest.mark.parametrize("form", ["id,n\n%s,x\n", '"id","n"\n%s,x\n', '{"id": "%s", "n": "x"}\n'])
+def test_files_with_byte_order_marks_may_be_concatenated(cli, form):
+    cli.ok("load", "--key", "id", stdin=b"".join((form % key).encode("utf-8-sig") for key in "ab"))
+    assert stored() == {key: {"id": key, "n": "x"} for key in "ab"}
+
+
 def test_json_is_stored_with_its_digits(cli):
     cli.ok("load", "--key", "id", stdin=b'[{"id": 1.10,\n  "n": [12345678901234567890, 1e400]}]')
     assert cli.ok("get", "1.10") == '{"id": 1.10,"n": [12345678901234567890, 1e400]}'

@@ -1,8 +1,8 @@
 """CSV and TSV, as spreadsheets save them: each row becomes a JSON object whose values are text.
 
-The name of the key's column finds both the header and the delimiter. The header is the widest of
-the first rows that has this name in a cell, with any of the usual delimiters. So a title above it,
-or Excel's line "sep=;", needs no rule of its own.
+The name of the key's column finds both the header and the delimiter. Among the first rows that have
+this name in a cell, with any of the usual delimiters, the header is the first with the most cells.
+So a title above it, or Excel's line "sep=;", needs no rule of its own.
 
 Not here: encodings (text_stream.py), and duplicates (records.py).
 Threading: one thread.
@@ -92,12 +92,10 @@ def csv_records(text: TextIO, head: str, key: str, report: Report) -> Iterator[R
 def _header(head: str, key: str) -> tuple[_Row, str]:
     """Return the header, and its spelling of `key`, which may differ in case."""
     rows = _first_rows(head)
-    spellings = [name for row in rows for name in row.names if name.lower() == key.lower()]
-    key = spellings[0] if spellings and key not in spellings else key
-    found = [row for row in rows if key in row.names]
+    found = [row for row in rows if key.lower() in map(str.lower, row.names)]
     if not rows:
         raise InvalidArgument("the file has no header, a row with the names of the columns")
-    header = max(found, key=lambda row: row.width) if found else _likely_header(rows)
+    header = max(found, key=lambda row: len(row.names)) if found else _likely_header(rows)
     try:
         "".join(header.names).encode()
     except UnicodeEncodeError:
@@ -112,7 +110,8 @@ def _header(head: str, key: str) -> tuple[_Row, str]:
         raise InvalidArgument(
             f"line {header.line}: {count} columns are named {listed([name])}; rename all but one"
         )
-    return header, key
+    spellings = [name for name in header.names if name.lower() == key.lower()]
+    return header, key if key in spellings else spellings[0]
 
 
 def _likely_header(rows: list[_Row]) -> _Row:
@@ -166,4 +165,4 @@ def _lines(text: TextIO) -> Iterator[str]:
     for number, line in enumerate(iter(lambda: text.readline(MAX_CHARACTERS + 1), ""), 1):
         if len(line) > MAX_CHARACTERS:
             raise InvalidArgument(f"line {number}: longer than {MAX_CHARACTERS} characters")
-        yield line
+        yield line.removeprefix("\ufeff")  # each of several concatenated files may have a mark

@@ -32,7 +32,8 @@ _SAMPLE_DEPTH: Final = 5
 _MANY: Final = 100  # so many records without the key show a wrong name; so many members, a table
 # With a comment or a fence before it, it is still meant as JSON, and is refused as that.
 _BEGINNING: Final = re.compile(r'\s*((//.*|/\*.*|```.*)\n\s*)?(\{|\[\s*([\[\]{"]|-?\d+\s*,))')
-_SPACE: Final = re.compile(r"[ \t\n]*")
+_BLANKS: Final = " \t\n\ufeff"  # each of several concatenated files may have a byte order mark
+_SPACE: Final = re.compile(f"[{_BLANKS}]*")
 _INDENTATION: Final = re.compile(r"\n[ \t\n]*")  # no string has a line break that is not escaped
 
 
@@ -225,7 +226,7 @@ class _Scanner:
 
     def peek(self) -> str:
         """Skip white space, and return the next character; "" at the end."""
-        while (first := self._text[self._at : self._at + 1]) in " \t\n":
+        while (first := self._text[self._at : self._at + 1]) in _BLANKS:
             if first:
                 self._at = next(_SPACE.finditer(self._text, self._at)).end()
             elif not self._read_more():
