@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import socket
 import ssl
 from base64 import b64encode
 from contextlib import closing
@@ -12,9 +14,14 @@ from typing import Any
 
 import pytest
 
+from marram.foundation.coding.slots import NO_SLOTS
 from marram.foundation.protocol.replies import OK
+from marram.server.cluster.descriptions import GroupMember, ShardMembers
+from marram.server.config import OFF
+from marram.server.listeners.http.shards import _relay
+from marram.server.listeners.refused import Refused
 from tests.e2e.cluster import until
-from tests.server.serving import DEADLINE_S, Running, serving
+from tests.server.serving import DEADLINE_S, Client, Running, serving
 from tests.server.test_tls import Office
 from tests.server.two_shards import two_shards
 
@@ -40,6 +47,11 @@ def send(
         return response.status, json.load(response)
 
 
+def set_a_key(client: Client) -> str:
+    """Set a key of the client's shard to "v", and return it. A shard's slots differ in each run."""
+    return next(str(n) for n in range(1000) if client.ask(b"SET", b"%d" % n, b"v") == OK)
+
+
 def test_a_single_server_has_no_shards_and_relays_nothing(tmp_path: Path) -> None:
     with serving(tmp_path, http_port=0) as running:
         assert send(running, "/v1/shards") == (200, {"shards": []})
@@ -53,7 +65,7 @@ def test_a_shard_runs_relayed_commands_with_its_own_permissions(tmp_path: Path) 
         at, there = first.server.addresses["http"], second.server.addresses["http"]
         assert one.ask(*b"ACL SETUSER eve on >secret ~* +@all".split()) == OK
         assert other.ask(*b"ACL SETUSER eve on >secret ~* +@read".split()) == OK
-        key = next(key for key in "abcdefgh" if other.ask(b"SET", key.encode(), b"v") == OK)
+        key = set_a_key(other)
         own, far = send(first, "/v1/shards")[1]["shards"]
         assert (own["is_own"], own["http"]) == (True, [at])
         assert (far["is_own"], far["http"]) == (False, [there])
@@ -68,6 +80,55 @@ def test_a_shard_runs_relayed_commands_with_its_own_permissions(tmp_path: Path) 
         status, refused = send(first, path, get, EVE)
         assert status == 403
         assert far["id"][:8] in refused["error"]["message"]
+
+
+@pytest.mark.slow
+def test_a_minimum_position_is_that_of_the_other_shard(tmp_path: Path) -> None:
+    with two_shards(tmp_path) as (first, second), second.connect() as other:
+        key = set_a_key(other)
+        while second.server.store.committed <= first.server.store.committed + 10:
+            other.ask(b"SET", key.encode(), b"v")
+        store = second.server.store
+        path = f"/v1/shards/{send(first, '/v1/shards')[1]['shards'][1]['id']}/command"
+        for ahead, status in ((0, 200), (1000, 504)):
+            position = f"{store.epoch}-{store.committed + ahead}"
+            headers = {"X-Marram-Min-Position": position, "X-Marram-Wait-Ms": "1"}
+            assert send(first, path, f"GET {key}", headers)[0] == status
+
+
+def test_a_request_goes_to_the_first_node_that_accepts_and_to_no_other() -> None:
+    reached: list[int] = []
+
+    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        reached.append(writer.get_extra_info("sockname")[1])
+        await reader.readuntil(b"{}")
+        writer.close()
+
+    async def relay(deaf_port: int) -> None:
+        async with (
+            await asyncio.start_server(hang_up, "127.0.0.1", 0) as second,
+            await asyncio.start_server(hang_up, "127.0.0.1", 0) as third,
+        ):
+            ports = [deaf_port, *(each.sockets[0].getsockname()[1] for each in (second, third))]
+            members = [
+                GroupMember("", "", 0, f"http=127.0.0.1:{port}", "voter", False, True)
+                for port in ports
+            ]
+            with pytest.raises(Refused, match="may or may not have run"):
+                await _relay(ShardMembers(b"shard", NO_SLOTS, members), [], b"{}", None)
+            assert reached == [ports[1]]
+
+    with socket.socket() as deaf:  # it has a port, and does not listen
+        deaf.bind(("127.0.0.1", 0))
+        asyncio.run(relay(deaf.getsockname()[1]))
+
+
+@pytest.mark.slow
+def test_a_redirect_to_a_shard_without_http_says_so(tmp_path: Path) -> None:
+    with two_shards(tmp_path, second_http_port=OFF) as (first, second), second.connect() as other:
+        key = set_a_key(other)
+        message = send(first, "/v1/command", f"GET {key}")[1]["error"]["message"]
+        assert message.endswith("no http address is known of the server that does")
 
 
 @pytest.mark.slow

@@ -237,7 +237,8 @@ class Calls:
         if reply.code in ("READONLY", "MOVED") and primary:
             status, fields, headers = 421, {"primary": primary}, {PRIMARY: primary}
         if reply.code == "MOVED":
-            message = f"this server does not answer for the key; {primary} does"
+            other = primary or f"no {self._protocol} address is known of the server that"
+            message = f"this server does not answer for the key; {other} does"
         return Refused(status, code, message, fields=fields, headers=headers)
 
     def is_read_only(self, args: list[bytes]) -> bool:

@@ -187,7 +187,8 @@ class Api:
         if not state.query_names:
             read_query(request)  # refuses any parameter; other routes' handlers call it themselves
         state.ack_headers = read_ack_headers(request.headers.getlist, writes=route.writes)
-        await self.calls.wait_for_position(state.ack_headers)
+        if not route.relays:
+            await self.calls.wait_for_position(state.ack_headers)
         return await route.handler(self, request)
 
 

@@ -72,6 +72,7 @@ class Route:
     parameters: Sequence[Parameter]
     body: Body | None
     writes: bool
+    relays: bool
     is_public: bool
     permission: bytes
     lists_ack_headers: bool
@@ -102,6 +103,7 @@ class Routes:
         parameters: Sequence[Parameter] = (),
         body: Body | None = None,
         writes: bool = False,
+        relays: bool = False,
         is_public: bool = False,
         permission: bytes = b"",
         lists_ack_headers: bool = True,
@@ -114,6 +116,7 @@ class Routes:
         responses: 401 and the general error response are added to these.
         writes: it may change data. Cross-site requests are refused, X-Marram-Acks is accepted,
             and the document lists X-Marram-Position for status 200.
+        relays: another server runs the request, and so it is that one that waits for a position.
         is_public: it needs no login, as for health checks.
         permission: for a route that runs no command, the command that reveals the same. A user
             needs the right to run that one.
@@ -123,7 +126,7 @@ class Routes:
 
         def declare(handler: Handler) -> Handler:
             route = Route(
-                method, path, handler, name, summary, responses, parameters, body, writes,
+                method, path, handler, name, summary, responses, parameters, body, writes, relays,
                 is_public, permission, lists_ack_headers and not is_public,
             )  # fmt: skip
             self._routes.append(route)

@@ -72,7 +72,7 @@ async def _get_shards(api: Api, request: Request) -> Response:
 
 @routes.add(
     "POST", "/v1/shards/{shard}/command", name="shard_command",
-    summary="Relays POST /v1/command to a shard.", writes=True, body=BODY,
+    summary="Relays POST /v1/command to a shard.", writes=True, relays=True, body=BODY,
     parameters=[{"name": "shard", "in": "path", "required": True, "schema": {"type": "string"}}],
     responses={**RESPONSES, 404: ("There is no such shard.", ERROR)},
 )  # fmt: skip
