@@ -233,14 +233,12 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
         keep_ttl: keep the time to live that the key has. That counts as reading the key.
         """
-        if self._has_ended:
-            raise ended("transaction")
+        self._check_writable()
         self._done.put(key, value, ttl, keep_ttl)
 
     def delete(self, key: bytes) -> None:
         """Delete a key when the transaction commits. The key need not exist."""
-        if self._has_ended:
-            raise ended("transaction")
+        self._check_writable()
         self._done.delete(key)
 
     async def commit(self) -> None:
@@ -272,6 +270,14 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
             await self.commit()
         else:
             await self.rollback()
+
+    def _check_writable(self) -> None:
+        if self._has_ended:
+            raise ended("transaction")
+        try:  # noqa: SIM105 - suppress() would cost more than the write
+            self._db._check_open()
+        except Moved:  # the commit decides what that means
+            pass
 
     async def _value(self, key: bytes) -> bytes | None:
         done = self._done
