@@ -26,10 +26,10 @@ from marram.foundation.protocol.replies import OK
 from marram.foundation.protocol.resp import RequestParser, encode
 from marram.lab.bench.machine import hardware
 from marram.lab.bench.wire_resp import RespReplies
-from marram.storage.engines.lsm.chain import Chain, Part
-from marram.storage.engines.lsm.emptied import TombstoneRuns
-from marram.storage.engines.lsm.merge import Retention, compact
-from marram.storage.engines.lsm.order import KeyOrder
+from marram.storage.engines.lsm.compaction.survivors import Retention, compact
+from marram.storage.engines.lsm.memtable.order import KeyOrder
+from marram.storage.engines.lsm.read.chain import Chain, Part
+from marram.storage.engines.lsm.read.emptied import TombstoneRuns
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import DataBlock, encode_rows
 from marram.storage.engines.sstable.filter import Filter, FilterBuilder, probe_of

@@ -24,7 +24,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import OK
 from marram.server.app import Server
-from marram.storage.store.rollback import truncate
+from marram.storage.store.history.rollback import truncate
 from marram.storage.store.store import Store
 from tests.cli.running import Cli
 from tests.depth import DEPTH

@@ -12,7 +12,7 @@ from marram.cli.shell.parse import split
 from marram.cli.shell.vocabulary import OWN, Topic, did_you_mean, find, is_secret, topics
 from marram.commands.grammar import syntax
 from marram.commands.spec import Arg
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 from tests.each import for_each
 
 

@@ -8,8 +8,8 @@ import pytest
 
 import marram
 from marram.foundation.protocol.replies import ErrorReply
-from marram.server.node.backups import Backups
 from marram.server.node.deferred import Deferred
+from marram.server.node.maintenance.backups import Backups
 from marram.server.node.settings import Settings
 from marram.storage.tools.series import backups_in
 from tests.server.node.harness import Client, World

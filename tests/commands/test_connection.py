@@ -16,7 +16,7 @@ from marram.foundation.protocol.replies import (
     Simple,
     Verbatim,
 )
-from marram.server.node.passwords import RANDOM_BYTES, Password
+from marram.server.node.access.passwords import RANDOM_BYTES, Password
 from marram.server.node.session import Buffers
 from marram.server.node.settings import Settings
 from tests.server.node.harness import PENDING, Client, World

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from marram.commands.registers import (
+from marram.commands.hll_registers import (
     EMPTY,
     REGISTERS,
     Damaged,

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.foundation.protocol.replies import OK, ErrorReply
-from marram.server.commands import snapshots
+from marram.server.control import snapshots
 from marram.server.node.settings import Settings
 from tests.depth import deep
 from tests.server.node.harness import Client, World

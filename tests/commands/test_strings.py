@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from marram.commands import numbers
+from marram.commands import long_double
 from marram.commands.lcs import Match, common_length, common_runs
 from marram.commands.values import MAX_STRING_BYTES, TOO_LONG
 from marram.foundation.coding.batch import delete, expire, patch, put
@@ -182,7 +182,7 @@ def test_strings_are_refused_one_byte_past_the_limit_before_they_are_built(
     assert refused(server.ask(b"SETRANGE", b"k", last, b"xx")) == TOO_LONG
     assert server.ask(b"EXISTS", b"k") == 0
     # At the limit it is allowed; the handler itself builds nothing of that size.
-    from marram.server.commands.table import lookup
+    from marram.server.control.table import lookup
 
     row = lookup(b"setrange")
     assert row is not None
@@ -272,13 +272,13 @@ def test_incrbyfloat_refuses_infinities(server: InProcess) -> None:
 
 @given(st.integers(-(2**63), 2**63 - 1), st.integers(-(2**63), 2**63 - 1))
 def test_integers_of_64_bits_add_exactly(one: int, other: int) -> None:
-    total = numbers.add(numbers.parse(b"%d" % one), numbers.parse(b"%d" % other))
-    assert numbers.to_text(total) == b"%d" % (one + other)
+    total = long_double.add(long_double.parse(b"%d" % one), long_double.parse(b"%d" % other))
+    assert long_double.to_text(total) == b"%d" % (one + other)
 
 
 @given(st.floats(allow_nan=False, allow_infinity=False))
 def test_a_double_is_held_exactly(number: float) -> None:
-    held = numbers.parse(number.hex().encode())
+    held = long_double.parse(number.hex().encode())
     numerator, denominator = number.as_integer_ratio()
     scale = 2 ** max(0, -held.exponent)
     assert held.mantissa * 2 ** max(0, held.exponent) * denominator == numerator * scale
@@ -289,7 +289,7 @@ def test_a_double_is_held_exactly(number: float) -> None:
 @example(2**64 + 3)
 @example(2**65 - 1)
 def test_a_text_becomes_the_nearest_number(exact: Decimal | int) -> None:
-    held = numbers.parse(f"{exact:f}".encode() if isinstance(exact, Decimal) else b"%d" % exact)
+    held = long_double.parse(f"{exact:f}".encode() if isinstance(exact, Decimal) else b"%d" % exact)
     assert abs(held.mantissa) < 2**64
     step = Fraction(2) ** held.exponent
     error = abs(held.mantissa * step - Fraction(exact))
@@ -303,8 +303,8 @@ def test_a_text_becomes_the_nearest_number(exact: Decimal | int) -> None:
 def test_any_exponent_is_settled_at_once() -> None:
     for text in (b"1e" + b"9" * 5000, b"1e-" + b"9" * 5000, b"0x1p" + b"9" * 5000, b"1" * 6000):
         with pytest.raises(ValueError):
-            numbers.parse(text)
-    assert numbers.parse(b"0e" + b"9" * 5000) == numbers.ZERO
+            long_double.parse(text)
+    assert long_double.parse(b"0e" + b"9" * 5000) == long_double.ZERO
 
 
 # -- LCS -------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ import pytest
 
 import marram
 from marram.api.handles import loading
-from marram.server.commands import snapshots
+from marram.server.control import snapshots
 from tests.api.client.faces import FOREIGN
 
 ROWS = 9000  # more than one batch

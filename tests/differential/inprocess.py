@@ -18,14 +18,14 @@ from marram.foundation.options import Options
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp import encode as encode_reply
 from marram.foundation.protocol.resp_client import ReplyParser
-from marram.server.commands.table import lookup
+from marram.server.control.table import lookup
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
-from marram.storage.store.expiry import Expiry
-from marram.storage.store.random_numbers import Random
+from marram.storage.store.read.view import View
+from marram.storage.store.removal.expiry import Expiry
+from marram.storage.store.removal.random_numbers import Random
 from marram.storage.store.store import Store
-from marram.storage.store.view import View
-from marram.storage.store.writer import Writer
+from marram.storage.store.write.writer import Writer
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.parts import make_writer
 

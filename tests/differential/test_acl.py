@@ -10,7 +10,7 @@ import pytest
 
 from marram.commands.spec import Command
 from marram.foundation.protocol.replies import ErrorReply
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 from tests.depth import SEED, deep
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
 from tests.server.serving import serving

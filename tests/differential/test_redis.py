@@ -15,7 +15,7 @@ import pytest
 
 from marram.commands import hash_deadlines
 from marram.foundation.protocol.replies import ErrorReply
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 from tests.depth import SEED, deep
 from tests.differential.comparison import alike
 from tests.differential.generator import KEYS, KEYSPACES, Command, Generator

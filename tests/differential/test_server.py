@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import Simple
-from marram.server.commands.table import lookup
+from marram.server.control.table import lookup
 from tests.depth import SEED, deep, drawn
 from tests.differential.comparison import alike
 from tests.differential.generator import KEYS, KEYSPACES, Command, Generator

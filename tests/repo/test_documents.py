@@ -15,8 +15,8 @@ from marram.cli.serve import serve
 from marram.commands.spec import Command, Support
 from marram.foreign.etcd import LACKS
 from marram.grpc import etcd_pb2, marram_pb2
-from marram.server.commands.table import TABLE
 from marram.server.config import OPTIONS
+from marram.server.control.table import TABLE
 from tests.contract import backends
 from tools.pages import command_line, configuration, python_api
 

@@ -30,7 +30,7 @@ import marram.testing.aioredis
 from marram.cli.app import marram as command_line
 from marram.cli.serve import _parser
 from marram.grpc import marram_pb2
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 from marram.server.listeners.http.app import ROUTES
 from marram.server.listeners.http.openapi import document
 

@@ -23,8 +23,8 @@ from marram.errors import Locked
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import ErrorReply, Simple
 from marram.server.app import Server, StartFailed, serve
+from marram.server.banner import lines
 from marram.server.config import ServerConfig
-from marram.server.screen import lines
 from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, config_for, serving, wire
 from tests.simulated.faulty import Fault, FaultyEnv
 
@@ -431,7 +431,7 @@ def test_errors_of_clients_do_not_reach_the_terminal_raw(tmp_path: Path) -> None
 
 def test_the_screen_suggests_no_command_that_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda _: None)
-    monkeypatch.setattr("marram.server.screen.find_spec", lambda _: None)
+    monkeypatch.setattr("marram.server.banner.find_spec", lambda _: None)
     text = lines(ServerConfig(), {"resp": "h:1", "http": "h:2"}, "/d", {"num_keys": 0})
     assert not re.search("redis-cli|curl|marram shell", text)
     assert "redis://h:1\n" in text

@@ -40,7 +40,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     )  # fmt: skip
     monkeypatch.setattr(continuous, "START_WAIT_S", DEADLINE_S)
     monkeypatch.setattr(continuous, "_WATCH_S", 0.05)
-    monkeypatch.setattr("marram.server.cluster.bucket_link._POLL_S", 0.02)
+    monkeypatch.setattr("marram.server.replication.bucket_link._POLL_S", 0.02)
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from marram.api.client import calls
 from marram.api.recipes import leases
 from marram.foundation.env import posix_env
 from marram.storage.bucket.uploader import Uploader
-from marram.storage.store.log_files import LogFiles
+from marram.storage.store.checkpoint.log_files import LogFiles
 from tests.cli.running import Cli
 from tests.server.serving import DEADLINE_S, serving
 from tests.server.test_bucket import until

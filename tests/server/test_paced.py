@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from marram.server.cluster import sockets
 from marram.server.listeners.paced import LONG_WRITE_BYTES, Paced
+from marram.server.replication import sockets
 
 LONG = Random(1).randbytes(LONG_WRITE_BYTES + 1)
 

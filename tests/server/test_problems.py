@@ -26,7 +26,7 @@ from marram.errors import ConnectionLost, StoreFailed
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp import RequestParser
 from marram.server.metrics import Metrics
-from marram.server.node.passwords import Password
+from marram.server.node.access.passwords import Password
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.cli.running import Cli
 from tests.depth import drawn
@@ -96,7 +96,7 @@ def shard(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> 
     caplog.set_level(logging.INFO, "marram")
     monkeypatch.setattr(caplog.handler, "emit", lambda line: made.log.append(line.getMessage()))
     monkeypatch.setattr(
-        "marram.server.node.passwords._scrypt", lambda *both: b"".join(both).ljust(32)
+        "marram.server.node.access.passwords._scrypt", lambda *both: b"".join(both).ljust(32)
     )
     monkeypatch.setattr(status, "Connection", made.connect)
     clock = SimpleNamespace(

@@ -21,7 +21,7 @@ from marram.cluster.replication.messages import Hello
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
 from marram.foundation.protocol.replies import OK, ErrorReply
-from marram.server.cluster import upstream_connection as upstream_module
+from marram.server.replication import upstream_connection as upstream_module
 from tests.cli.redis_process import redis_process
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, serving

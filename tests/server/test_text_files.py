@@ -10,7 +10,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import OK
 from marram.server.config import load
-from marram.server.node.passwords import derive_secret
+from marram.server.node.access.passwords import derive_secret
 from marram.server.tls import Files, Tls
 from marram.storage.bucket.bucket import read_key
 from tests.server.serving import serving

@@ -23,7 +23,7 @@ import marram
 from marram.foundation.env import posix_env
 from marram.shared import connect as place
 from marram.shared import local_owner, sharing
-from marram.storage.store.checkpointer import Checkpointer
+from marram.storage.store.checkpoint.checkpointer import Checkpointer
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.depth import DEPTH, SEED, drawn
 from tests.server.serving import DEADLINE_S, serving

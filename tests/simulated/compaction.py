@@ -28,11 +28,11 @@ from math import inf
 
 from marram.errors import InvalidArgument
 from marram.foundation.options import MIB
-from marram.storage.engines.lsm.job import MERGE, Job, OutputCuts
-from marram.storage.engines.lsm.options import LevelOptions
-from marram.storage.engines.lsm.picker import pick
-from marram.storage.engines.lsm.shape import pressure
-from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit, stop_after
+from marram.storage.engines.lsm.compaction.job import MERGE, Job, OutputCuts
+from marram.storage.engines.lsm.compaction.levels import pressure
+from marram.storage.engines.lsm.compaction.options import LevelOptions
+from marram.storage.engines.lsm.compaction.picker import pick
+from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit, stop_after
 
 _PROBES = 10_000
 """Keys that are looked up for the read amplification."""

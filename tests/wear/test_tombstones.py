@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import marram
-from marram.storage.engines.lsm.emptied import LONG_RUN
+from marram.storage.engines.lsm.read.emptied import LONG_RUN
 from tests.storage.engines.lsm.stores import engine_of
 from tests.wear.measures import rounds
 

@@ -12,7 +12,7 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted. The com
     sharing.py    reaching a directory that programs share, through its owner
     oneshot.py    get, put, delete, scan
     upkeep.py     stats, checkpoint, verify
-    tables.py     compact, convert
+    compact.py     compact, convert
     backups.py    backup, restore
     doctor.py     doctor, and its health checks
     transfer.py   dump

@@ -54,8 +54,8 @@ GROUPS: Final = {
         "restore": Command("cli.backups", "Make a store from a backup."),
         "verify": Command("cli.upkeep", "Read every byte of a store and check it."),
         "checkpoint": Command("cli.upkeep", "Write a checkpoint of the current state."),
-        "compact": Command("cli.tables", "Drop deleted and overwritten data."),
-        "convert": Command("cli.tables", "Copy a store with another engine or compression."),
+        "compact": Command("cli.compact", "Drop deleted and overwritten data."),
+        "convert": Command("cli.compact", "Copy a store with another engine or compression."),
     },
     "Clusters and replicas": {
         "cluster": Command("cli.cluster.command", "Try out, inspect and repair a cluster."),

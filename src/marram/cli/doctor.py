@@ -1,11 +1,13 @@
 """The command doctor: health checks of a server or a store's directory, with advice.
 
-A server's figures come from INFO (server/node/info.py). A directory is inspected without opening
-the store (storage/tools/machine.py). If programs share it, its owner is asked like a server.
+A server's figures come from INFO (server/node/reports/info.py). A directory is inspected without
+opening the store (storage/tools/machine.py). If programs share it, its owner is asked like a
+server.
 
-A server reports the problems that it has now (server/node/problems.py). The checks here add the
-trouble that is still to come, and stand in for a server of the last release, which reports none.
-Each is a function of the figures that returns a Finding, or None, also if its figures are missing.
+A server reports the problems that it has now (server/node/reports/problems.py). The checks here add
+the trouble that is still to come, and stand in for a server of the last release, which reports
+none. Each is a function of the figures that returns a Finding, or None, also if its figures are
+missing.
 
 Findings are printed worst first, and among equals the oldest first, because that often causes the
 others. One of level ADVICE, such as a setting that only costs speed, does not change the exit code.
@@ -557,7 +559,7 @@ def _of_directory(directory: str) -> Figures:
     from marram.errors import Locked, NotAStore
     from marram.foundation.env import posix_env
     from marram.foundation.env.lock import DirectoryLock, is_shared
-    from marram.server.cluster.record import HOW_TO_REJOIN, read_ballot, removal
+    from marram.server.replication.record import HOW_TO_REJOIN, read_ballot, removal
     from marram.storage.store.clock import read_ahead
     from marram.storage.store.recovery import is_store
     from marram.storage.tools.machine import figures

@@ -25,7 +25,7 @@ from marram.commands.spec import (
 )
 from marram.commands.values import check_size, string_entry
 from marram.foundation.coding.batch import Batch, Change, patch, put
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _BAD_TYPE: Final = (
     "ERR Invalid bitfield type. Use something like i16 u8. "

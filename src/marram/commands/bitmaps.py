@@ -25,7 +25,7 @@ from marram.commands.spec import (
 from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, put
 from marram.foundation.knobs import knob
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"

@@ -27,7 +27,7 @@ from marram.foundation.arguments import LOCK_WAIT_MAX_MS
 from marram.foundation.coding.batch import Batch, Change, delete, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 from marram.storage.store.clock import store_time
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _CHECKS: Final = {b"IFEQ": 2, b"IFNE": 2, b"IFXX": 1, b"IFNX": 1}
 """Each kind of check, and its number of arguments besides the keyword."""

@@ -3,8 +3,8 @@
 A blocking command (BLPOP, BZPOPMIN, XREAD BLOCK) describes what it waits for as an Awaited. A
 control handler passes that to BlockingContext.wait_for(); a data handler raises MustWait with it.
 
-Not here: the waiting itself (server/node/blocked.py), and the full context that the server's own
-commands use (server/node/context.py).
+Not here: the waiting itself (server/node/features/blocked.py), and the full context that the
+server's own commands use (server/node/context.py).
 Threading: the thread that owns the store, which is the server's event loop.
 """
 
@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 
 from marram.commands.spec import Args, Reply
 from marram.foundation.coding.batch import Change
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 
 class Awaited(NamedTuple):

@@ -3,7 +3,7 @@
 A counter is a string that holds a signed 64-bit integer in decimal. Changing it keeps the key's
 deadline.
 
-Not here: the arithmetic of INCRBYFLOAT (numbers.py).
+Not here: the arithmetic of INCRBYFLOAT (long_double.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -12,7 +12,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands import numbers
+from marram.commands import long_double
 from marram.commands.grammar import row
 from marram.commands.spec import (
     NOT_A_FLOAT,
@@ -25,7 +25,7 @@ from marram.commands.values import string_entry
 from marram.foundation.coding.batch import Batch, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 from marram.foundation.native.digits import decimal
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _MIN: Final = -(2**63)
 _MAX: Final = 2**63 - 1
@@ -74,23 +74,23 @@ def incrbyfloat(view: View, args: Args) -> Reply:
     """INCRBYFLOAT key increment."""
     entry = string_entry(view, args[1])
     # Parse both texts before checking for infinity, so that a malformed one is reported first.
-    number = numbers.ZERO if entry is None else _number(entry.value)
+    number = long_double.ZERO if entry is None else _number(entry.value)
     increment = _number(args[2])
     if number is None or increment is None:
         raise CommandError(_INFINITE)
     try:
-        text = numbers.to_text(numbers.add(number, increment))
-    except numbers.Infinite:
+        text = long_double.to_text(long_double.add(number, increment))
+    except long_double.Infinite:
         raise CommandError(_INFINITE) from None
     at_ms = 0 if entry is None else entry.deadline_ms
     return Batch(text, [put(view.keyspace, args[1], text, at_ms)])
 
 
-def _number(text: bytes) -> numbers.Number | None:
+def _number(text: bytes) -> long_double.Number | None:
     """The number, or None for an infinity. Raises CommandError."""
     try:
-        return numbers.parse(text)
-    except numbers.Infinite:
+        return long_double.parse(text)
+    except long_double.Infinite:
         return None
     except ValueError:
         raise CommandError(NOT_A_FLOAT) from None

@@ -30,7 +30,7 @@ from marram.foundation.protocol.replies import OK
 from marram.storage.interchange.rdb import payload_of
 from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherType, value_of
 from marram.storage.store.clock import store_time
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 
 def dump(view: View, args: Args) -> Reply:

@@ -1,6 +1,6 @@
 from marram.foundation.coding.batch cimport Batch, delete_of, edit_of
 from marram.foundation.native.elements cimport Table, step
-from marram.storage.store.view cimport View
+from marram.storage.store.read.view cimport View
 
 cpdef add(View view, bytes key, int type_, int kind, items)
 cpdef take(View view, bytes key, int type_, int kind, items, Py_ssize_t left)

@@ -26,7 +26,7 @@ from marram.foundation.coding.collections import HASH, LIST, SET
 from marram.foundation.coding.streams import STREAM
 from marram.foundation.native.elements import Table, step
 from marram.foundation.thresholds import Thresholds
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 _ONE: Final = (1, 1, 1)

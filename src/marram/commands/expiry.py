@@ -23,7 +23,7 @@ from marram.commands.spec import (
 from marram.foundation.coding.batch import Batch, delete_of, expire
 from marram.foundation.coding.entry import MAX_MS, deadline_of
 from marram.storage.store.clock import store_time, wall_time
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _MIN_MS: Final = -MAX_MS - 1
 

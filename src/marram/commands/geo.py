@@ -26,7 +26,7 @@ from marram.commands.geohash import (
     text_of,
 )
 from marram.commands.grammar import row
-from marram.commands.numbers import of_float, to_text, whole
+from marram.commands.long_double import of_float, to_text, whole
 from marram.commands.scores import score_of
 from marram.commands.sorted_sets import items_of, zadd
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Reply, integer
@@ -34,7 +34,7 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, SORTED_SET, SortedSet
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 # Members fetched at a time, so that a search with ANY can stop early.

@@ -14,7 +14,7 @@ A usage text reads like Redis's documentation:
 
 It is documentation for COMMAND DOCS, HELP and the shell; handlers do their own parsing.
 
-Not here: what a row's fields mean (spec.py); commands with subcommands (containers.py).
+Not here: what a row's fields mean (spec.py); commands with subcommands (subcommands.py).
 Threading: immutable values.
 """
 

@@ -33,7 +33,7 @@ from marram.foundation.coding.batch import Batch, Change, edit
 from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
 from marram.foundation.native.elements import step
 from marram.storage.store.clock import store_time, wall_time
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _LATEST_MS: Final = 2**46 - 1  # as in Redis
 _NO_FIELD, _NO_DEADLINE = -2, -1

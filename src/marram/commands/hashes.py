@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands import numbers
+from marram.commands import long_double
 from marram.commands.elements import (
     adding,
     by_presence,
@@ -36,7 +36,7 @@ from marram.foundation.native.bulks import ARRAY, MAP
 from marram.foundation.native.digits import decimal
 from marram.foundation.native.elements import NAMES, VALUES, step
 from marram.foundation.protocol.replies import OK, Pairs
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _LISTED_MAX: Final = 512  # HSCAN returns a hash of up to this many fields in one call
 _MIN, _MAX = -(2**63), 2**63 - 1
@@ -148,10 +148,10 @@ def hincrbyfloat(view: View, args: Args) -> Reply:
     increment = _float(args[3], NOT_A_FLOAT)
     hash_ = _hash_at(view, args[1])
     value = hash_.get(args[2])
-    before = numbers.ZERO if value is None else _float(value, "ERR hash value is not a float")
+    before = long_double.ZERO if value is None else _float(value, "ERR hash value is not a float")
     try:
-        text = numbers.to_text(numbers.add(before, increment))
-    except numbers.Infinite:
+        text = long_double.to_text(long_double.add(before, increment))
+    except long_double.Infinite:
         raise CommandError("ERR increment would produce NaN or Infinity") from None
     return _replacing(text, view, args, hash_, text)
 
@@ -165,10 +165,10 @@ def _replacing(reply: Reply, view: View, args: Args, hash_: Hash, value: bytes) 
     return edit_of(reply, view.keyspace, args[1], HASH, steps, False)
 
 
-def _float(text: bytes, refusal: str) -> numbers.Number:
+def _float(text: bytes, refusal: str) -> long_double.Number:
     try:
-        return numbers.parse(text)
-    except numbers.Infinite:
+        return long_double.parse(text)
+    except long_double.Infinite:
         raise CommandError("ERR value is NaN or Infinity") from None
     except ValueError:
         raise CommandError(refusal) from None

@@ -1,6 +1,6 @@
 """PFADD, PFCOUNT and PFMERGE: estimate the number of distinct elements, in 12 KB.
 
-Not here: the format, which is Redis's, and the estimator (registers.py).
+Not here: the format, which is Redis's, and the estimator (hll_registers.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.registers import (
+from marram.commands.hll_registers import (
     EMPTY,
     ESTIMATE_AT,
     REGISTERS,
@@ -29,7 +29,7 @@ from marram.foundation.coding.batch import Batch, Change, patch
 from marram.foundation.coding.entry import Entry
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _NO_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 _DAMAGED: Final = "INVALIDOBJ Corrupted HLL object detected"

@@ -12,7 +12,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.commands.containers import container
 from marram.commands.elements import encoding
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
@@ -26,6 +25,7 @@ from marram.commands.spec import (
     Support,
     integer,
 )
+from marram.commands.subcommands import container
 from marram.foundation.coding.batch import (
     DATABASES,
     PUT,
@@ -40,7 +40,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.entry import Entry, Pause, flat, is_large
 from marram.foundation.coding.live import TYPE_NAMES, live_in
 from marram.foundation.protocol.replies import OK, Simple
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 SAME_OBJECT: Final = "ERR source and destination objects are the same"
 BAD_KEYSPACE: Final = "ERR DB index is out of range"

@@ -30,7 +30,7 @@ from marram.commands.spec import (
 )
 from marram.commands.values import MAX_STRING_BYTES
 from marram.foundation.coding.entry import WrongType
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _CELL_BYTES: Final = 4
 

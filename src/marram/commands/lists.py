@@ -1,6 +1,7 @@
 """Commands on lists: LPUSH, LPOP, LRANGE, LMOVE, ... and their blocking variants.
 
-Not here: the blocked clients, and the order in which they are served (server/node/blocked.py).
+Not here: the blocked clients, and the order in which they are served
+(server/node/features/blocked.py).
 Threading: pure handlers; those that may block are control handlers (spec.py).
 """
 
@@ -48,7 +49,7 @@ from marram.foundation.coding.collections import (
 from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import NULL_ARRAY, OK
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _SIDES: Final = (b"LEFT", b"RIGHT")
 _NO_RANK: Final = (

@@ -29,7 +29,7 @@ from marram.commands.spec import (
     parse_cursor,
 )
 from marram.foundation.coding.live import TYPE_NAMES
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _CURSOR_MAX: Final = 2**63 - 1
 _DEFAULT_COUNT: Final = 10

@@ -3,7 +3,7 @@ cimport cython
 from marram.foundation.coding.collections cimport Set
 from marram.commands.elements cimport add, adding, by_presence, take, taking
 from marram.commands.spec cimport integer
-from marram.storage.store.view cimport View
+from marram.storage.store.read.view cimport View
 
 cdef Set _EMPTY
 

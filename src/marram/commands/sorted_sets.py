@@ -54,7 +54,7 @@ from marram.foundation.coding.entry import WrongType
 from marram.foundation.native.elements import Pair, score_bytes
 from marram.foundation.protocol.replies import NULL_ARRAY, Pairs
 from marram.foundation.protocol.resp import format_double
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _LISTED_MAX: Final = FEW  # ZSCAN returns a sorted set of up to this many members in one call
 _NOT_A_NUMBER: Final = "ERR resulting score is not a number (NaN)"

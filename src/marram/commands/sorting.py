@@ -26,7 +26,7 @@ from marram.commands.spec import (
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import HASH, LIST, PUSH_TAIL, SET, SORTED_SET
 from marram.foundation.coding.entry import WrongType, is_string, string_of
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _NO_NUMBER: Final = "ERR One or more scores can't be converted into double"
 _FIRST: Final = b""

@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.storage.store.view cimport View
+from marram.storage.store.read.view cimport View
 
 cdef bint _COMPILED
 cdef Py_ssize_t _DIGITS_SHORT

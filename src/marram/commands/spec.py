@@ -22,7 +22,7 @@ args[0] is the command's name as the client sent it, and the arity has been chec
 rejects a call by raising CommandError, whose text is the error reply. Nothing is changed then (P7).
 
 Not here: the rows themselves. Each family of commands has them in its module, and
-server/commands/table.py collects them.
+server/control/table.py collects them.
 Threading: rows are immutable after import; handlers run on the thread that owns the store.
 """
 
@@ -39,7 +39,7 @@ from marram.errors import Error
 from marram.foundation.coding.batch import Change
 from marram.foundation.coding.entry import MAX_MS
 from marram.storage.store.clock import store_time
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 Args = Sequence[bytes]
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 from typing import Any, Final
 
 from marram.commands import stream_info
-from marram.commands.containers import container
 from marram.commands.context import BlockingContext
 from marram.commands.grammar import row
 from marram.commands.spec import (
@@ -25,6 +24,7 @@ from marram.commands.stream_ids import (
     id_of,
 )
 from marram.commands.streams import stream_at, stream_edit, wall_ms
+from marram.commands.subcommands import container
 from marram.foundation.coding.batch import Batch, changes_of
 from marram.foundation.coding.collections import number
 from marram.foundation.coding.streams import (
@@ -39,7 +39,7 @@ from marram.foundation.coding.streams import (
 )
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import OK
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _NO_KEY: Final = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "

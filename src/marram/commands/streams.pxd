@@ -7,7 +7,7 @@ from marram.commands.stream_ids cimport id_of, new_id
 from marram.foundation.native.bulks cimport Bulks
 from marram.foundation.native.digits cimport id_text, next_id
 from marram.foundation.native.elements cimport step
-from marram.storage.store.view cimport View
+from marram.storage.store.read.view cimport View
 
 
 cdef class _Read:

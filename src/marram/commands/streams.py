@@ -59,7 +59,7 @@ from marram.foundation.coding.streams import (
 from marram.foundation.native.digits import id_text, next_id
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 _LONGEST_MS: Final = 2**53
 _COUNT_MAX: Final = 2**63 - 1  # the highest delivery count

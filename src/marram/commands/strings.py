@@ -34,7 +34,7 @@ from marram.commands.values import check_size, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, expire, put_of, puts_of
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.protocol.replies import OK
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 # Compiled and interpreted code differ in a few places: foundation/interpreted.py explains how.
 if False:  # seen by the compiler only

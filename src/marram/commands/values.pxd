@@ -1,3 +1,3 @@
-from marram.storage.store.view cimport View
+from marram.storage.store.read.view cimport View
 
 cpdef string_entry(View view, key)

@@ -38,13 +38,10 @@ from marram.foundation.env.layout import OWNER_SOCKET, TABLES
 from marram.foundation.native.elements import defer_freeing
 from marram.foundation.options import AUTO
 from marram.foundation.protocol.resp import RespLimits
-from marram.server import logs, screen, systemd
-from marram.server.cluster.figures import stats as replication_stats
-from marram.server.cluster.role import UNAUTHENTICATED_MAX
-from marram.server.cluster.sockets import EventLoopHooks
-from marram.server.commands.table import TABLE
+from marram.server import banner, logs, systemd
 from marram.server.commit import Committer
 from marram.server.config import OFF, ServerConfig, is_loopback
+from marram.server.control.table import TABLE
 from marram.server.listeners.connection import ConnectionRegistry, Factory
 from marram.server.listeners.frames import FrameConnection
 from marram.server.listeners.local import LocalConnection
@@ -52,12 +49,15 @@ from marram.server.listeners.paced import paced
 from marram.server.listeners.resp import HAVE_EPOLL, EpollListener, RespConnection
 from marram.server.listeners.while_busy import BusyResponder, Listener
 from marram.server.logs import event
+from marram.server.migrate_target import Target
+from marram.server.node.access.passwords import RANDOM_BYTES, Password
 from marram.server.node.node import Node
-from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.settings import Settings
 from marram.server.recent import Recent
 from marram.server.reload import Reloader, warn_of_padded_passwords
-from marram.server.target import Target
+from marram.server.replication.figures import stats as replication_stats
+from marram.server.replication.role import UNAUTHENTICATED_MAX
+from marram.server.replication.sockets import EventLoopHooks
 from marram.server.tls import GOODBYE_S, HANDSHAKE_S, Files, Tls
 from marram.storage.engines.choice import LSM
 from marram.storage.store.store import Store
@@ -588,7 +588,7 @@ async def run_started(
         print(ready_line(server), flush=True)
         systemd.notify(os.environ, "READY=1")
         if sys.stdout.isatty():
-            screen.show(server.config, server.addresses, server.directory, server.figures())
+            banner.show(server.config, server.addresses, server.directory, server.figures())
         await server.wait_stopped()
         systemd.notify(os.environ, "STOPPING=1")
         await stop()

@@ -1,9 +1,9 @@
 cimport cython
 
 from marram.foundation.native.sockets cimport SocketBatch
-from marram.storage.store.group_commit cimport GroupCommit
-from marram.storage.store.positions cimport LogPositions
-from marram.storage.store.wait_queue cimport Waiter
+from marram.storage.store.write.group_commit cimport GroupCommit
+from marram.storage.store.write.positions cimport LogPositions
+from marram.storage.store.write.wait_queue cimport Waiter
 
 
 cdef class PendingReplies:

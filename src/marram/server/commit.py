@@ -14,13 +14,14 @@ reply to a read that saw the batch. This chain of calls commits a write and rele
 
 If replicas must have the write first, a durable group is not committed yet, and step 4 waits for:
 
-    a  Audience.advanced()       sends the group to the replicas (cluster/push.py); a shard's leader
+    a  Audience.advanced()       sends the group to the replicas (push.py); a shard's leader
                                  has done that before its sync, in Audience.send_ahead()
-    b  acked()                   passes a replica's ack from cluster/replica_connection.py through
-                                 cluster/role.py and cluster/ack_levels.py to replication/acks.py,
-                                 which computes how far enough replicas have got
+    b  acked()                   passes a replica's ack from replica_connection.py through
+                                 replication/role.py and replication/ack_levels.py to
+                                 replication/acks.py, which computes how far enough replicas have
+                                 got
     c  GroupCommit.set_bound()   moves `committed` up to there
-    d  Committer.advance()       is called through cluster/sockets.py, and does step 4
+    d  Committer.advance()       is called through replication/sockets.py, and does step 4
 
 Each connection's replies are released in the order of its requests. Once the log has failed, every
 reply that waits, or would wait, for an uncommitted position becomes an "outcome unknown" error.
@@ -41,7 +42,7 @@ numbered: a read notes `next_heartbeat`, and waits until `confirmed` has reached
 reads between two heartbeats wait for the same one. `next_heartbeat` is 0 on a server that does not
 lead a shard, and on a leader that is its shard's only voter.
 
-Not here: what is in a group, and the log (storage/store/group_commit.py).
+Not here: what is in a group, and the log (storage/store/write/group_commit.py).
 Threading: the event loop's thread, except for _write_groups(), which is the sync thread.
 """
 
@@ -58,10 +59,10 @@ from marram.foundation.env.api import Env, Task
 from marram.foundation.knobs import knob
 from marram.foundation.native.sockets import SocketBatch
 from marram.server.logs import event
-from marram.storage.store.group_commit import GroupCommit
-from marram.storage.store.positions import LogPositions
 from marram.storage.store.store import Store
-from marram.storage.store.wait_queue import Waiter
+from marram.storage.store.write.group_commit import GroupCommit
+from marram.storage.store.write.positions import LogPositions
+from marram.storage.store.write.wait_queue import Waiter
 
 _logger = logging.getLogger("marram.server")
 
@@ -137,7 +138,7 @@ class Committer:
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
         self.audience: Audience = _NoAudience()
-        # ReadIndex. On a shard's leader, cluster/membership.py keeps these three up to date.
+        # ReadIndex. On a shard's leader, shard/membership.py keeps these three up to date.
         self.next_heartbeat: int = 0  # the heartbeat that a read has to wait for
         self.confirmed: int = 0  # the newest heartbeat that a majority has answered
         self.leased_until_ns: int = 0  # until then the leader's lease lets reads skip the wait

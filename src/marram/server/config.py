@@ -37,11 +37,11 @@ from marram.foundation.options import (
     option,
     read_size,
 )
-from marram.server.cluster.address import split_address
 from marram.server.node.settings import PUBSUB_LIMIT, OutputLimit, ReplicationSettings, Settings
+from marram.server.replication.address import split_address
 
 if TYPE_CHECKING:
-    from marram.server.node.passwords import Password
+    from marram.server.node.access.passwords import Password
 
 DEFAULT_FILE: Final = "marram.toml"
 """The file that is read if it exists in the working directory and no other file is named."""
@@ -669,7 +669,7 @@ def _read_password(path: str, name: str) -> str:
     """Return the file's first line.
 
     UTF-8's byte order mark stays before it, because servers of 0.3 and clients that read the same
-    file have it in their password. Logins succeed with it and without (node/rights.py).
+    file have it in their password. Logins succeed with it and without (node/access/rights.py).
     """
     try:
         with open(path, "rb") as file:

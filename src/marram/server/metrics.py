@@ -27,14 +27,14 @@ from prometheus_client.core import (
 
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.env.api import Env
-from marram.server.cluster.figures import lags
-from marram.server.cluster.figures import stats as replication_stats
-from marram.server.cluster.membership import Membership
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.node.node import Node
-from marram.server.node.problems import REASONS
-from marram.server.node.process import usage
+from marram.server.node.reports.problems import REASONS
+from marram.server.node.reports.process import usage
 from marram.server.node.rows import Row
+from marram.server.replication.figures import lags
+from marram.server.replication.figures import stats as replication_stats
+from marram.server.shard.membership import Membership
 from marram.storage.log.figures import Figures
 from marram.storage.store.store import Store
 from marram.storage.tools.machine import files

@@ -18,7 +18,7 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.node.node import Node
-from marram.server.node.process import usage
+from marram.server.node.reports.process import usage
 from marram.storage.log.figures import Figures
 from marram.storage.store.store import Store
 

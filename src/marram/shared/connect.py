@@ -66,7 +66,7 @@ from marram.foundation.env.processes import (
 )
 from marram.foundation.options import DURABILITIES, Options
 from marram.shared.waits import next_wait_s, patience_s
-from marram.storage.store.eviction import POLICIES
+from marram.storage.store.removal.eviction import POLICIES
 from marram.version import __version__
 
 _logger = logging.getLogger("marram.store")

@@ -58,7 +58,7 @@ from marram.shared.moved_lock import LOCKED, MovedLock
 from marram.shared.watcher import watch
 from marram.storage.engines.choice import MEMORY
 from marram.storage.store.store import Store
-from marram.storage.store.write_lock import Ticket, write_lock_of
+from marram.storage.store.write.write_lock import Ticket, write_lock_of
 
 _logger = logging.getLogger("marram.store")
 

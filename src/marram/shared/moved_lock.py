@@ -38,7 +38,7 @@ _WRITES_MAX: Final = 200_000  # in one COMMITIF, which has a limit on its argume
 
 
 class MovedLock:
-    """See Successor in store/write_lock.py. It is also the connector of its one connection."""
+    """See Successor in write_lock.py. It is also the connector of its one connection."""
 
     library = b"marram"
 

@@ -23,10 +23,10 @@ from collections import deque
 from typing import Final
 
 from marram.foundation.options import Options
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
+from marram.server.node.maintenance.upkeep import EXPIRY_KEYS
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
-from marram.server.node.upkeep import EXPIRY_KEYS
 from marram.storage.store.store import Store
 from marram.testing.env import FakeEnv
 

@@ -17,7 +17,7 @@ from marram.errors import Error, InvalidArgument, ProtocolError, ServerError
 from marram.foundation.coding.batch import DELETE, PUT
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import OK, ErrorReply, SetReply, Verbatim
-from marram.server.cluster.routing import redirect
+from marram.server.shard.routing import redirect
 from tests.depth import deep
 
 SNAPSHOT = Opened(b"7", Position(1, 5))
@@ -120,7 +120,7 @@ def test_whatever_writes_is_one_command(call):
 
 
 def test_every_command_that_writes_is_known_to_write():
-    from marram.server.commands.table import TABLE
+    from marram.server.control.table import TABLE
 
     for call in CALLS:
         name = call.commands[0][0].lower()

@@ -18,7 +18,7 @@ import marram
 from marram.api.handles import aio_elements, element_calls, elements
 from marram.api.handles.keyed import Keyed
 from marram.commands.call import Call
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 from tests.api.client.faces import APART, FACES, Face, opened
 from tests.api.client.test_calls import REPLIES
 from tests.depth import deep

@@ -31,7 +31,7 @@ from marram.api.recipes.steps import finished, rows, with_snapshot
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS
 from marram.foundation.protocol.replies import OK
-from marram.server.node.snapshots import Snapshots
+from marram.server.node.features.snapshots import Snapshots
 from tests.api.client.faces import url_of
 from tests.server.serving import DEADLINE_S, Running, config_for, serving
 

@@ -246,8 +246,8 @@ def test_a_field_of_a_hash_expires_like_a_key(tmp_path):
 def test_keys_of_finds_a_collection_behind_many_strings_of_an_lsm_store(
     face, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("marram.server.commands.snapshots._COUNTED_KEYS", 1)
-    monkeypatch.setattr("marram.server.commands.snapshots.MAX_ANSWER_BYTES", 1000)
+    monkeypatch.setattr("marram.server.control.snapshots._COUNTED_KEYS", 1)
+    monkeypatch.setattr("marram.server.control.snapshots.MAX_ANSWER_BYTES", 1000)
     with opened(face, tmp_path, engine="lsm") as db:
         keys = [b"%05d" % number for number in range(3000)]
         db.put_many(dict.fromkeys(keys, b""))

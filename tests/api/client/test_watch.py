@@ -12,8 +12,8 @@ import marram
 from marram.api.client.aio_transport import DedicatedStream, SharedConnection
 from marram.api.client.run_sync import block_on
 from marram.api.client.thread_transport import DedicatedSocket, Pool
-from marram.storage.store.feed import Feed
-from marram.storage.store.wait_queue import ThreadListener
+from marram.storage.store.read.feed import Feed
+from marram.storage.store.write.wait_queue import ThreadListener
 from tests.api.client.faces import FACES, awaited, opened
 from tests.server.serving import DEADLINE_S
 

@@ -12,10 +12,10 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
-from marram.storage.store.diverged import save_diverged
-from marram.storage.store.history import Mark
-from marram.storage.store.install import Installation
-from marram.storage.store.rollback import truncate
+from marram.storage.store.history.diverged import save_diverged
+from marram.storage.store.history.history import Mark
+from marram.storage.store.history.install import Installation
+from marram.storage.store.history.rollback import truncate
 from marram.storage.store.store import Store
 from tests.cluster.replication.model_store import State
 from tests.simulated.disk import MemoryEnv

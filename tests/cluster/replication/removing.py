@@ -98,7 +98,7 @@ class RemovingWorld(ElectedWorld):
             node.look_at_members()
 
     def change_members(self, leader: Member) -> None:
-        """As server/cluster/reconfiguration.py does it."""
+        """As server/shard/reconfiguration.py does it."""
         super().change_members(leader)
         members, store = leader.members, leader.store
         is_settled = leader.is_primary and leader.rules.is_known and store.committed == store.last

@@ -18,7 +18,7 @@ from signal import SIG_DFL, SIGINT, SIGUSR1
 
 import marram
 from marram.foundation.env import deferred_signals, posix_env, uninterrupted
-from marram.storage.store.writer import Writer
+from marram.storage.store.write.writer import Writer
 
 MAIN = threading.get_ident()
 CHECKED_AFTER = {code for name, code in dis.opmap.items() if name.startswith(("CALL", "JUMP_B"))}

@@ -36,7 +36,7 @@ PROGRAM = """
 import multiprocessing, os, signal, sys
 import marram
 from marram.foundation.env import posix_env, system
-from marram.server.node.process import usage
+from marram.server.node.reports.process import usage
 
 def count(path):
     with marram.open(path, shared=True, linger_s=0.1) as db:

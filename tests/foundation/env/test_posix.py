@@ -864,7 +864,7 @@ def test_p3_a_killed_child_leaves_no_zombie_and_ends_whoever_waits(helper: Child
 
 
 def test_p3_a_child_that_nobody_keeps_ends() -> None:
-    child = ENV.spawn("marram.storage.engines.lsm.worker")
+    child = ENV.spawn("marram.storage.engines.lsm.compaction.worker")
     assert child is not None
     pid = child.pid
     del child
@@ -923,12 +923,12 @@ def test_without_a_python_of_its_own_there_are_no_children(
     monkeypatch: pytest.MonkeyPatch, executable: str | None
 ) -> None:
     monkeypatch.setattr(sys, "executable", executable)
-    assert ENV.spawn("marram.storage.engines.lsm.worker") is None
+    assert ENV.spawn("marram.storage.engines.lsm.compaction.worker") is None
 
 
 def test_a_frozen_program_has_no_children(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
-    assert ENV.spawn("marram.storage.engines.lsm.worker") is None
+    assert ENV.spawn("marram.storage.engines.lsm.compaction.worker") is None
 
 
 def test_a_thread_begins_or_does_not_whatever_signal_handlers_raise(

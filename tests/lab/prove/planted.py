@@ -64,11 +64,11 @@ BUGS = {
     ),
     "stale read": Bug(
         "cluster", "the leader answers reads without a heartbeat",
-        "server/cluster/membership.py", "else election.last_heartbeat + 1", "else 0",
+        "server/shard/membership.py", "else election.last_heartbeat + 1", "else 0",
     ),
     "lease by the wall clock": Bug(
         "cluster --lease", "the election and its read lease use the wall clock",
-        "server/cluster/membership.py", "self._now = env.monotonic_ns",
+        "server/shard/membership.py", "self._now = env.monotonic_ns",
         "self._now = lambda: env.wall_ms() * _MS_NS\n"
         "        self.tick = lambda _: Membership.tick(self, self._now())",
     ),
@@ -83,21 +83,21 @@ BUGS = {
     ),
     "ack before sync": Bug(
         "cluster", "a follower acknowledges batches that it has not synced",
-        "server/cluster/upstream_connection.py",
+        "server/replication/upstream_connection.py",
         "self.do(self.follower.appended(store.last, self._now()))",
         "self.do(self.follower.appended(store.last, self._now()))\n"
         "        self.do(self.follower.synced(store.last, self._now()))",
     ),
     "slot with two owners": Bug(
         "shards", "a shard goes on serving slots that it has given away",
-        "server/cluster/shard.py",
+        "server/shard/shard.py",
         "self.own, self.served = own, None if own == ALL_SLOTS else own.flags",
         'self.had = getattr(self, "had", own) | own\n'
         "            self.own, self.served = own, self.had.flags",
     ),
     "move drops changes": Bug(
         "shards", "a shard takes slots before their last changes have arrived",
-        "server/cluster/slot_migration.py",
+        "server/shard/slot_migration.py",
         "        else:\n            self._fetch(arrival)\n\n    def _take",
         "        else:\n            self._take(arrival, *self._given)\n\n    def _take",
     ),

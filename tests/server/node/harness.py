@@ -17,7 +17,7 @@ from typing import Any
 
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.session import Session

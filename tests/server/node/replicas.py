@@ -18,10 +18,10 @@ from typing import Any
 from marram.cluster.replication.codec import decode_hello
 from marram.commands.spec import CommandError
 from marram.foundation.protocol.frames import FrameParser, Op, encode_error
-from marram.server.cluster.peers import Peer
-from marram.server.cluster.push import PUSH_S
-from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.node.settings import ReplicationSettings, Settings
+from marram.server.replication.push import PUSH_S
+from marram.server.replication.upstream_connection import UpstreamConnection
+from marram.server.shard.peers import Peer
 from tests.server.node.harness import Client, World
 from tests.simulated.disk import MemoryEnv
 

@@ -11,7 +11,7 @@ import pytest
 
 from marram.foundation.protocol.resp import encode
 from marram.foundation.protocol.resp_client import ReplyParser
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 from marram.server.node.settings import Settings
 from tests.differential.redis_oracle import MISSING, Connection, redis_server
 from tests.server.node.harness import PENDING, Client, World

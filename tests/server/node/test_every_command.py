@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from marram.commands.spec import Command
 from marram.foundation.protocol.replies import ErrorReply
 from marram.foundation.protocol.resp import encode
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
+from marram.server.node.access.passwords import RANDOM_BYTES, Password
 from marram.server.node.deferred import Deferred
-from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.settings import Settings
 from tests.depth import deep
 from tests.each import for_each

@@ -10,6 +10,7 @@ import pytest
 
 import marram
 from marram.foundation.protocol.replies import OK
+from marram.server.node.features.tracking import TrackingOptions
 from marram.server.node.session import (
     CHANNEL,
     PATTERN,
@@ -19,7 +20,6 @@ from marram.server.node.session import (
     Session,
 )
 from marram.server.node.settings import Settings
-from marram.server.node.tracking import TrackingOptions
 from tests.server.node.harness import PENDING, Client, World
 
 # -- a session's flag ------------------------------------------------------------------------------

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from marram.foundation.protocol.replies import NULL_ARRAY
-from marram.server.node.upkeep import EXPIRY_KEYS
+from marram.server.node.maintenance.upkeep import EXPIRY_KEYS
 from tests.server.node.harness import World
 
 

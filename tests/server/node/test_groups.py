@@ -15,8 +15,8 @@ from marram.cluster.replication.election import Follow, StepDown
 from marram.cluster.replication.member_messages import Reception
 from marram.foundation.protocol.frames import encode_ok
 from marram.foundation.protocol.replies import OK
-from marram.server.cluster.peers import Peer
-from marram.server.cluster.recover import recover
+from marram.server.shard.peers import Peer
+from marram.server.shard.recover import recover
 from tests.depth import deep
 from tests.server.node.harness import PENDING
 from tests.server.node.replicas import Net, Wire

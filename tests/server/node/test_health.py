@@ -11,7 +11,7 @@ import pytest
 
 from marram.errors import StoreFailed
 from marram.foundation.protocol.replies import OK
-from marram.server.cluster import peers
+from marram.server.shard import peers
 from tests.server.node.replicas import Net
 from tests.simulated.faulty import Fault
 

@@ -12,15 +12,15 @@ import pytest
 from marram.errors import InvalidArgument
 from marram.foundation.env.posix import posix_env
 from marram.foundation.protocol.replies import OK
+from marram.server.node.access.passwords import Password
+from marram.server.node.access.rights import User, digest_of
 from marram.server.node.deferred import Deferred
-from marram.server.node.latency import Latency
-from marram.server.node.monitor import quoted
-from marram.server.node.passwords import Password
-from marram.server.node.process import usage
-from marram.server.node.rights import User, digest_of
+from marram.server.node.maintenance.upkeep import EXPIRY_KEYS, EXPIRY_SLICE_MS, SharedJob
+from marram.server.node.reports.latency import Latency
+from marram.server.node.reports.monitor import quoted
+from marram.server.node.reports.process import usage
+from marram.server.node.reports.slowlog import REDACTED, SlowLog, redacted, truncated
 from marram.server.node.rows import Row, Rows
-from marram.server.node.slowlog import REDACTED, SlowLog, redacted, truncated
-from marram.server.node.upkeep import EXPIRY_KEYS, EXPIRY_SLICE_MS, SharedJob
 from tests.server.node.harness import FakeLoop, World
 from tests.simulated.disk import MemoryEnv
 

@@ -11,7 +11,7 @@ from marram.commands.spec import Command
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.protocol.replies import NO_REPLY, NULL_ARRAY, OK, QUEUED, ErrorReply
-from marram.server.node.passwords import RANDOM_BYTES, Password
+from marram.server.node.access.passwords import RANDOM_BYTES, Password
 from marram.server.node.pipeline import OUT_OF_MEMORY
 from marram.server.node.rows import Row
 from marram.server.node.settings import Settings

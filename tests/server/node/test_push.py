@@ -1,4 +1,4 @@
-"""server/cluster/push.py: which replica gets a commit group when; whole nodes, without sockets."""
+"""replication/push.py: which replica gets a commit group when; whole nodes, without sockets."""
 
 from __future__ import annotations
 

@@ -12,10 +12,10 @@ from marram.cluster.replication.messages import Hello
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply, Push
 from marram.foundation.protocol.resp import encode
-from marram.server.cluster.record import Record, read_record, write_record
-from marram.server.cluster.role import UNAUTHENTICATED_MAX
-from marram.server.node.passwords import RANDOM_BYTES, Password, derive_secret
+from marram.server.node.access.passwords import RANDOM_BYTES, Password, derive_secret
 from marram.server.node.settings import ReplicationSettings, Settings
+from marram.server.replication.record import Record, read_record, write_record
+from marram.server.replication.role import UNAUTHENTICATED_MAX
 from tests.server.node.harness import PENDING, World
 from tests.server.node.replicas import Net, NetHooks, Wire, port_of, state, told
 

@@ -17,8 +17,8 @@ from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, put
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply
-from marram.server.cluster.shard import Shard
-from marram.server.cluster.slot_migration import SlotImporter
+from marram.server.shard.shard import Shard
+from marram.server.shard.slot_migration import SlotImporter
 from marram.storage.store.store import ARRIVES_KEY
 from tests.depth import SEED, deep
 from tests.server.node import harness

@@ -1,11 +1,11 @@
-"""Writers wait while the engine cannot keep up, each claim of server/node/stalls.py."""
+"""Writers wait while the engine cannot keep up, each claim of server/node/maintenance/stalls.py."""
 
 from __future__ import annotations
 
 import pytest
 
 from marram.foundation.protocol.replies import OK, Simple
-from marram.server.node.stalls import LOOK_S
+from marram.server.node.maintenance.stalls import LOOK_S
 from marram.storage.store.store import Store
 from tests.server.node.harness import PENDING, World
 from tests.simulated.engines import ForwardingEngine

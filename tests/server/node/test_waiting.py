@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply
-from marram.server.node.blocked import NO_MORE_WRITES
+from marram.server.node.features.blocked import NO_MORE_WRITES
 from tests.server.node.harness import PENDING, World
 
 

@@ -8,11 +8,11 @@ from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import StoreClock
-from marram.storage.store.eviction import Eviction
-from marram.storage.store.expiry import Expiry
-from marram.storage.store.group_commit import GroupCommit
-from marram.storage.store.positions import LogPositions
-from marram.storage.store.writer import Writer
+from marram.storage.store.removal.eviction import Eviction
+from marram.storage.store.removal.expiry import Expiry
+from marram.storage.store.write.group_commit import GroupCommit
+from marram.storage.store.write.positions import LogPositions
+from marram.storage.store.write.writer import Writer
 from tests.simulated.disk import MemoryEnv
 
 HEADER = LogHeader(bytes(16), 0, 0, 0, 1)

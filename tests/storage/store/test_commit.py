@@ -21,9 +21,9 @@ from marram.storage.log.figures import Figures
 from marram.storage.log.format import LOG
 from marram.storage.log.reader import FrameReader, LogReader
 from marram.storage.log.tail import Frame, LogScan
-from marram.storage.store.group import SHARED_BYTES
-from marram.storage.store.wait_queue import Waiter, WaitQueue
-from marram.storage.store.writer import Writer
+from marram.storage.store.write.group import SHARED_BYTES
+from marram.storage.store.write.wait_queue import Waiter, WaitQueue
+from marram.storage.store.write.writer import Writer
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.parts import HEADER, PATH, make_writer

@@ -1,4 +1,4 @@
-"""store/eviction.py and storage/store/key_usage.py: the bound holds, and whose turn it is goes."""
+"""removal/eviction.py and key_usage.py: the bound holds, and whose turn it is goes."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from marram.errors import Conflict, StoreFull
 from marram.foundation.coding.batch import put_of
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.options import EVICTIONS
-from marram.storage.store import eviction
-from marram.storage.store.key_usage import FREQUENCY_NEW, KeyUsage
+from marram.storage.store.removal import eviction
+from marram.storage.store.removal.key_usage import FREQUENCY_NEW, KeyUsage
 from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put, read_all

@@ -1,4 +1,4 @@
-"""store/feed.py: events, applied in order, keep a copy equal to the store; and go on anywhere."""
+"""read/feed.py: events, applied in order, keep a copy equal to the store; and go on anywhere."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.event import TAKEN_KEY, Event, Scope, read_feed_position
 from marram.foundation.coding.slots import Slots
-from marram.storage.store.feed import Feed
+from marram.storage.store.read.feed import Feed
 from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS
 from tests.simulated.disk import MemoryEnv

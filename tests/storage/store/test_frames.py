@@ -26,7 +26,7 @@ from marram.foundation.coding.position import Position
 from marram.storage.log.format import FILE_HEADER_SIZE
 from marram.storage.log.reader import LogReader, read_header
 from marram.storage.log.tail import Frame
-from marram.storage.store.frames import batches_of as taken_apart
+from marram.storage.store.history.frames import batches_of as taken_apart
 from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS, History, options_of
 from tests.simulated.disk import MemoryEnv

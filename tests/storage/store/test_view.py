@@ -1,12 +1,12 @@
-"""store/view.py: what handlers draw by chance."""
+"""store/read/view.py: what handlers draw by chance."""
 
 from __future__ import annotations
 
 from collections import Counter
 
 from marram.storage.engines.memory.engine import MemoryEngine
-from marram.storage.store.random_numbers import Random
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
+from marram.storage.store.removal.random_numbers import Random
 from tests.storage.store.parts import make_writer
 
 

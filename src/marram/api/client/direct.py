@@ -27,7 +27,7 @@ from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.writes import MAX_KEY_BYTES, MAX_VALUE_BYTES
-from marram.commands.ordered import MAX_ANSWER_BYTES
+from marram.commands.extensions import MAX_ANSWER_BYTES
 from marram.errors import Closed, Conflict, ConnectionLost
 from marram.foundation.arguments import (
     LOCK_WAIT_S,

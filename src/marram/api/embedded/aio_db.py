@@ -49,9 +49,9 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
 from marram.storage.engines.contract import Progress
-from marram.storage.store.counting import Counted, type_number
+from marram.storage.store.read.counting import Counted, type_number
 from marram.storage.store.store import Store
-from marram.storage.store.write_lock import Ticket, WriteLock, write_lock_of
+from marram.storage.store.write.write_lock import Ticket, WriteLock, write_lock_of
 from marram.storage.tools.verify import Report
 
 T = TypeVar("T")

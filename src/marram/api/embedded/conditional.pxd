@@ -5,7 +5,7 @@ from marram.api.embedded.key_methods cimport KeyMethods, live_entry
 from marram.api.handles.conditional cimport Outcome, checked_steps, checked_values
 from marram.foundation.coding.batch cimport Batch, delete, put_of
 from marram.foundation.coding.entry cimport deadline_of, string_of
-from marram.storage.store.writer cimport Writer
+from marram.storage.store.write.writer cimport Writer
 
 @cython.locals(
     wanted=dict, new=dict, steps=dict, values=dict, sums=dict, writer=Writer, sequence=int64_t

@@ -77,9 +77,9 @@ from marram.foundation.env.paths import expand_home
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import Options, options_from
 from marram.storage.engines.contract import SLICE_KEYS, Progress
-from marram.storage.store import counting
-from marram.storage.store.catch_up import catch_up
-from marram.storage.store.counting import Counted
+from marram.storage.store.checkpoint.catch_up import catch_up
+from marram.storage.store.read import counting
+from marram.storage.store.read.counting import Counted
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup
 from marram.storage.tools.verify import Report, verify_store
@@ -313,7 +313,7 @@ class DB(KeyMethods, Handle):
         from marram.api.embedded.watch import LocalSource
         from marram.api.handles.watch import parse_after
         from marram.foundation.coding.event import Scope
-        from marram.storage.store.wait_queue import ThreadListener
+        from marram.storage.store.write.wait_queue import ThreadListener
 
         scope = Scope(self._keyspace, prefix)
         source = LocalSource(

@@ -25,8 +25,8 @@ from marram.foundation.coding.batch import Batch, Change, changes_of
 from marram.foundation.env.api import Env
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.protocol.replies import ErrorReply, NullArray, Pairs, loose
+from marram.storage.store.read.view import View
 from marram.storage.store.store import Store
-from marram.storage.store.view import View
 
 T = TypeVar("T")
 

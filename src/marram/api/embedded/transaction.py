@@ -4,7 +4,7 @@ A transaction is optimistic. It commits only if none of the keys and ranges that
 since its snapshot, and no value that it read has expired. So the result is as if it had run alone
 at the time of its commit.
 
-An exclusive transaction holds the store's write lock instead (store/write_lock.py), so it has
+An exclusive transaction holds the store's write lock instead (store/write/write_lock.py), so it has
 nothing to check.
 
 After the store was handed over to another process, a transaction goes on reading its snapshot. It
@@ -35,7 +35,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.storage.engines.contract import Rows
 from marram.storage.store.store import Store
-from marram.storage.store.write_lock import Ticket, write_lock_of
+from marram.storage.store.write.write_lock import Ticket, write_lock_of
 
 
 def changes_of(

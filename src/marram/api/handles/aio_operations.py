@@ -65,7 +65,7 @@ from marram.foundation.arguments import (
 from marram.foundation.coding.batch import DELETE_RANGE
 from marram.foundation.coding.position import Position
 from marram.storage.engines.contract import Progress
-from marram.storage.store.counting import type_number
+from marram.storage.store.read.counting import type_number
 from marram.storage.tools.verify import Report
 
 if TYPE_CHECKING:

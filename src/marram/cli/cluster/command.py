@@ -346,7 +346,7 @@ def recover(directory: str, is_sure: bool, as_json: bool) -> None:
     node, in a new epoch. Start it, then add new nodes with --cluster. Old nodes that return later
     serve nothing, and keep their data.
     """
-    from marram.server.cluster.recover import recover as go_on
+    from marram.server.shard.recover import recover as go_on
 
     found = go_on(posix_env(), os.path.abspath(directory), is_sure=is_sure)
     if as_json:

@@ -1,6 +1,6 @@
 """The command diverged: list, show or replay the writes that a former leader rolled back.
 
-Owns its arguments and output. Not here: writing the files (storage/store/diverged.py).
+Owns its arguments and output. Not here: writing the files (storage/store/history/diverged.py).
 
 Threading: the main thread.
 """
@@ -93,7 +93,7 @@ def _list(directory: str, as_json: bool) -> None:
 def _batches(env: Env, path: str) -> Iterator[tuple[int, list[Change]]]:
     """Yield (sequence, changes) for each batch in a file. Raises Corruption, OSError."""
     from marram.storage.log.reader import LogReader, read_header
-    from marram.storage.store.upgrade import EarlierFiles
+    from marram.storage.store.earlier.upgrade import EarlierFiles
 
     with closing(EarlierFiles(env, os.path.dirname(path)).open(path)) as file:
         header = read_header(file)

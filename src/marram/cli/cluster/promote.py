@@ -46,7 +46,7 @@ def follow(location: Location, as_json: bool, upstream: str) -> None:
     a server whose history starts like its own. Writes that only it has are rolled back and saved to
     a diverged-*.log file.
     """
-    from marram.server.cluster.address import split_address
+    from marram.server.replication.address import split_address
 
     try:
         host, port = split_address(upstream)

@@ -3,7 +3,7 @@
 The user, password and TLS settings that were given for one node are used for all of them. A node of
 the last release sends its problems only as sentences, and does not say which nodes follow it.
 
-Not here: finding the problems (server/cluster/problems.py), and printing them (command.py).
+Not here: finding the problems (server/replication/problems.py), and printing them (command.py).
 Threading: the main thread.
 """
 
@@ -21,7 +21,7 @@ from marram.errors import ConnectionLost, Error, InvalidArgument
 from marram.foundation.coding.slots import SLOTS
 from marram.foundation.protocol.replies import ErrorReply, Verbatim
 from marram.foundation.protocol.resp_client import encode_command
-from marram.server.cluster.address import read_addresses
+from marram.server.replication.address import read_addresses
 
 _REPLY_S: Final = 10.0
 _ONLY_SEEN_BY_ONE: Final = ("wrong_password", "tls_refused")

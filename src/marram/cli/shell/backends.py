@@ -36,11 +36,11 @@ from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply, Push, Reply
 from marram.foundation.protocol.resp import encode
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
-from marram.storage.store.catch_up import catch_up
+from marram.storage.store.checkpoint.catch_up import catch_up
 from marram.storage.store.store import Store
 
 CONNECT_TIMEOUT_S = 10.0

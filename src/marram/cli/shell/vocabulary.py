@@ -21,7 +21,7 @@ from marram.commands.grammar import syntax
 from marram.commands.spec import Arg, Command
 from marram.errors import InvalidArgument
 from marram.foundation.coding.prefix import after_prefix
-from marram.server.commands.table import TABLE
+from marram.server.control.table import TABLE
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,8 @@ far the bound is.
 
 Acknowledgements belong to one leadership: a node gets a new AckRules whenever it begins to lead.
 
-Not here: durability on this node (store/group_commit.py); how acknowledgements arrive (primary.py).
+Not here: durability on this node (store/write/group_commit.py); how acknowledgements arrive
+(primary.py).
 Threading: one thread.
 """
 

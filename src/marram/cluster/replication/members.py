@@ -18,7 +18,7 @@ node out is written only after the row that marks it as leaving is committed, so
 undo the removal. A node that reads such a row, even an uncommitted one, therefore knows that it was
 removed. To come back it needs a new id (rule removed-node-stays-out).
 
-Not here: when the members are changed (server/cluster/reconfiguration.py); counting (quorum.py).
+Not here: when the members are changed (server/shard/reconfiguration.py); counting (quorum.py).
 Threading: frozen values, pure functions. Source: Raft thesis, section 4.3.
 """
 

@@ -4,5 +4,5 @@
     moves.py      the slots that a shard is importing or giving away
     placement.py  which slots should move when shards are added, removed or reweighted
 
-All of it is values and pure functions; marram.server.cluster moves the keys.
+All of it is values and pure functions; marram.server.shard moves the keys.
 """

@@ -11,7 +11,7 @@ with the higher version is newer.
   keys and written the claim itself.
 * A recovered shard has the slots that its former ids had (rule recovery-changes-id).
 
-Not here: when gossip is sent, and to which shard (server/cluster/shard.py).
+Not here: when gossip is sent, and to which shard (server/shard/shard.py).
 Threading: frozen values, pure functions.
 """
 

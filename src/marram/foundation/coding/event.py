@@ -13,7 +13,7 @@ When slots migrate between shards:
 * A feed that is limited to some slots cannot continue past the point where one of them arrived.
   The changes made while another shard owned the slot are not in this log.
 
-Not here: reading the log (store/feed.py).
+Not here: reading the log (store/read/feed.py).
 
 Threading: pure functions over immutable values.
 """

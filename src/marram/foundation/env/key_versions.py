@@ -20,7 +20,7 @@ to know that its cached value is current. This also holds when the owner changes
 After the counters, the file has the address of the owner's copies of values (shared_values.py).
 
 Not here: the cache that relies on the counters (api/client/near_cache.py), and which keys a batch
-changes (storage/store/invalidation.py).
+changes (storage/store/write/invalidation.py).
 Threading: one thread at a time increments; count_of() from any thread.
 """
 

@@ -15,7 +15,7 @@ has not reached it, and that the checksum fits.
 The memory is no file of the directory: it costs no disk writes, and ends with its last user. Other
 processes open it through /proc, so there is none on macOS or in another PID namespace.
 
-Not here: which values are copied (server/commands/read_ahead.py), and telling readers where the
+Not here: which values are copied (server/control/read_ahead.py), and telling readers where the
 memory is (key_versions.py).
 Threading: one thread writes; get() from any thread.
 """

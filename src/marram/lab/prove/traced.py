@@ -30,9 +30,9 @@ from marram.cluster.replication.election import (
     VoteReply,
 )
 from marram.cluster.replication.messages import Ack, Ready
-from marram.server.cluster.membership import Membership
-from marram.server.cluster.role import Replication
-from marram.server.cluster.upstream_connection import UpstreamConnection
+from marram.server.replication.role import Replication
+from marram.server.replication.upstream_connection import UpstreamConnection
+from marram.server.shard.membership import Membership
 
 
 class _Tracer:

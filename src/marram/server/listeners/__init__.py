@@ -9,7 +9,7 @@ RESP and the framed protocol have clients that stay connected:
     while_busy.py   answers other clients while a script blocks the event loop
     transport.py    what a connection needs of its transport, and a transport of its connection
     paced.py        sends long writes in pieces, where the transport is one of asyncio's
-    presence.py     a socket's options and addresses, and whether its client is still connected
+    socket_info.py     a socket's options and addresses, and whether its client is still connected
 
 HTTP and gRPC have independent requests:
 

@@ -8,7 +8,7 @@ In gRPC the same names are metadata.
     X-Marram-Consistency: local    read from this node even if it is not the leader; may be stale
     X-Marram-Wait-Ms: 500          how long to wait for position or acks; default: --ack-timeout-s
 
-Not here: the waiting itself (server/cluster).
+Not here: the waiting itself (server/replication/).
 Threading: pure functions.
 """
 

@@ -69,7 +69,7 @@ from typing import Any, Final
 from marram.foundation.knobs import knob
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
-from marram.server.listeners.presence import address_of, cork, is_connected, keep_alive
+from marram.server.listeners.socket_info import address_of, cork, is_connected, keep_alive
 from marram.server.listeners.transport import Transport
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred

@@ -40,8 +40,8 @@ from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply
 from marram.grpc import marram_pb2 as messages
 from marram.grpc.marram_pb2_grpc import KVServicer, add_KVServicer_to_server
-from marram.server.commands.snapshots import NO_SNAPSHOT
 from marram.server.config import ServerConfig
+from marram.server.control.snapshots import NO_SNAPSHOT
 from marram.server.listeners import operations
 from marram.server.listeners.ack_headers import read_ack_headers, read_position
 from marram.server.listeners.calls import Call, Calls

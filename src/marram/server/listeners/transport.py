@@ -4,7 +4,7 @@ They are the parts of asyncio.Transport and asyncio.Protocol that the server use
 mean the same. The type checker holds every implementation to them.
 
 Not here: the transports (resp.py, paced.py, while_busy.py), and the receivers (connection.py,
-server/cluster/sockets.py).
+server/replication/sockets.py).
 Threading: the event loop's thread.
 """
 

@@ -23,7 +23,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from marram.commands.numbers import whole
+from marram.commands.long_double import whole
 from marram.errors import Error
 from marram.foundation.env.installation import install_command
 from marram.foundation.native.digits import decimal

@@ -2,7 +2,7 @@
 
 It decides which command may run, runs it, and says what its reply must wait for. It has no sockets
 and no event loop of its own: the server or a test provides the requests, an Env and a Loop. The
-handlers of the control commands are a layer above it, in server/commands/.
+handlers of the control commands are a layer above it, in server/control/.
 
 Running a command:
     pipeline.py         check, run, write, reply; start reading here
@@ -16,42 +16,13 @@ Running a command:
     large_values.py     commands that wait while a large collection is loaded or encoded
     work.py             a queue of blocking jobs for a background thread
 
-Access control:
-    logins.py           AUTH
-    users.py            the ACL users, and ACL LOG
-    rights.py           what a user may do
-    passwords.py        the digests of the server's password
-
-Features:
-    transactions.py     MULTI ... EXEC as one batch
-    watches.py          WATCH
-    scripts.py          EVAL
-    libraries.py        FUNCTION and FCALL
-    blocked.py          BLPOP and the other blocking commands
-    pubsub.py           channels and patterns
-    notifications.py    keyspace notifications
-    tracking.py         invalidations for client-side caches
-    expired_events.py   events for expired and evicted keys
-    snapshots.py        the snapshots that sessions hold
-    feeds.py            the change feeds that sessions read
-    live.py             the end of the log, decoded once for all feeds
-    copies.py           SYNC: all data as an RDB file
-    migration.py        MIGRATE
-
-Maintenance:
-    upkeep.py           expiry, eviction, checkpoints, and waiting for them
-    stalls.py           holding writes back while the engine can't keep up
-    compaction.py       COMPACT
-    backups.py          scheduled backups
-
-For operators:
+Its options:
     settings.py         the node's options
     parameters.py       CONFIG GET and SET
-    problems.py         what is wrong, since when, and what to do
-    info.py             INFO
-    process.py          the memory and CPU usage of the process
-    slowlog.py          SLOWLOG, and the redaction of passwords
-    latency.py          LATENCY
-    rates.py            commands and bytes per second
-    monitor.py          MONITOR
+
+Around them:
+    access/             logins, users and their rights
+    features/           transactions, scripts, blocking commands, pub/sub, snapshots and feeds
+    maintenance/        expiry, checkpoints, compactions and backups
+    reports/            INFO, the slow log, and what is wrong
 """

@@ -1,6 +1,6 @@
 """Context: the first argument of a control handler, run(context, args).
 
-A data handler sees only a View. A control handler (server/commands/) also needs the session that
+A data handler sees only a View. A control handler (server/control/) also needs the session that
 sent the command, and the parts of the node: it reaches them as `context.session` and
 `context.node.users`, for example. The methods here are shorthands that act for that session.
 
@@ -17,7 +17,7 @@ from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES, Change
 from marram.foundation.protocol.replies import Push
 from marram.server.node.session import Session
-from marram.storage.store.view import View
+from marram.storage.store.read.view import View
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

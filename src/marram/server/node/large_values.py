@@ -1,7 +1,8 @@
 """Does the long work on large collections in the background, so that other clients are served.
 
-A handler that meets such work raises Postponed (storage/store/view.py). Its client then waits, a
-thread does the work a slice at a time, and the command runs again from the start, with all checks.
+A handler that meets such work raises Postponed (storage/store/read/view.py). Its client then waits,
+a thread does the work a slice at a time, and the command runs again from the start, with all
+checks.
 
 * A collection that is only stored is read and decoded once, however many commands wait for it.
 * DUMP, RENAME, MOVE and COPY get their reply or batch made from a snapshot. A batch is used only if
@@ -27,10 +28,10 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.native.elements import free_some, unfreed
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
-from marram.server.node.watches import KeyId
+from marram.server.node.features.watches import KeyId
 from marram.server.node.work import Work
-from marram.storage.store.counting import Counted, count, count_at_once
-from marram.storage.store.view import Postponed, View
+from marram.storage.store.read.counting import Counted, count, count_at_once
+from marram.storage.store.read.view import Postponed, View
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

@@ -18,36 +18,36 @@ from typing import Final, cast
 from marram.commands.spec import Command
 from marram.foundation.coding.batch import KEYSPACES, Batch, Change
 from marram.foundation.env.api import Env
-from marram.server.cluster.role import Replication
-from marram.server.node.blocked import BlockedCommands
+from marram.server.node.access.logins import Logins
+from marram.server.node.access.passwords import RANDOM_BYTES, Password
+from marram.server.node.access.users import Users
 from marram.server.node.clients import Clients
 from marram.server.node.context import Context
-from marram.server.node.copies import Copies
-from marram.server.node.expired_events import ExpiredEvents
-from marram.server.node.feeds import Feeds
+from marram.server.node.features.blocked import BlockedCommands
+from marram.server.node.features.expired_events import ExpiredEvents
+from marram.server.node.features.feeds import Feeds
+from marram.server.node.features.libraries import Libraries
+from marram.server.node.features.notifications import Notices
+from marram.server.node.features.pubsub import Channels
+from marram.server.node.features.rdb_sync import Copies
+from marram.server.node.features.scripts import Scripts
+from marram.server.node.features.snapshots import Snapshots
+from marram.server.node.features.tracking import Tracking
+from marram.server.node.features.transactions import Transactions
 from marram.server.node.large_values import LargeValues
-from marram.server.node.latency import Latency
-from marram.server.node.libraries import Libraries
-from marram.server.node.logins import Logins
 from marram.server.node.loop import Loop
-from marram.server.node.monitor import Monitors
-from marram.server.node.notifications import Notices
+from marram.server.node.maintenance.stalls import Stalls
+from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.parameters import Parameters
-from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.pipeline import Pipeline
-from marram.server.node.pubsub import Channels
-from marram.server.node.rates import Counts
+from marram.server.node.reports.latency import Latency
+from marram.server.node.reports.monitor import Monitors
+from marram.server.node.reports.rates import Counts
+from marram.server.node.reports.slowlog import SlowLog
 from marram.server.node.rows import Rows
-from marram.server.node.scripts import Scripts
 from marram.server.node.session import Push, Session
 from marram.server.node.settings import Settings
-from marram.server.node.slowlog import SlowLog
-from marram.server.node.snapshots import Snapshots
-from marram.server.node.stalls import Stalls
-from marram.server.node.tracking import Tracking
-from marram.server.node.transactions import Transactions
-from marram.server.node.upkeep import Upkeep
-from marram.server.node.users import Users
+from marram.server.replication.role import Replication
 from marram.storage.store.store import Store
 
 _TIMED_BELOW_US: Final = 1000
@@ -81,7 +81,7 @@ class Node(Pipeline):
         replication.hooks     connects to the primary, to replicas and to the other nodes
         replication.address   the addresses that this node announces to them
 
-    In a cluster, the code in server/cluster/ also sets:
+    In a cluster, the code in server/shard/ also sets:
 
         is_member                                          once the node belongs to a shard
         channels.tell_others, shard_channels.tell_others   forward messages to the other nodes
@@ -99,7 +99,7 @@ class Node(Pipeline):
         self, store: Store, settings: Settings, env: Env, loop: Loop,
         commands: Iterable[Command],
     ) -> None:  # fmt: skip
-        """commands: the command table (server/commands/table.py)."""
+        """commands: the command table (server/control/table.py)."""
         Pipeline.__init__(self, store, settings, env, Rows(commands))
         self.loop: Loop = loop
         self.on_shutdown = None
@@ -249,7 +249,7 @@ class Node(Pipeline):
         self.store.eviction.reset()
         self.upkeep.stalls.reset()
 
-    # -- for replication and sharding (server/cluster/) --------------------------------------------
+    # -- for replication and sharding --------------------------------------------------------------
 
     def roles_changed(self) -> None:
         """Called when the node's role changes whether it refuses reads or writes."""

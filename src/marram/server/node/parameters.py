@@ -39,10 +39,10 @@ from marram.foundation.options import (
     read_size,
 )
 from marram.foundation.thresholds import Thresholds
-from marram.server.node.notifications import LETTERS, normal_form
-from marram.server.node.passwords import Password
+from marram.server.node.access.passwords import Password
+from marram.server.node.features.notifications import LETTERS, normal_form
 from marram.server.node.settings import OutputLimit, ReplicationSettings, Settings
-from marram.storage.store.eviction import Rules
+from marram.storage.store.removal.eviction import Rules
 from marram.storage.store.store import Store
 
 

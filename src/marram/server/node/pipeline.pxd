@@ -2,9 +2,9 @@ cimport cython
 from marram.foundation.coding.batch cimport Batch
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
-from marram.storage.store.writer cimport Writer
+from marram.storage.store.write.writer cimport Writer
 from marram.storage.store.clock cimport StoreClock, ask
-from marram.storage.store.view cimport View
+from marram.storage.store.read.view cimport View
 
 
 cdef object Deferred  # HOT: as a C variable, it needs no lookup by name

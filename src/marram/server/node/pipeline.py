@@ -32,7 +32,7 @@ Pipeline is the base class of Node (node.py), which creates the parts that Pipel
 scripts.py and transactions.py import this module in order to call it in C. To avoid an import
 cycle, this module must not import them at run time.
 
-Not here: the handlers (commands/, server/commands/), and bytes and sockets (server/listeners/).
+Not here: the handlers (commands/, server/control/), and bytes and sockets (server/listeners/).
 Threading: the node's thread, which is the only one that writes to the store. Background work
 returns to it through Loop.call_soon_threadsafe().
 """
@@ -52,34 +52,34 @@ from marram.foundation.coding.entry import TYPE_STRING, WrongType
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
-from marram.server.cluster.routing import REDIRECTS
+from marram.server.node.access.users import no_longer_permitted, no_permission
 from marram.server.node.deferred import Deferred
 from marram.server.node.large_values import AT_ONCE, LargeValues
 from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
 from marram.server.node.session import Session
 from marram.server.node.settings import Settings
-from marram.server.node.users import no_longer_permitted, no_permission
+from marram.server.shard.routing import REDIRECTS
 from marram.storage.store.clock import ask
-from marram.storage.store.eviction import LimitReached
+from marram.storage.store.read.view import Postponed, View
+from marram.storage.store.removal.eviction import LimitReached
 from marram.storage.store.store import Store
-from marram.storage.store.view import Postponed, View
 
 if TYPE_CHECKING:
-    from marram.server.cluster.role import Replication
-    from marram.server.node.blocked import BlockedCommands
+    from marram.server.node.access.users import Users
     from marram.server.node.clients import Clients
     from marram.server.node.context import Context
-    from marram.server.node.latency import Latency
-    from marram.server.node.libraries import Libraries
-    from marram.server.node.monitor import Monitors
-    from marram.server.node.notifications import Notices
-    from marram.server.node.scripts import Scripts
-    from marram.server.node.slowlog import SlowLog
-    from marram.server.node.tracking import Tracking
-    from marram.server.node.transactions import Transactions
-    from marram.server.node.upkeep import Upkeep
-    from marram.server.node.users import Users
-    from marram.server.node.watches import KeyId
+    from marram.server.node.features.blocked import BlockedCommands
+    from marram.server.node.features.libraries import Libraries
+    from marram.server.node.features.notifications import Notices
+    from marram.server.node.features.scripts import Scripts
+    from marram.server.node.features.tracking import Tracking
+    from marram.server.node.features.transactions import Transactions
+    from marram.server.node.features.watches import KeyId
+    from marram.server.node.maintenance.upkeep import Upkeep
+    from marram.server.node.reports.latency import Latency
+    from marram.server.node.reports.monitor import Monitors
+    from marram.server.node.reports.slowlog import SlowLog
+    from marram.server.replication.role import Replication
 
 _logger = logging.getLogger("marram.server.node")
 

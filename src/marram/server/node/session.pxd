@@ -1,5 +1,5 @@
 from marram.server.node.rows cimport Row
-from marram.storage.store.view cimport View
+from marram.storage.store.read.view cimport View
 
 
 cdef class Session:

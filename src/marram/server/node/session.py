@@ -29,13 +29,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from marram.server.node.rights import User
-from marram.storage.store.view import View
+from marram.server.node.access.rights import User
+from marram.storage.store.read.view import View
 
 if TYPE_CHECKING:
     from marram.server.node.deferred import Deferred
+    from marram.server.node.features.snapshots import OpenSnapshot
     from marram.server.node.rows import Row
-    from marram.server.node.snapshots import OpenSnapshot
 
 Push = Callable[[Any, int], None]
 """push(message, position): send it, in order with the replies, once `position` is committed."""

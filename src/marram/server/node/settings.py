@@ -21,7 +21,7 @@ from marram.foundation.options import INT32_MAX, INT64_MAX, MIB, option
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
 
 if TYPE_CHECKING:
-    from marram.server.node.passwords import Password
+    from marram.server.node.access.passwords import Password
 
 
 class OutputLimit(NamedTuple):

@@ -30,7 +30,7 @@ from marram.storage.bucket.segment import End
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.bucket.uploader import NewCopy, OtherStore, Replaced, Uploader
 from marram.storage.store.store import Store
-from marram.storage.store.writer import CLOSING
+from marram.storage.store.write.writer import CLOSING
 
 _logger = logging.getLogger("marram.backup")
 
@@ -141,7 +141,7 @@ class ContinuousBackup:
         return self.close()
 
     def figures(self) -> dict[str, Any]:
-        """Return the statistics; see server/node/backups.py."""
+        """Return the statistics; see server/node/maintenance/backups.py."""
         uploader, job, end = self._uploader, self._job, self._uploader.end
         return {
             "every_s": self._every_s,

@@ -4,7 +4,7 @@ The next segment's name is known, so following costs one request for each segmen
 poll that finds none. After ten minutes without a segment it lists the log, which shows a hole or an
 emptied bucket. The follower writes nothing: read-only keys are enough.
 
-Not here: applying the batches, and the timing (server/cluster/bucket_link.py).
+Not here: applying the batches, and the timing (server/replication/bucket_link.py).
 Threading: one thread at a time. The store must change only by the batches that are read here.
 """
 
@@ -17,7 +17,7 @@ from marram.foundation.env.api import Env
 from marram.storage.bucket.archive import STALE_NS, Archive
 from marram.storage.bucket.segment import End, Segment
 from marram.storage.log.tail import chain_within, rest_of
-from marram.storage.store.history import Mark
+from marram.storage.store.history.history import Mark
 
 
 class Follower:

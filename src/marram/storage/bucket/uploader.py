@@ -49,7 +49,7 @@ from marram.storage.bucket.segment import TOKEN_BYTES, End, Packer
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
-from marram.storage.store.history import Mark
+from marram.storage.store.history.history import Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS, is_series
 

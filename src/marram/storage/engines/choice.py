@@ -17,10 +17,10 @@ from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.engine import Engine
-from marram.storage.engines.lsm import manifest
 from marram.storage.engines.lsm import verify as tree
 from marram.storage.engines.lsm.engine import LsmEngine
-from marram.storage.engines.lsm.loading import write_store
+from marram.storage.engines.lsm.versions import manifest
+from marram.storage.engines.lsm.write.loading import write_store
 from marram.storage.engines.memory import checkpoint
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.sstable.block import Row

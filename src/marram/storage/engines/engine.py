@@ -46,7 +46,7 @@ GROWTH_BYTES: Final = 40 * 1024 * 1024
 """What an engine may allocate at once as it grows: a region of native/slabs.pxd, and some more."""
 
 LARGE_BYTES: Final = 1024 * 1024
-"""apply() may allocate less than this unannounced: store/writer.py checks for it ahead of time."""
+"""apply() may allocate less than this unannounced: write/writer.py checks for it ahead of time."""
 
 _ABSTRACT: Final = "each engine has its own"
 

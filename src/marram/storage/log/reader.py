@@ -439,8 +439,8 @@ class LogReader(FrameReader):
 def ends_before(file: FrameSource, header: LogHeader, following: LogHeader) -> bool:
     """Whether a log ends where `following`, the next log's header, says that it does.
 
-    This reads only the mark at the log's end. A log that was rolled back (store/rollback.py) may
-    have none, and is then read whole.
+    This reads only the mark at the log's end. A log that was rolled back
+    (store/history/rollback.py) may have none, and is then read whole.
     Raises Corruption, OSError.
     """
     end = following.previous_end

@@ -26,16 +26,16 @@ from marram.storage.engines.contract import Pin, Progress, Range, rows_of
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
-from marram.storage.store.checkpointer import Checkpointer
+from marram.storage.store.checkpoint.checkpointer import Checkpointer
 from marram.storage.store.clock import StoreClock
-from marram.storage.store.eviction import Eviction, Rules
-from marram.storage.store.expiry import Expiry
-from marram.storage.store.group_commit import GroupCommit
-from marram.storage.store.history import Mark, mark_of
-from marram.storage.store.positions import LogPositions
-from marram.storage.store.random_numbers import Random
-from marram.storage.store.view import View
-from marram.storage.store.writer import Writer
+from marram.storage.store.history.history import Mark, mark_of
+from marram.storage.store.read.view import View
+from marram.storage.store.removal.eviction import Eviction, Rules
+from marram.storage.store.removal.expiry import Expiry
+from marram.storage.store.removal.random_numbers import Random
+from marram.storage.store.write.group_commit import GroupCommit
+from marram.storage.store.write.positions import LogPositions
+from marram.storage.store.write.writer import Writer
 
 
 class StoreAccess:

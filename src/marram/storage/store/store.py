@@ -39,21 +39,21 @@ from marram.storage.engines.contract import Absent, Origin, Progress, Range
 from marram.storage.engines.engine import Engine
 from marram.storage.store import recovery
 from marram.storage.store.access import StoreAccess
-from marram.storage.store.checkpointer import Checkpointer
+from marram.storage.store.checkpoint.checkpointer import Checkpointer
+from marram.storage.store.checkpoint.generations import Generations
+from marram.storage.store.checkpoint.log_files import LogFiles
+from marram.storage.store.checkpoint.retention import Retention
 from marram.storage.store.clock import StoreClock, watch_clocks
 from marram.storage.store.compression import with_compression, write_compression
 from marram.storage.store.directory import prepare_directory
-from marram.storage.store.eviction import Eviction, rules_of
-from marram.storage.store.expiry import Expiry
-from marram.storage.store.generations import Generations
-from marram.storage.store.group_commit import GroupCommit
-from marram.storage.store.history import History
-from marram.storage.store.invalidation import version_writer_for
-from marram.storage.store.log_files import LogFiles
-from marram.storage.store.positions import LogPositions
-from marram.storage.store.retention import Retention
-from marram.storage.store.upgrade import readable, upgrade
-from marram.storage.store.writer import Writer
+from marram.storage.store.earlier.upgrade import readable, upgrade
+from marram.storage.store.history.history import History
+from marram.storage.store.removal.eviction import Eviction, rules_of
+from marram.storage.store.removal.expiry import Expiry
+from marram.storage.store.write.group_commit import GroupCommit
+from marram.storage.store.write.invalidation import version_writer_for
+from marram.storage.store.write.positions import LogPositions
+from marram.storage.store.write.writer import Writer
 
 ARRIVES_KEY: Final = b"arrives"
 """The row of the store's own keyspace that says since when slots are imported: Store.serve()."""

@@ -44,8 +44,8 @@ from marram.storage.store.store import Store
 from marram.storage.tools.waiting import lock_backup
 
 if TYPE_CHECKING:
-    from marram.storage.engines.lsm.manifest import Listing
-    from marram.storage.engines.lsm.version import Version
+    from marram.storage.engines.lsm.versions.manifest import Listing
+    from marram.storage.engines.lsm.versions.version import Version
 
 _RESERVE_BYTES = 4 * GROW_MAX  # disk space that a backup leaves free: a store may start two logs
 
@@ -224,7 +224,7 @@ def _link_listed(
 
     sources: the directories to link from, each with the files that it has; None if it has all.
     """
-    from marram.storage.engines.lsm.manifest import write_manifest
+    from marram.storage.engines.lsm.versions.manifest import write_manifest
 
     version = listing.version
     done, total = 0, version.size_bytes + version.blob_bytes

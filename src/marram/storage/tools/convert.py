@@ -35,7 +35,7 @@ from marram.storage.store import recovery
 from marram.storage.store.clock import StoreClock, read_ahead, write_ahead
 from marram.storage.store.compression import with_compression
 from marram.storage.store.directory import new_directory
-from marram.storage.store.upgrade import readable
+from marram.storage.store.earlier.upgrade import readable
 
 _NO_LOCK = contextlib.nullcontext()
 

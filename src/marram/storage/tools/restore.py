@@ -31,8 +31,8 @@ from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import read_ahead, store_time, wall_time
 from marram.storage.store.directory import new_directory
+from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.recovery import log_headers
-from marram.storage.store.upgrade import readable
 from marram.storage.tools.backup import end_of_log, make_folder
 from marram.storage.tools.verify import verify_locked
 from marram.storage.tools.waiting import lock_backup

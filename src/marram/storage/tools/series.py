@@ -33,9 +33,9 @@ from marram.storage.engines.choice import LSM, state_of
 from marram.storage.engines.contract import Progress
 from marram.storage.store.clock import read_ahead, wall_time
 from marram.storage.store.directory import remove_store
+from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.recovery import log_headers
 from marram.storage.store.store import Store
-from marram.storage.store.upgrade import readable
 from marram.storage.tools.backup import backup, end_of_log, extend
 from marram.storage.tools.restore import SKIPPED_EPOCHS, RestorePoint, check_covered, time_text
 from marram.storage.tools.verify import Report, verify_directory

@@ -28,13 +28,13 @@ from marram.storage.log.format import LogHeader
 from marram.storage.log.reader import LogReader, read_header
 from marram.storage.store.clock import read_ahead
 from marram.storage.store.compression import read_compression
+from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.recovery import check_last, check_origin
 from marram.storage.store.store import Store
-from marram.storage.store.upgrade import readable
 from marram.storage.tools.waiting import lock_backup
 
 if TYPE_CHECKING:
-    from marram.storage.engines.lsm.version import TableMeta
+    from marram.storage.engines.lsm.versions.version import TableMeta
 
 
 @dataclass(slots=True)
@@ -335,7 +335,7 @@ class _WatchedFile(FileWrapper):
 
 
 def _read_diverged(file: File) -> None:
-    """Check a file of diverged batches (store/diverged.py). Raises Corruption."""
+    """Check a file of diverged batches (store/history/diverged.py). Raises Corruption."""
     header = read_header(file)
     if header is None:
         raise Corruption("the log's header is missing", file.path, 0)

@@ -9,14 +9,14 @@ import pytest
 
 import marram
 from marram.storage.engines.contract import ANY
-from marram.storage.engines.lsm import generation
+from marram.storage.engines.lsm.write import flush_steps
 
 ENGINES = pytest.mark.parametrize("engine", ["memory", "lsm"])
 
 
 @pytest.fixture(autouse=True)
 def few_keys_make_the_count_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(generation, "_RESOLVE_ALWAYS", 20)
+    monkeypatch.setattr(flush_steps, "_RESOLVE_ALWAYS", 20)
 
 
 @ENGINES

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from marram.storage.engines.lsm.job import DROP, MERGE, MOVE, Job, OutputCuts
-from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit, stop_after
+from marram.storage.engines.lsm.compaction.job import DROP, MERGE, MOVE, Job, OutputCuts
+from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit, stop_after
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.compaction import may_be_below
 

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from marram.errors import Closed, Corruption, InvalidArgument
 from marram.foundation.coding.entry import Entry
-from marram.storage.engines.lsm.cache import BlockCache, RowCache, TableCache
+from marram.storage.engines.lsm.read.cache import BlockCache, RowCache, TableCache
 from marram.storage.engines.sstable.block import DataBlock, Row, VersionRow, encode_rows, stored_key
 from marram.storage.engines.sstable.format import FileId
 from marram.storage.engines.sstable.reader import Blocks, Table, block_id, table_of

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from marram.foundation.coding.entry import Entry, Stored, entry_of
 from marram.storage.engines.contract import Rows
-from marram.storage.engines.lsm.chain import Chain, Column, Part, Stretch
-from marram.storage.engines.lsm.emptied import TombstoneRuns
-from marram.storage.engines.lsm.memtable import DELETED, SpaceColumns
-from marram.storage.engines.lsm.recent import MemtableSpace
+from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
+from marram.storage.engines.lsm.memtable.memtable import DELETED, SpaceColumns
+from marram.storage.engines.lsm.read.chain import Chain, Column, Part, Stretch
+from marram.storage.engines.lsm.read.emptied import TombstoneRuns
 from marram.storage.engines.sstable.block import DataBlock, encode_rows
 
 Said = dict[bytes, Stored]

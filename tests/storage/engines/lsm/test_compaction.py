@@ -16,16 +16,16 @@ from marram.errors import Corruption, InvalidArgument
 from marram.foundation.env import Env
 from marram.foundation.env.api import File
 from marram.foundation.env.layout import table_path, tables_path
-from marram.storage.engines.lsm.compaction import (
+from marram.storage.engines.lsm.compaction.job import EXPIRED_KEYS_LIMIT, MERGE, MOVE, Boundary, Job
+from marram.storage.engines.lsm.compaction.merge import (
     Cancelled,
     MergeResult,
     MergeTask,
     numbers_needed,
     run,
 )
-from marram.storage.engines.lsm.job import EXPIRED_KEYS_LIMIT, MERGE, MOVE, Boundary, Job
-from marram.storage.engines.lsm.table_meta import check_table, finish_table
-from marram.storage.engines.lsm.version import TableMeta
+from marram.storage.engines.lsm.versions.version import TableMeta
+from marram.storage.engines.lsm.write.table_meta import check_table, finish_table
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table
@@ -274,7 +274,7 @@ def check_outputs(env: MemoryEnv, job: Job, outcome: MergeResult, inputs: list[s
 
 def test_what_expired_beyond_the_limit_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     assert EXPIRED_KEYS_LIMIT > 1000
-    monkeypatch.setattr("marram.storage.engines.lsm.compaction.EXPIRED_KEYS_LIMIT", 2)
+    monkeypatch.setattr("marram.storage.engines.lsm.compaction.merge.EXPIRED_KEYS_LIMIT", 2)
     env = MemoryEnv()
     table = write_table(env, 1, [row(b"%d" % n, 5, deadline_ms=50) for n in range(5)])
 

@@ -1,4 +1,4 @@
-"""engines/lsm/compactor.py: when compactions run, stop and are tried again; installing them."""
+"""compaction/compactor.py: when compactions run, stop and are tried again; installing them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from marram.api.embedded.db import DB
 from marram.errors import Closed, Interrupted, StoreFailed, StoreFull
 from marram.foundation.coding.batch import Change, expire, patch
 from marram.foundation.env.api import Task
-from marram.storage.engines.lsm.compactor import Compactor
+from marram.storage.engines.lsm.compaction.compactor import Compactor
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.engines.lsm.stores import TABLES, engine_of, flush, listed, open_lsm

@@ -9,8 +9,8 @@ import pytest
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.lsm import counts
-from marram.storage.engines.lsm.memtable import DELETED, Memtable, RangeSet, Tally
-from marram.storage.engines.lsm.recent import MemtableSpace
+from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
+from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, RangeSet, Tally
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 

@@ -9,7 +9,7 @@ import pytest
 
 from marram.api.embedded.db import DB
 from marram.foundation.coding.batch import Batch, delete, delete_range
-from marram.storage.engines.lsm.emptied import LONG_RUN, MAX_RANGES
+from marram.storage.engines.lsm.read.emptied import LONG_RUN, MAX_RANGES
 from tests.depth import SEED, deep
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import engine_of, freeze, open_lsm

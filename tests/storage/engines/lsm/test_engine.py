@@ -19,9 +19,9 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.coding.entry import entry_of
 from marram.storage.engines.lsm.counts import plausible
-from marram.storage.engines.lsm.generation import LsmGeneration
-from marram.storage.engines.lsm.memtable import DELETED, MAX_RANGES
-from marram.storage.engines.lsm.version import VersionEdit
+from marram.storage.engines.lsm.memtable.memtable import DELETED, MAX_RANGES
+from marram.storage.engines.lsm.versions.version import VersionEdit
+from marram.storage.engines.lsm.write.flush_steps import LsmGeneration
 from marram.storage.engines.sstable.block import stored_key
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv

@@ -1,4 +1,4 @@
-"""engines/lsm/flush.py: what of a memtable goes into its table, and stores made in bulk."""
+"""engines/lsm/write/flush.py: what of a memtable goes into its table, and stores made in bulk."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from marram.foundation.coding.entry import Entry, Stored
 from marram.foundation.env import layout
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
-from marram.storage.engines.lsm import manifest
-from marram.storage.engines.lsm.flush import flush
-from marram.storage.engines.lsm.loading import write_store
-from marram.storage.engines.lsm.memtable import DELETED, Memtable, RangeSet
-from marram.storage.engines.lsm.new_files import NewFiles, NewTable, table_options
-from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta
+from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, RangeSet
+from marram.storage.engines.lsm.versions import manifest
+from marram.storage.engines.lsm.versions.version import LAST_LEVEL, TableMeta
+from marram.storage.engines.lsm.write.flush import flush
+from marram.storage.engines.lsm.write.loading import write_store
+from marram.storage.engines.lsm.write.new_files import NewFiles, NewTable, table_options
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table
@@ -127,7 +127,7 @@ def test_a_table_is_the_same_whichever_way_its_rows_went(
 ) -> None:
     files: list[dict[str, bytes]] = []
     for way in ("compiled", "interpreted"):
-        monkeypatch.setattr("marram.storage.engines.lsm.flush.state", lambda way=way: way)
+        monkeypatch.setattr("marram.storage.engines.lsm.write.flush.state", lambda way=way: way)
         env, counted = env_with_folder(), list[int]()
         memtable = varied()
         table = NewTable(files_in(env), blob_bytes)

@@ -15,9 +15,10 @@ from marram.api.embedded.db import DB
 from marram.foundation.coding.batch import expire, put, swap
 from marram.foundation.env.api import Env
 from marram.storage.engines.contract import Origin
-from marram.storage.engines.lsm import counts, manifest
+from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.engine import LsmEngine
-from marram.storage.engines.lsm.memtable import Memtable, RangeSet
+from marram.storage.engines.lsm.memtable.memtable import Memtable, RangeSet
+from marram.storage.engines.lsm.versions import manifest
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 

@@ -1,4 +1,4 @@
-"""engines/lsm/idle.py: the compactions of an idle store, and how they end."""
+"""engines/lsm/compaction/idle.py: the compactions of an idle store, and how they end."""
 
 from __future__ import annotations
 
@@ -6,10 +6,15 @@ import pytest
 
 from marram.api.embedded.db import DB
 from marram.foundation.options import MIB
-from marram.storage.engines.lsm.idle import BURST_BYTES, LONGEST_PAUSE_S, PAUSE_S, QUIET_BYTES
-from marram.storage.engines.lsm.options import LevelOptions
-from marram.storage.engines.lsm.picker import IDLE_COST, pick, pick_when_idle
-from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.compaction.idle import (
+    BURST_BYTES,
+    LONGEST_PAUSE_S,
+    PAUSE_S,
+    QUIET_BYTES,
+)
+from marram.storage.engines.lsm.compaction.options import LevelOptions
+from marram.storage.engines.lsm.compaction.picker import IDLE_COST, pick, pick_when_idle
+from marram.storage.engines.lsm.versions.version import LAST_LEVEL, TableMeta, Version, VersionEdit
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import engine_of, flush, open_lsm
 

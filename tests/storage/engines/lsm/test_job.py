@@ -1,4 +1,4 @@
-"""engines/lsm/job.py: edits of jobs, and where outputs are cut."""
+"""engines/lsm/compaction/job.py: edits of jobs, and where outputs are cut."""
 
 from __future__ import annotations
 
@@ -7,8 +7,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.errors import InvalidArgument
-from marram.storage.engines.lsm.job import DROP, MERGE, MOVE, Boundary, Job, Kind, OutputCuts
-from marram.storage.engines.lsm.version import TableMeta
+from marram.storage.engines.lsm.compaction.job import (
+    DROP,
+    MERGE,
+    MOVE,
+    Boundary,
+    Job,
+    Kind,
+    OutputCuts,
+)
+from marram.storage.engines.lsm.versions.version import TableMeta
 from tests.depth import deep
 from tests.simulated.compaction import may_be_below
 

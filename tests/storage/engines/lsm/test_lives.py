@@ -13,8 +13,8 @@ import marram
 from marram.api.embedded.db import DB
 from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env, Task
-from marram.storage.engines.lsm.recent import MemtableSpace
-from marram.storage.engines.memory.keyspace import Keyspace
+from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
+from marram.storage.engines.memory.old_versions import Keyspace
 from tests.simulated.disk import MemoryEnv
 
 DIRECTORY = "/data/db"

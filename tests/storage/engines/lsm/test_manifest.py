@@ -1,4 +1,4 @@
-"""engines/lsm/manifest.py: what was acknowledged is loaded again, or its damage is noticed."""
+"""versions/manifest.py: what was acknowledged is loaded again, or its damage is noticed."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from marram.errors import Corruption, InvalidArgument, StoreFailed, StoreFull, U
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.layout import checkpoint_path
 from marram.storage.engines.contract import Origin
-from marram.storage.engines.lsm import manifest as module
-from marram.storage.engines.lsm.manifest import (
+from marram.storage.engines.lsm.versions import manifest as module
+from marram.storage.engines.lsm.versions.manifest import (
     KIND_EDIT,
     KIND_LISTING,
     MANIFEST,
@@ -30,7 +30,7 @@ from marram.storage.engines.lsm.manifest import (
     engine_of,
     load,
 )
-from marram.storage.engines.lsm.version import Counts, TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.versions.version import Counts, TableMeta, Version, VersionEdit
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,

@@ -1,4 +1,4 @@
-"""engines/lsm/memtable.py: what a memtable says of keys, its ranges, its rows, its tallies."""
+"""memtable/memtable.py: what a memtable says of keys, its ranges, its rows, its tallies."""
 
 from __future__ import annotations
 
@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import SLICE_KEYS
-from marram.storage.engines.lsm.coverage import Coverage
-from marram.storage.engines.lsm.memtable import (
+from marram.storage.engines.lsm.compaction.coverage import Coverage
+from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
+from marram.storage.engines.lsm.memtable.memtable import (
     DELETED,
     KEY_OVERHEAD,
     Memtable,
@@ -18,7 +19,6 @@ from marram.storage.engines.lsm.memtable import (
     SpaceColumns,
     Tally,
 )
-from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 

@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.errors import InvalidArgument
-from marram.storage.engines.lsm.chain import Chain, Part
-from marram.storage.engines.lsm.merge import Retention, compact, kept_ranges
-from marram.storage.engines.lsm.version import stop_after
-from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
+from marram.storage.engines.lsm.compaction.survivors import Retention, compact, kept_ranges
+from marram.storage.engines.lsm.read.chain import Chain, Part
+from marram.storage.engines.lsm.versions.version import stop_after
+from marram.storage.engines.lsm.write.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import (
     TOMBSTONE,
     DataBlock,

@@ -1,4 +1,4 @@
-"""engines/lsm/options.py: the policy's sizes for a memtable."""
+"""engines/lsm/compaction/options.py: the policy's sizes for a memtable."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.options import MIB
-from marram.storage.engines.lsm.options import LevelOptions
+from marram.storage.engines.lsm.compaction.options import LevelOptions
 
 
 def test_sizes_follow_the_memtable() -> None:

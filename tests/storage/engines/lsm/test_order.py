@@ -1,4 +1,4 @@
-"""engines/lsm/order.py against a sorted list."""
+"""engines/lsm/memtable/order.py against a sorted list."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from marram.storage.engines.lsm import order as order_module
-from marram.storage.engines.lsm.order import KeyOrder
+from marram.storage.engines.lsm.memtable import order as order_module
+from marram.storage.engines.lsm.memtable.order import KeyOrder
 from tests.depth import deep
 
 # Short ones, and ones that are alike for longer than heads see.

@@ -1,4 +1,4 @@
-"""engines/lsm/picker.py: histories of flushes and jobs against what was written.
+"""engines/lsm/compaction/picker.py: histories of flushes and jobs against what was written.
 
 What is picked when, with all its reasons, is in scenarios/*.txt.
 """
@@ -12,11 +12,11 @@ from typing import NamedTuple
 import pytest
 
 from marram.errors import InvalidArgument
-from marram.storage.engines.lsm.job import Job
-from marram.storage.engines.lsm.options import LevelOptions
-from marram.storage.engines.lsm.picker import pick, pick_in_range
-from marram.storage.engines.lsm.shape import Pressure, pressure
-from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.compaction.job import Job
+from marram.storage.engines.lsm.compaction.levels import Pressure, pressure
+from marram.storage.engines.lsm.compaction.options import LevelOptions
+from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range
+from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.depth import SEED, deep
 from tests.simulated.compaction import may_be_below

@@ -1,4 +1,4 @@
-"""engines/lsm/pin.py: what a pin shows, what it keeps, and what was written since."""
+"""engines/lsm/read/snapshot.py: what a pin shows, what it keeps, and what was written since."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 from marram.api.embedded.db import DB
 from marram.foundation.coding.batch import delete_range, put, swap
 from marram.storage.engines.contract import Range
-from marram.storage.engines.lsm.memtable import Memtable, Tree
-from marram.storage.engines.lsm.pin import LsmPin, count_rows
+from marram.storage.engines.lsm.memtable.memtable import Memtable, Tree
+from marram.storage.engines.lsm.read.snapshot import LsmPin, count_rows
 from marram.storage.engines.lsm.sampling import pick_key
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import TABLES, engine_of, flush, listed, open_lsm

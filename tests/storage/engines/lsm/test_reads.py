@@ -16,8 +16,8 @@ from marram.compiled import state
 from marram.errors import InvalidType
 from marram.foundation.coding.batch import Batch, delete_range, put
 from marram.storage.engines.lsm.engine import LsmEngine
-from marram.storage.engines.lsm.tables import Tables
-from marram.storage.engines.lsm.version import VersionEdit
+from marram.storage.engines.lsm.read.tables import Tables
+from marram.storage.engines.lsm.versions.version import VersionEdit
 from marram.storage.engines.sstable.writer import TableOptions
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import freeze

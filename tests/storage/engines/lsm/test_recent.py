@@ -1,4 +1,4 @@
-"""engines/lsm/recent.py: many keys at once are put as one by one."""
+"""engines/lsm/memtable/keyspace.py: many keys at once are put as one by one."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.coding.entry import Entry, Stored
-from marram.storage.engines.lsm.recent import MemtableSpace
+from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
 
 
 def state_of(space: MemtableSpace) -> list[Any]:

@@ -24,11 +24,11 @@ import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.options import KIB, MIB
-from marram.storage.engines.lsm.job import MERGE, Job
-from marram.storage.engines.lsm.options import GIB, LevelOptions
-from marram.storage.engines.lsm.picker import pick, pick_in_range
-from marram.storage.engines.lsm.shape import pressure, shape_of
-from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.compaction.job import MERGE, Job
+from marram.storage.engines.lsm.compaction.levels import pressure, shape_of
+from marram.storage.engines.lsm.compaction.options import GIB, LevelOptions
+from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range
+from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.storage.engines.lsm.scenario import Command, check_scenario
 

@@ -12,7 +12,7 @@ import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.options import MIB
-from marram.storage.engines.lsm.options import LevelOptions
+from marram.storage.engines.lsm.compaction.options import LevelOptions
 from tests.simulated.compaction import Figures, Workload, simulate
 
 SCALE = 256

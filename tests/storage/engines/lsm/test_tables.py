@@ -1,4 +1,4 @@
-"""engines/lsm/tables.py: the order of look-ups, when files go, and that each is the one meant."""
+"""read/tables.py: the order of look-ups, when files go, and that each is the one meant."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from marram import compiled
 from marram.errors import Corruption
 from marram.foundation.coding.batch import delete_range
 from marram.foundation.coding.entry import Entry
-from marram.storage.engines.lsm.key_ranges import NO_KEYS
-from marram.storage.engines.lsm.memtable import DELETED, stored_of
-from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
-from marram.storage.engines.lsm.version import Version, VersionEdit
+from marram.storage.engines.lsm.memtable.memtable import DELETED, stored_of
+from marram.storage.engines.lsm.read.key_ranges import NO_KEYS
+from marram.storage.engines.lsm.read.tables import Tables, check_files, remove_orphans
+from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.sstable.block import TOMBSTONE, stored_key
 from tests.simulated.disk import MemoryEnv, _MemoryFile
 from tests.simulated.faulty import Fault, FaultyEnv

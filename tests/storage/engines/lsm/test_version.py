@@ -1,4 +1,4 @@
-"""engines/lsm/version.py and edit.py against plain searches, and the bytes of edits."""
+"""engines/lsm/versions/version.py and edit.py against plain searches, and the bytes of edits."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.errors import InvalidArgument, UnsupportedFormat
-from marram.storage.engines.lsm.edit import decode_edit, encode_edit
-from marram.storage.engines.lsm.version import (
+from marram.storage.engines.lsm.versions.edit import decode_edit, encode_edit
+from marram.storage.engines.lsm.versions.version import (
     LAST_LEVEL,
     LEVELS,
     TableMeta,

@@ -22,11 +22,11 @@ from marram import __version__
 from marram.errors import Closed, Corruption, InvalidArgument, UnsupportedFormat
 from marram.foundation.env import Env, PosixEnv
 from marram.foundation.env.layout import table_path, tables_path
-from marram.storage.engines.lsm import compaction, worker
-from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask
-from marram.storage.engines.lsm.job import Boundary
-from marram.storage.engines.lsm.table_meta import check_table
-from marram.storage.engines.lsm.worker import MergeRunner, serve
+from marram.storage.engines.lsm.compaction import merge, worker
+from marram.storage.engines.lsm.compaction.job import Boundary
+from marram.storage.engines.lsm.compaction.merge import Cancelled, MergeResult, MergeTask
+from marram.storage.engines.lsm.compaction.worker import MergeRunner, serve
+from marram.storage.engines.lsm.write.table_meta import check_table
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.test_compaction import (
@@ -110,7 +110,7 @@ class Machine(MemoryEnv):
         self.spawned = 0
 
     def spawn(self, module: str) -> End | None:
-        assert module == "marram.storage.engines.lsm.worker"
+        assert module == "marram.storage.engines.lsm.compaction.worker"
         self.spawned += 1
         there, back = Pipe(), Pipe()
         mine, its = End(back, there, self.spawned), End(there, back)
@@ -169,7 +169,7 @@ def test_the_helper_does_as_inline(runner: Callable[[Env], MergeRunner]) -> None
 
     outcome = runner(disk).run(a_task(disk), lambda *sizes: told.append(sizes))
 
-    assert outcome == compaction.run(inline, a_task(inline))
+    assert outcome == merge.run(inline, a_task(inline))
     assert len(outcome.tables) > 2
     assert outcome.expired_keys
     assert names(disk) == names(inline)
@@ -192,7 +192,7 @@ def test_without_processes_merges_run_inline(runner: Callable[[Env], MergeRunner
     env, other = MemoryEnv(), MemoryEnv()
     told: list[tuple[int, int]] = []
     runs = runner(env)
-    assert runs.run(a_task(env), lambda *sizes: told.append(sizes)) == compaction.run(
+    assert runs.run(a_task(env), lambda *sizes: told.append(sizes)) == merge.run(
         other, a_task(other)
     )
     assert told
@@ -220,7 +220,7 @@ def test_errors_are_raised_as_they_were(
 
     disk = Machine()
     runs, task = runner(disk), a_task(disk)
-    monkeypatch.setattr(compaction, "run", fail)
+    monkeypatch.setattr(merge, "run", fail)
     with pytest.raises(type(error)) as caught:
         runs.run(task)
 
@@ -242,7 +242,7 @@ def test_what_only_a_bug_raises_comes_with_its_name(
 
     disk = Machine()
     task = a_task(disk)
-    monkeypatch.setattr(compaction, "run", fail)
+    monkeypatch.setattr(merge, "run", fail)
     with pytest.raises(RuntimeError, match="AssertionError in the compaction process: never"):
         runner(disk).run(task)
 
@@ -481,7 +481,7 @@ def test_a_real_process_does_as_inline(
     outcome = runs.run(a_task(ENV, one, count=3000))
 
     assert runs.pid is not None
-    inline = compaction.run(ENV, a_task(ENV, other, count=3000))
+    inline = merge.run(ENV, a_task(ENV, other, count=3000))
     unstamped = [replace(meta, stamp=0) for meta in outcome.tables]
     assert unstamped == [replace(meta, stamp=0) for meta in inline.tables]
     assert replace(outcome, tables=()) == replace(inline, tables=())
@@ -573,7 +573,7 @@ PARENT = """
 import sys, threading
 sys.path.insert(0, sys.argv[1])
 from pathlib import Path
-from marram.storage.engines.lsm.worker import MergeRunner
+from marram.storage.engines.lsm.compaction.worker import MergeRunner
 from tests.storage.engines.lsm.test_worker import ENV, slow_task
 runs = MergeRunner(ENV)
 thread = threading.Thread(target=runs.run, args=(slow_task(Path(sys.argv[2])),), daemon=True)
@@ -609,7 +609,7 @@ def test_the_parents_death_ends_a_merge(tmp_path: Path, way: signal.Signals) -> 
 
 @linux_only("the simulation of macOS imports these")
 def test_it_loads_little() -> None:
-    code = "import sys, marram.storage.engines.lsm.worker; print(*sys.modules)"
+    code = "import sys, marram.storage.engines.lsm.compaction.worker; print(*sys.modules)"
     out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     loaded = set(out.stdout.split())
     assert not loaded & {"asyncio", "socket", "ssl", "subprocess", "pickle", "selectors", "http"}

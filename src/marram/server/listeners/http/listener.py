@@ -34,7 +34,7 @@ from uvicorn.protocols.http.httptools_impl import (
 )
 
 from marram.server.config import ServerConfig
-from marram.server.listeners.presence import is_connected
+from marram.server.listeners.socket_info import is_connected
 from marram.server.logs import event
 from marram.server.tls import Tls
 

@@ -22,14 +22,14 @@ from typing import TYPE_CHECKING, Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from marram.server.cluster.address import read_addresses
-from marram.server.cluster.descriptions import ShardMembers
-from marram.server.cluster.figures import shards
 from marram.server.listeners.http.command import BODY, RESPONSES, until_disconnect
 from marram.server.listeners.http.listener import TLS
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER, SAFE_HEADERS, json_response
 from marram.server.listeners.http.route import ERROR, NamedSchema, Routes, closed_object
 from marram.server.listeners.refused import Refused
+from marram.server.replication.address import read_addresses
+from marram.server.replication.descriptions import ShardMembers
+from marram.server.replication.figures import shards
 
 if TYPE_CHECKING:
     from marram.server.listeners.http.app import Api

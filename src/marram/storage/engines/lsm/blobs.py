@@ -38,8 +38,8 @@ from marram.storage.engines.lsm.blob import (
     is_pointer,
     pointer_of,
 )
-from marram.storage.engines.lsm.cache import LargeCollections
-from marram.storage.engines.lsm.version import BlobRef
+from marram.storage.engines.lsm.read.cache import LargeCollections
+from marram.storage.engines.lsm.versions.version import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 
 # About what an open blob takes in memory.

@@ -8,7 +8,7 @@ A write can't afford to look its key up in the tables. So a key that enters a me
 new, and is *unsure*. When the count is asked for, the unsure keys are looked up and the tallies are
 corrected. A flush looks them up too, if the keyspace has few or the count was asked for
 since the last flush. Otherwise the count becomes unknown, and the next request counts all keys,
-once. resolve() does all of this at once, and census.py does it in pieces.
+once. resolve() does all of this at once, and recount.py does it in pieces.
 
 `table_counts` and each tally have to be right by themselves, not only in their sum. A flush writes
 `table_counts` to the manifest, and recovery replays the log on top of that.
@@ -28,8 +28,8 @@ from math import ceil
 
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Stored, deadline_of
-from marram.storage.engines.lsm.memtable import DELETED, Memtable, Tree
-from marram.storage.engines.lsm.version import Counts, TableMeta, Version
+from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, Tree
+from marram.storage.engines.lsm.versions.version import Counts, TableMeta, Version
 
 GetOlder = Callable[[int, bytes], Stored | None]
 """get_older(n, key): a key's entry in what is older than memtable n; DELETED or None for none."""

@@ -3,12 +3,12 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from marram.storage.engines.lsm.emptied cimport limited
-from marram.storage.engines.lsm.memtable cimport Memtable, Tally, Tree
-from marram.storage.engines.lsm.pin cimport LsmPin
+from marram.storage.engines.lsm.read.emptied cimport limited
+from marram.storage.engines.lsm.memtable.memtable cimport Memtable, Tally, Tree
+from marram.storage.engines.lsm.read.snapshot cimport LsmPin
 from marram.storage.engines.lsm.space cimport LsmSpace
-from marram.storage.engines.lsm.tables cimport Tables
-from marram.storage.engines.lsm.recent cimport MemtableSpace
+from marram.storage.engines.lsm.read.tables cimport Tables
+from marram.storage.engines.lsm.memtable.keyspace cimport MemtableSpace
 from marram.foundation.coding.batch cimport stored_by
 from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
 from marram.foundation.coding.collections cimport first_due_of

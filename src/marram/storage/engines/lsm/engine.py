@@ -16,9 +16,9 @@ tables until the memtable with the change has been flushed. See purge_before_ms(
 
 Rule keep-deletions-for-snapshots: while a snapshot is pinned, compactions keep the deletions that
 are newer than its memtable. So every write since the snapshot, deletions included, can be found by
-its sequence number (pin.py). See kept_after().
+its sequence number (snapshot.py). See kept_after().
 
-Not here: reading tables (tables.py), flushing (generation.py), compacting (compactor.py), and
+Not here: reading tables (tables.py), flushing (flush_steps.py), compacting (compactor.py), and
 installing their results (editor.py).
 Threading: reads need no lock. Changes, snapshot(), release() and freezing need the store's lock.
 The lock `counting` is held while keys are counted, and while the older memtables, the version or
@@ -80,25 +80,26 @@ from marram.storage.engines.contract import (
     Rows,
 )
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, Engine
-from marram.storage.engines.lsm import census, counts, manifest
+from marram.storage.engines.lsm import counts, recount
 from marram.storage.engines.lsm.budget import Budget
-from marram.storage.engines.lsm.compactor import Compactor
-from marram.storage.engines.lsm.editor import TreeEditor
-from marram.storage.engines.lsm.emptied import limited
-from marram.storage.engines.lsm.generation import LsmGeneration
-from marram.storage.engines.lsm.key_ranges import stored_range
-from marram.storage.engines.lsm.manifest import Listing, LoadedManifest
-from marram.storage.engines.lsm.memtable import DELETED, MAX_RANGES, Memtable, Tally, Tree
-from marram.storage.engines.lsm.pin import LsmPin, count_rows
-from marram.storage.engines.lsm.recent import MemtableSpace
-from marram.storage.engines.lsm.replacement import LsmReplacement
+from marram.storage.engines.lsm.compaction.compactor import Compactor
+from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
+from marram.storage.engines.lsm.memtable.memtable import DELETED, MAX_RANGES, Memtable, Tally, Tree
+from marram.storage.engines.lsm.read.emptied import limited
+from marram.storage.engines.lsm.read.key_ranges import stored_range
+from marram.storage.engines.lsm.read.snapshot import LsmPin, count_rows
+from marram.storage.engines.lsm.read.tables import Tables, check_files, remove_orphans
 from marram.storage.engines.lsm.sampling import live_bytes
 from marram.storage.engines.lsm.space import LsmSpace
 from marram.storage.engines.lsm.stats import describe
-from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
-from marram.storage.engines.lsm.version import LAST_LEVEL, Counts
+from marram.storage.engines.lsm.versions import manifest
+from marram.storage.engines.lsm.versions.editor import TreeEditor
+from marram.storage.engines.lsm.versions.manifest import Listing, LoadedManifest
+from marram.storage.engines.lsm.versions.version import LAST_LEVEL, Counts
+from marram.storage.engines.lsm.write.flush_steps import LsmGeneration
+from marram.storage.engines.lsm.write.replacement import LsmReplacement
 from marram.storage.engines.memory.hashes import Hashes
-from marram.storage.engines.memory.keyspace import Link
+from marram.storage.engines.memory.old_versions import Link
 from marram.storage.engines.memory.pins import Pins
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT
 from marram.storage.engines.sstable.ranges import RangeDeletion
@@ -435,14 +436,14 @@ class LsmEngine(Engine):
         space = self.spaces[keyspace]
         with self.counting:
             found, unsure = counts.provisional(self.tree.memtables, self.table_counts, space.number)
-        return found is not None and unsure <= census.FEW_UNSURE and not space.has_expired(now_ms)
+        return found is not None and unsure <= recount.FEW_UNSURE and not space.has_expired(now_ms)
 
     def counting_step(self, snapshot: LsmPin, keyspace: int, now_ms: int) -> CountingStep | None:
         """See Engine."""
         space = self.spaces[keyspace]
         if space.has_expired(now_ms):
             return None  # only a scan can tell how many
-        return census.next_step(self, snapshot, space.number)
+        return recount.next_step(self, snapshot, space.number)
 
     def scan_keys(self, snapshot: LsmPin, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
         """See Engine."""

@@ -8,7 +8,7 @@ remove doesn't count, and the result is as good as that average.
 A sample picks among the rows of all memtables and tables with equal probability, and skips keys
 that are deleted. So a key that has older rows in the tables is picked more often.
 
-Not here: choosing which key to evict (store/eviction.py).
+Not here: choosing which key to evict (store/removal/eviction.py).
 
 Threading: under the store's lock, or on the one thread that writes.
 """
@@ -22,10 +22,10 @@ from weakref import WeakKeyDictionary
 
 from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.storage.engines.contract import ANY
-from marram.storage.engines.lsm.memtable import DELETED, Tree
-from marram.storage.engines.lsm.recent import MemtableSpace
-from marram.storage.engines.lsm.tables import Tables
-from marram.storage.engines.lsm.version import TableMeta, Version
+from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
+from marram.storage.engines.lsm.memtable.memtable import DELETED, Tree
+from marram.storage.engines.lsm.read.tables import Tables
+from marram.storage.engines.lsm.versions.version import TableMeta, Version
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.engine import LsmEngine

@@ -3,7 +3,7 @@
 cimport cython
 
 from marram.storage.engines.lsm.engine cimport LsmEngine
-from marram.storage.engines.lsm.memtable cimport Memtable, RangeSet, Tree
+from marram.storage.engines.lsm.memtable.memtable cimport Memtable, RangeSet, Tree
 
 cdef class LsmSpace:
     cdef LsmEngine _engine

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import DueFields, Rows
 from marram.storage.engines.lsm.counts import shares
-from marram.storage.engines.lsm.memtable import DELETED
-from marram.storage.engines.lsm.pin import fill_from_older, newest_rows
+from marram.storage.engines.lsm.memtable.memtable import DELETED
+from marram.storage.engines.lsm.read.snapshot import fill_from_older, newest_rows
 from marram.storage.engines.lsm.sampling import pick_key, sample, weigh
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from marram.storage.engines.lsm.cache import CacheStats
+from marram.storage.engines.lsm.read.cache import CacheStats
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.engine import LsmEngine

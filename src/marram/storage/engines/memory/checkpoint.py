@@ -5,7 +5,7 @@ recovery replays the log from there. A checkpoint is written from a snapshot, on
 time, and a large collection one slice of elements at a time. It holds the GIL for one slice at
 most, so writes continue meanwhile.
 
-Not here: the table format (sstable/), and switching generations (store/generations.py).
+Not here: the table format (sstable/), and switching generations (store/checkpoint/generations.py).
 Threading: a checkpoint is written in the background. load_checkpoint() fills spaces that no other
 thread uses yet.
 """
@@ -24,7 +24,7 @@ from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import checkpoint_path
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, EngineContext, Lock, Origin, Progress
-from marram.storage.engines.memory.keyspace import Link
+from marram.storage.engines.memory.old_versions import Link
 from marram.storage.engines.memory.pins import RowColumns, Snapshot
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import Row, stored_key

@@ -5,7 +5,7 @@ which the space decides whether to keep the old value. The state depends only on
 and their order: nothing here reads a clock.
 
 Not here: which positions are pinned (pins.py), files (checkpoint.py), the order of writes
-(store/writer.py).
+(store/write/writer.py).
 Threading: changes, snapshot() and release() under the store's lock; Snapshot.get() needs none.
 """
 
@@ -43,7 +43,7 @@ from marram.storage.engines.contract import (
 )
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, Engine
 from marram.storage.engines.memory.checkpoint import MemoryGeneration, MemoryReplacement
-from marram.storage.engines.memory.keyspace import Link
+from marram.storage.engines.memory.old_versions import Link
 from marram.storage.engines.memory.pins import Pins, Snapshot
 from marram.storage.engines.memory.space import Space
 from marram.storage.log.writer import GROW_MAX, GROW_MIN

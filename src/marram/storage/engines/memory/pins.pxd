@@ -1,7 +1,7 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from marram.storage.engines.memory.keyspace cimport Keyspace
+from marram.storage.engines.memory.old_versions cimport Keyspace
 
 
 @cython.final

@@ -4,7 +4,7 @@ When the last snapshot is released, all old versions are dropped. When the oldes
 released, those that the others cannot reach are dropped, but only if the number of changed keys has
 doubled since the last time: finding them takes a pass over all.
 
-Not here: the old versions themselves (keyspace.py).
+Not here: the old versions themselves (old_versions.py).
 Threading: everything under the store's lock, except Snapshot.get() and Snapshot.scan().
 """
 
@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterator, Sequence
 from marram.foundation.coding.entry import Stored, entry_of, is_expired
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Lock, Rows
-from marram.storage.engines.memory.keyspace import Keyspace, Link
+from marram.storage.engines.memory.old_versions import Keyspace, Link
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
 

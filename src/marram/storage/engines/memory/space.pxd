@@ -6,7 +6,7 @@ from marram.foundation.coding.collections cimport first_due_of
 from marram.foundation.coding.entry cimport entry_of, stored
 from marram.foundation.coding.live cimport edit_bytes, edit_in_place
 from marram.foundation.coding.raw cimport first_of
-from marram.storage.engines.memory.keyspace cimport Keyspace, stored_at
+from marram.storage.engines.memory.old_versions cimport Keyspace, stored_at
 from marram.storage.engines.sstable.block cimport DataBlock
 from marram.foundation.native.packed cimport Packed
 

@@ -1,8 +1,8 @@
 """One keyspace of the memory engine: the newest value of each key, and reading as of a snapshot.
 
 `map` has the newest values, in key order. The base class has the old versions, in `history`
-(keyspace.py). A deleted key that a live snapshot may still see is a *ghost*: it stays in `map` with
-the value None, so that scans find it, until its old versions are dropped.
+(old_versions.py). A deleted key that a live snapshot may still see is a *ghost*: it stays in `map`
+with the value None, so that scans find it, until its old versions are dropped.
 
 A checkpoint is a snapshot that lives long. Two things keep its history small:
 
@@ -14,7 +14,7 @@ A checkpoint is a snapshot that lives long. Two things keep its history small:
 
 Not here: the layout in memory and the index of deadlines (native/packed.py); sequence numbers and
 snapshots (engine.py).
-Threading: changes under the store's lock. get() and get_at() need no lock (see keyspace.py).
+Threading: changes under the store's lock. get() and get_at() need no lock (see old_versions.py).
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, ed
 from marram.foundation.native.packed import KEY_BYTES, Packed
 from marram.storage.engines.contract import SLICE_KEYS, VOLATILE, DueFields
 from marram.storage.engines.memory.hashes import Hashes
-from marram.storage.engines.memory.keyspace import Keyspace, stored_at
+from marram.storage.engines.memory.old_versions import Keyspace, stored_at
 from marram.storage.engines.sstable.block import DataBlock
 from marram.storage.engines.sstable.frozen import LARGE_BYTES
 

@@ -7,7 +7,7 @@ block if that is larger.
 * A row is returned only if the checksums matched, of its block and of all that led to it.
 * Header, data blocks, named blocks, directory and footer must fill the file without gaps.
 
-Not here: the bytes (block.py, filter.py, format.py), and the cache of blocks (lsm/cache.py).
+Not here: the bytes (block.py, filter.py, format.py), and the cache of blocks (lsm/read/cache.py).
 Threading: a Table does not change while it is open; any number of threads may read it.
 """
 

@@ -1,1 +1,0 @@
-from marram.server.node.scripts cimport count_keys

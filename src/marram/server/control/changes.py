@@ -1,0 +1,108 @@
+"""CHANGES: the change feed. It returns the committed changes after a position.
+
+    request                                  reply
+    CHANGES $                                [1-41, []]: the cursor for future changes
+    CHANGES 1-41 PREFIX user: BLOCK 5000     [1-43, [1-43, put, user:7, ada, ...]]
+    CHANGES 1-43 PREFIX user: BLOCK 5000     and so on
+
+If the log no longer continues from the position, the reply is LOGGONE. With SNAPSHOT, the feed
+begins with a copy of all keys instead, as it does for the position "". With MOVES, it also reports
+when slots move to or from this shard (foundation/coding/event.py).
+
+Not here: reading the log, and waiting for changes (server/node/features/feeds.py).
+Threading: control handlers, which run on the node's thread.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from marram.commands.grammar import row
+from marram.commands.spec import (
+    SYNTAX,
+    Args,
+    Command,
+    CommandError,
+    KeyRange,
+    Reply,
+    Support,
+    integer,
+)
+from marram.foundation.coding.event import Scope, read_feed_position
+from marram.foundation.coding.prefix import after_prefix
+from marram.foundation.coding.slots import Slots
+from marram.server.control.cluster import slots_in
+from marram.server.control.replication import timeout_of
+from marram.server.node.context import Context
+from marram.server.node.features.feeds import ChangesRequest
+
+DEFAULT_COUNT: Final = 1000
+MAX_COUNT: Final = 100_000
+
+NOW: Final = b"$"
+
+
+def _changes(context: Context, args: Args) -> Reply:
+    """CHANGES after [PREFIX prefix] [SLOTS slots] [COUNT n] [BLOCK ms] [SNAPSHOT] [MOVES]."""
+    prefix, count, may_copy, moves = b"", DEFAULT_COUNT, False, False
+    slots: Slots | None = None
+    wait_ms: int | None = None
+    at = 2
+    while at < len(args):
+        option = args[at].upper()
+        if option in (b"SNAPSHOT", b"MOVES"):
+            may_copy, moves = may_copy or option == b"SNAPSHOT", moves or option == b"MOVES"
+            at += 1
+            continue
+        if at + 1 == len(args):
+            raise CommandError(SYNTAX)
+        value = args[at + 1]
+        if option == b"PREFIX":
+            prefix = value
+        elif option == b"SLOTS":
+            slots = slots_in(value)
+        elif option == b"COUNT":
+            count = integer(value)
+            if not 0 < count <= MAX_COUNT:
+                raise CommandError(f"ERR COUNT is 1 .. {MAX_COUNT}")
+        elif option == b"BLOCK":
+            wait_ms = timeout_of(value)
+        else:
+            raise CommandError(SYNTAX)
+        at += 2
+    after = args[1]
+    if after == NOW:
+        newest = context.newest_position()
+        context.depend_on(newest)
+        return [b"%d-%d" % tuple(context.position(newest)), []]
+    position = None
+    try:
+        position = read_feed_position(after.decode("ascii", "replace"))
+    except ValueError as error:
+        if not may_copy:
+            raise CommandError(f"ERR {error}") from None
+    cluster = context.node.replication.membership
+    if cluster is not None and slots is not None and position is None:
+        cluster.shard.check_whole(slots)
+    flags = None if slots is None else slots.flags
+    scope = Scope(context.session.keyspace, prefix, flags, moves)
+    request = ChangesRequest(scope, after, position, may_copy, count, wait_ms)
+    return context.node.feeds.read(context.session, request)
+
+
+def _ranges(args: Args) -> list[KeyRange]:
+    """Return the key range that the feed reads, for the ACL check: the keys with its prefix."""
+    words = [word.upper() for word in args[2:-1]]
+    prefix = args[words.index(b"PREFIX") + 3] if b"PREFIX" in words else b""
+    return [(prefix, after_prefix(prefix))]
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+ROWS: Final[tuple[Command, ...]] = (
+    row("marram", "changes", _changes, -2, "readonly noscript blocking no_multi",
+        "position [PREFIX prefix] [SLOTS slots] [COUNT count] [BLOCK milliseconds] [SNAPSHOT] "
+        "[MOVES]", "Gives the changes after a position, in order, each change once.", since="0.3.0",
+        complexity="O(N) for N changes since", support=Support.OWN, find_ranges=_ranges,
+        control=True),
+)  # fmt: skip

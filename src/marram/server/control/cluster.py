@@ -1,0 +1,503 @@
+"""The commands that discover and manage a cluster: CLUSTER, READONLY, ASKING and SENTINEL.
+
+The replies have the formats of Redis Cluster and Redis Sentinel, so that the clients of both find
+and follow the leader. A server that is not in a cluster refuses them, as a standalone Redis does.
+
+Not here: the state that they report and change (server/shard/membership.py).
+Threading: control handlers, which run on the node's thread.
+"""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.commands.grammar import row
+from marram.commands.spec import (
+    Args,
+    Command,
+    CommandError,
+    Reply,
+    Support,
+    integer,
+)
+from marram.commands.subcommands import container
+from marram.foundation.coding.slots import SLOTS, Slots, slot_of
+from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import OK, wire_to_text
+from marram.server.node.context import Context
+from marram.server.replication.descriptions import GroupMember, ShardMembers
+
+if TYPE_CHECKING:
+    from marram.server.shard.membership import Membership
+
+_SLICE: Final = knob("commands.cluster.slice", 1000)
+MASTER_NAME: Final = b"mymaster"
+"""The name that Sentinel clients ask for by default. Any other name works too."""
+
+
+def _cluster(context: Context) -> Membership:
+    cluster = context.node.replication.membership
+    if cluster is None:
+        raise CommandError("ERR This instance has cluster support disabled")
+    return cluster
+
+
+def _digits(node: str) -> bytes:
+    """Pad a node's id to the 40 hex digits that Redis uses."""
+    return node.encode().ljust(40, b"0")
+
+
+def _id(member: GroupMember) -> bytes:
+    return _digits(member.node)
+
+
+def _info(context: Context, args: Args) -> Reply:
+    cluster = _cluster(context)
+    shards = cluster.shards()
+    assigned = sum(len(shard.slots) for shard in shards)
+    served = sum(len(shard.slots) for shard in shards if _is_led(shard))
+    fields = {
+        "cluster_state": "ok" if served == SLOTS else "fail",
+        "cluster_slots_assigned": assigned,
+        "cluster_slots_ok": served,
+        "cluster_slots_pfail": 0,
+        "cluster_slots_fail": assigned - served,
+        "cluster_known_nodes": sum(len(shard.members) for shard in shards),
+        "cluster_size": sum(bool(shard.slots) for shard in shards),
+        "cluster_current_epoch": cluster.epoch,
+        "cluster_my_epoch": cluster.epoch,
+        "cluster_stats_messages_sent": 0,
+        "cluster_stats_messages_received": 0,
+        "total_cluster_links_buffer_limit_exceeded": 0,
+    }
+    return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
+
+
+def _myid(context: Context, args: Args) -> Reply:
+    return _digits(_cluster(context).node_id.hex())
+
+
+def _myshardid(context: Context, args: Args) -> Reply:
+    shards = _cluster(context).shards()
+    own = (shard for shard in shards if any(each.is_own for each in shard.members))
+    return next((_digits(shard.group.hex()) for shard in own), None)
+
+
+def _is_led(shard: ShardMembers) -> bool:
+    return bool(shard.members) and shard.members[0].role == "leader"
+
+
+def _slots(context: Context, args: Args) -> Reply:
+    found: list[tuple[int, int, list[Reply]]] = []
+    for shard in _cluster(context).shards():
+        if _is_led(shard):
+            nodes: list[Reply] = [
+                [each.host.encode(), each.port, _id(each), []] for each in shard.members
+            ]
+            found += [(first, last, nodes) for first, last in shard.slots.runs]
+    return [[first, last, *nodes] for first, last, nodes in sorted(found, key=itemgetter(0))]
+
+
+def _shards(context: Context, args: Args) -> Reply:
+    return [_shard(shard) for shard in _cluster(context).shards() if _is_led(shard)]
+
+
+def _shard(shard: ShardMembers) -> Reply:
+    nodes: list[Reply] = [
+        {
+            b"id": _id(each),
+            b"port": each.port,
+            b"ip": each.host.encode(),
+            b"endpoint": each.host.encode(),
+            b"role": b"master" if each.role == "leader" else b"replica",
+            b"replication-offset": each.position,
+            b"health": b"online" if each.is_heard else b"fail",
+        }
+        for each in shard.members
+    ]
+    slots: list[Reply] = [slot for run in shard.slots.runs for slot in run]
+    return {b"slots": slots, b"nodes": nodes}
+
+
+def _nodes(context: Context, args: Args) -> Reply:
+    cluster = _cluster(context)
+    return b"".join(
+        _line(each, shard, cluster.epoch) + b"\n"
+        for shard in cluster.shards()
+        for each in shard.members
+    )
+
+
+def _replicas(context: Context, args: Args) -> Reply:
+    cluster = _cluster(context)
+    for shard in cluster.shards():
+        for each in shard.members:
+            if _id(each) == args[2]:
+                if each.role != "leader":
+                    raise CommandError("ERR The specified node is not a master")
+                others = [other for other in shard.members if other is not each]
+                return [_line(other, shard, cluster.epoch) for other in others]
+    raise CommandError(f"ERR Unknown node {wire_to_text(args[2])}")
+
+
+def _line(member: GroupMember, shard: ShardMembers, epoch: int) -> bytes:
+    """One line of CLUSTER NODES."""
+    leader = next((each for each in shard.members if each.role == "leader"), None)
+    leads = member is leader
+    words = ["myself"] if member.is_own else []
+    words.append("master" if leads else "slave")
+    if not member.is_heard:
+        words.append("fail")
+    of = b"-" if leads or leader is None else _id(leader)
+    link = "connected" if member.is_heard else "disconnected"
+    text = f"{member.host}:{member.port}@{member.port} {','.join(words)} "
+    runs = str(shard.slots).replace(",", " ") if leads else ""
+    slots = f" {runs}" if runs else ""
+    return _id(member) + b" " + text.encode() + of + f" 0 0 {epoch} {link}{slots}".encode()
+
+
+def _keyslot(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    return slot_of(args[2])
+
+
+def _slot(text: bytes) -> int:
+    slot = integer(text, "ERR Invalid or out of range slot")
+    if not 0 <= slot < SLOTS:
+        raise CommandError("ERR Invalid slot")
+    return slot
+
+
+def _keys_in(context: Context, slot: int, limit: int) -> list[bytes]:
+    found: list[bytes] = []
+    start: bytes | None = b""
+    while start is not None and len(found) < limit:
+        keys, start = context.view.keys(start, None, _SLICE)
+        found += [key for key in keys if slot_of(key) == slot]
+    return found[:limit]
+
+
+def _countkeysinslot(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    return len(_keys_in(context, _slot(args[2]), 1 << 62))
+
+
+def _getkeysinslot(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    slot, count = _slot(args[2]), integer(args[3])
+    if count < 0:
+        raise CommandError("ERR Invalid number of keys")
+    return _keys_in(context, slot, count)
+
+
+def _links(context: Context, args: Args) -> Reply:
+    return [
+        {b"direction": b"to", b"node": _id(each)}
+        for each in _cluster(context).members()
+        if each.is_heard and not each.is_own
+    ]
+
+
+def _failures(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    return 0
+
+
+def _refused(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    raise CommandError(
+        "ERR this subcommand is not supported: to change the cluster, see 'marram cluster --help'"
+    )
+
+
+# -- what only marram has --------------------------------------------------------------------------
+
+
+def _status(context: Context, args: Args) -> Reply:
+    return json.dumps(_cluster(context).status()).encode()
+
+
+def _remove(context: Context, args: Args) -> Reply:
+    _cluster(context).remove(wire_to_text(args[2]))
+    return OK
+
+
+def _replace(context: Context, args: Args) -> Reply:
+    _cluster(context).replace(wire_to_text(args[2]), wire_to_text(args[3]))
+    return OK
+
+
+def slots_in(text: bytes) -> Slots:
+    """Parse a set of slots such as "0-5460,7000". Raises CommandError."""
+    try:
+        return Slots.read(text.decode("ascii", "replace"))
+    except ValueError:
+        raise CommandError("ERR Invalid or out of range slot") from None
+
+
+def _group_in(text: bytes) -> bytes:
+    try:
+        return bytes.fromhex(text.decode("ascii", "replace"))
+    except ValueError:
+        raise CommandError("ERR a shard's id has 32 hex digits") from None
+
+
+def _give(context: Context, args: Args) -> Reply:
+    return _cluster(context).shard.give(slots_in(args[2]), _group_in(args[3]))
+
+
+def _take(context: Context, args: Args) -> Reply:
+    if args[2].upper() == b"NOTHING":
+        return _cluster(context).shard.cancel()
+    return _cluster(context).shard.take(slots_in(args[2]))
+
+
+def _share(context: Context, args: Args) -> Reply:
+    return _cluster(context).share()
+
+
+def _feed(context: Context, args: Args) -> Reply:
+    """CLUSTER FEED: what a change feed over all shards must know; nil unless this node leads.
+
+    The reply is [ids, position, slots, origin, [shard id, position, ...], other shards]. Each of
+    the other shards is [id, [host, port, node id], ...]; one that was removed has no nodes.
+    """
+    cluster = _cluster(context)
+    standing = cluster.standing()
+    if standing is None:
+        return None
+    context.depend_on(standing.position.sequence)  # the reply may reveal uncommitted batches
+    others: list[Reply] = [
+        [_hex(shard.group), *([each.host.encode(), each.port, _id(each)] for each in shard.members)]
+        for shard in cluster.shards()[1:]
+    ]
+    others += [[_hex(group)] for group in standing.gone]
+    newest = [each for id_, at in standing.newest.items() for each in (_hex(id_), at.encode())]
+    ids = [_hex(group) for group in standing.ids]
+    position = str(standing.position).encode()
+    return [ids, position, cluster.share(), standing.origin.encode(), newest, others]
+
+
+def _hex(group: bytes) -> bytes:
+    return group.hex().encode()
+
+
+def _hear(context: Context, args: Args) -> Reply:
+    return _cluster(context).shard.hear(_group_in(args[2]), args[3])
+
+
+def _handover(context: Context, args: Args) -> Reply:
+    if len(args) > 3:
+        raise CommandError("ERR wrong number of arguments for 'cluster|handover' command")
+    return _cluster(context).hand_over(*map(wire_to_text, args[2:]))
+
+
+# -- sessions --------------------------------------------------------------------------------------
+
+
+def _readonly(is_readonly: bool, context: Context, args: Args) -> Reply:
+    _cluster(context)
+    context.session.is_readonly = is_readonly
+    return OK
+
+
+def _asking(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    return OK  # marram never sends an ASK redirection, so ASKING has no effect
+
+
+# -- Sentinel --------------------------------------------------------------------------------------
+
+
+def _sentinels_view(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
+    """Return (the leader, the other nodes). Raises CommandError: not in a cluster."""
+    cluster = context.node.replication.membership
+    if cluster is None:
+        raise CommandError("ERR SENTINEL is not available: this server is not in a cluster")
+    members = cluster.members()
+    leader = next((each for each in members if each.role == "leader"), None)
+    return leader, [each for each in members if each is not leader]
+
+
+def _state(name: bytes, member: GroupMember, kind: str, others: int) -> dict[bytes, bytes]:
+    """Return Sentinel's description of a server, with all values as text."""
+    words = kind if member.is_heard else f"{kind},s_down,disconnected"
+    fields: dict[str, Any] = {
+        "ip": member.host, "port": member.port, "runid": _id(member).decode(), "flags": words,
+        "link-pending-commands": 0, "link-refcount": 1, "last-ping-sent": 0,
+        "last-ok-ping-reply": 0, "last-ping-reply": 0, "down-after-milliseconds": 1000,
+        "info-refresh": 0,
+        "role-reported": kind, "role-reported-time": 0,
+    }  # fmt: skip
+    if kind == "master":
+        fields |= {
+            "config-epoch": 0, "num-slaves": others, "num-other-sentinels": others,
+            "quorum": (others + 1) // 2 + 1, "failover-timeout": 1000, "parallel-syncs": others,
+        }  # fmt: skip
+    elif kind == "slave":
+        fields |= {"master-link-status": "ok" if member.is_heard else "err", "slave-priority": 100}
+    found = {b"name": name}
+    return found | {key.encode(): str(value).encode() for key, value in fields.items()}
+
+
+def _masters(context: Context, args: Args) -> Reply:
+    leader, others = _sentinels_view(context)
+    return [] if leader is None else [_state(MASTER_NAME, leader, "master", len(others))]
+
+
+def _master(context: Context, args: Args) -> Reply:
+    leader, others = _sentinels_view(context)
+    if leader is None:
+        raise CommandError("ERR No such master with that name")
+    return _state(args[2], leader, "master", len(others))
+
+
+def _slaves(context: Context, args: Args) -> Reply:
+    """List the followers under their own names, but each with the leader's address.
+
+    Sentinel clients don't send READONLY to a replica, and without it only the leader answers.
+    """
+    leader, others = _sentinels_view(context)
+    if leader is None:
+        return []
+    return [
+        _state(
+            f"{each.host}:{each.port}".encode(),
+            each._replace(host=leader.host, port=leader.port), "slave", 0,
+        )
+        for each in others
+    ]  # fmt: skip
+
+
+def _sentinels(context: Context, args: Args) -> Reply:
+    leader, others = _sentinels_view(context)
+    members = others if leader is None else [leader, *others]
+    return [_state(_id(m), m, "sentinel", 0) for m in members if not m.is_own]
+
+
+def _address(context: Context, args: Args) -> Reply:
+    leader, _ = _sentinels_view(context)
+    return None if leader is None else [leader.host.encode(), b"%d" % leader.port]
+
+
+def _ckquorum(context: Context, args: Args) -> Reply:
+    leader, others = _sentinels_view(context)
+    if leader is None:
+        raise CommandError("NOQUORUM the shard has no leader")
+    return f"OK {len(others) + 1} usable nodes. A leader is elected".encode()
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+_NO_MOVES: Final = "Refused: marram manages a cluster's nodes and slots itself."
+_REFUSED: Final = {
+    "admin noscript stale": {"reset": -2},
+    "admin stale no_async_loading": {
+        "addslots": -3, "addslotsrange": -4, "bumpepoch": 2, "delslots": -3, "delslotsrange": -4,
+        "failover": -2, "flushslots": 2, "forget": 3, "meet": -4, "replicate": 3, "saveconfig": 2,
+        "set-config-epoch": 3, "setslot": -4,
+    },
+}  # fmt: skip
+"""The refused subcommands with their arities, grouped by their flags."""
+
+
+def _usage(arity: int) -> str:
+    return "argument " * (abs(arity) - 2) + ("" if arity > 0 else "[argument...]")
+
+
+_row: Final = partial(row, "cluster", since="3.0.0", control=True)
+
+ROWS: Final[tuple[Command, ...]] = (
+    container(
+        "cluster", "cluster", "The cluster that this server is a node of.",
+        (
+            _row("cluster|info", _info, 2, "stale", "",
+                 "Gives the cluster's state and the current epoch.",
+                 tips="nondeterministic_output"),
+            _row("cluster|myid", _myid, 2, "stale", "", "Gives this node's id."),
+            _row("cluster|myshardid", _myshardid, 2, "stale", "",
+                 "Gives the id of this node's shard.", since="7.2.0",
+                 tips="nondeterministic_output"),
+            _row("cluster|slots", _slots, 2, "stale", "", "Says which node serves which slots.",
+                 tips="nondeterministic_output"),
+            _row("cluster|shards", _shards, 2, "stale", "", "The same, with more about each node.",
+                 tips="nondeterministic_output"),
+            _row("cluster|nodes", _nodes, 2, "stale", "", "Describes the nodes, a line each.",
+                 tips="nondeterministic_output"),
+            _row("cluster|replicas", _replicas, 3, "admin stale", "node-id",
+                 "Describes the followers of a leader.", tips="nondeterministic_output"),
+            _row("cluster|slaves", _replicas, 3, "admin stale", "node-id",
+                 "The older name of REPLICAS.", tips="nondeterministic_output"),
+            _row("cluster|keyslot", _keyslot, 3, "stale", "key:string", "Gives the slot of a key."),
+            _row("cluster|countkeysinslot", _countkeysinslot, 3, "stale", "slot:integer",
+                 "Counts the keys of a slot.", complexity="O(N) for N keys"),
+            _row("cluster|getkeysinslot", _getkeysinslot, 4, "stale", "slot:integer count",
+                 "Gives keys of a slot.", complexity="O(N) for N keys",
+                 tips="nondeterministic_output"),
+            _row("cluster|links", _links, 2, "stale", "",
+                 "Lists the nodes that this one is connected to.", tips="nondeterministic_output"),
+            _row("cluster|count-failure-reports", _failures, 3, "admin stale", "node-id",
+                 "Gives 0: nodes vote instead.", tips="nondeterministic_output"),
+            _row("cluster|status", _status, 2, "stale", "",
+                 "Describes the shard and its problems, as JSON.", support=Support.OWN),
+            _row("cluster|remove", _remove, 3, "stale", "node-id",
+                 "Removes a node from the shard, by a prefix of its id.", support=Support.OWN),
+            _row("cluster|replace", _replace, 4, "stale", "old-node-id new-node-id",
+                 "Removes a node, and gives its vote to a new one.", support=Support.OWN),
+            _row("cluster|handover", _handover, -2, "stale", "[node-id]",
+                 "Transfers leadership to another node.", support=Support.OWN),
+            _row("cluster|share", _share, 2, "stale", "",
+                 "Gives the shard's slots, if this node is its leader.", support=Support.OWN),
+            _row("cluster|feed", _feed, 2, "stale", "",
+                 "Gives what a change feed must know of the shards.", support=Support.OWN,
+                 categories="read"),
+            _row("cluster|take", _take, 3, "stale", "slots",
+                 "Moves slots to this shard; NOTHING cancels that.", support=Support.OWN),
+            _row("cluster|give", _give, 4, "stale", "slots group-id",
+                 "Internal: gives slots to the shard that copied them.", support=Support.OWN),
+            _row("cluster|hear", _hear, 4, "stale", "group-id slot-map",
+                 "Internal: passes on another shard's slot map.", support=Support.OWN),
+            *(
+                _row(f"cluster|{name}", _refused, arity, words, _usage(arity), _NO_MOVES,
+                     support=Support.PARTIAL, note=_NO_MOVES,
+                     tips="nondeterministic_output" if name == "bumpepoch" else "")
+                for words, names in _REFUSED.items()
+                for name, arity in names.items()
+            ),
+        ),
+        since="3.0.0",
+    ),
+    _row("readonly", partial(_readonly, True), 1, "loading stale fast", "",
+         "Lets this connection read what a follower has, which may be stale.",
+         categories="connection"),
+    _row("readwrite", partial(_readonly, False), 1, "loading stale fast", "", "Ends READONLY.",
+         categories="connection"),
+    _row("asking", _asking, 1, "fast", "", "Accepted: no slot moves in a way that needs it.",
+         categories="connection"),
+    container(
+        "sentinel", "cluster", "What clients of Redis Sentinel ask, answered by every node.",
+        (
+            _row("sentinel|masters", _masters, 2, "stale", "", "Describes the leader.",
+                 since="1.0.0"),
+            _row("sentinel|master", _master, 3, "stale", "name", "The same, by any name.",
+                 since="1.0.0"),
+            _row("sentinel|replicas", _slaves, 3, "stale", "name",
+                 "Describes the followers, at the leader's address: reads go there.",
+                 since="1.0.0"),
+            _row("sentinel|slaves", _slaves, 3, "stale", "name", "The older name of REPLICAS.",
+                 since="1.0.0"),
+            _row("sentinel|sentinels", _sentinels, 3, "stale", "name", "Lists the other nodes.",
+                 since="1.0.0"),
+            _row("sentinel|get-master-addr-by-name", _address, 3, "stale", "name",
+                 "Gives the leader's address.", since="1.0.0"),
+            _row("sentinel|ckquorum", _ckquorum, 3, "stale", "name", "Checks for a leader.",
+                 since="1.0.0"),
+            _row("sentinel|myid", _myid, 2, "stale", "", "Gives this node's id.", since="1.0.0"),
+        ),
+        since="2.8.4", support=Support.PARTIAL,
+        note="There is one master, whatever its name; a shard elects its leader without sentinels.",
+    ),
+)  # fmt: skip

@@ -1,0 +1,1 @@
+from marram.server.node.features.scripts cimport count_keys

@@ -1,0 +1,280 @@
+"""Commands about the server: INFO, CONFIG, TIME, SAVE, CHECKPOINT, COMPACT, BACKUP, SHUTDOWN, ...
+
+SAVE, BGSAVE and BGREWRITEAOF make a checkpoint. Acknowledged writes are durable without them.
+
+Not here: SLOWLOG, LATENCY, MEMORY, MONITOR and DEBUG (diagnostics.py), INFO's text
+(server/node/reports/info.py), and CONFIG's parameters (server/node/parameters.py).
+Threading: control handlers, which run on the node's thread.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from marram.commands.grammar import row
+from marram.commands.spec import (
+    SYNTAX,
+    Args,
+    Command,
+    CommandError,
+    Reply,
+    Support,
+    integer,
+)
+from marram.commands.subcommands import container
+from marram.foundation.protocol.replies import NO_REPLY, OK, Simple, Verbatim
+from marram.server.control import absent, diagnostics
+from marram.server.node.context import COMPATIBLE_VERSION, Context
+from marram.server.node.reports import info
+from marram.storage.store.read.counting import Counted, count_at_once
+from marram.version import __version__
+
+if TYPE_CHECKING:
+    from marram.storage.tools.verify import Report
+
+_BACKUP_NAME: Final = re.compile(r"(?!\.)[A-Za-z0-9._-]{1,64}")
+
+
+def _info(context: Context, args: Args) -> Reply:
+    """INFO [section ...]."""
+    return Verbatim(info.text(context.node, [name.lower() for name in args[1:]]))
+
+
+def _time(context: Context, args: Args) -> Reply:
+    """TIME: seconds, microseconds; by the wall clock, to the millisecond."""
+    seconds, milliseconds = divmod(context.wall_ms, 1000)
+    return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
+
+
+def _dbsize(context: Context, args: Args) -> Reply:
+    """DBSIZE. A long count runs in the background, except in a transaction, which can't wait."""
+    counted = Counted(context.view.keyspace, with_expired=True)
+    if context.in_transaction or count_at_once(context.node.store, counted) is not None:
+        return context.view.count()
+    return context.node.upkeep.count(counted)
+
+
+def _lolwut(context: Context, args: Args) -> Reply:
+    """LOLWUT [VERSION version]: the version line of Redis's reply, without a picture."""
+    if len(args) > 2 and args[1].upper() == b"VERSION":
+        integer(args[2])
+    return Verbatim(f"marram {__version__}, as Redis ver. {COMPATIBLE_VERSION}\n".encode())
+
+
+def _randomkey(context: Context, args: Args) -> Reply:
+    """RANDOMKEY."""
+    return context.view.random_key(context.random_number())
+
+
+# -- CONFIG ----------------------------------------------------------------------------------------
+
+
+def _config_get(context: Context, args: Args) -> Reply:
+    return context.node.parameters.get(args[2:])
+
+
+def _config_set(context: Context, args: Args) -> Reply:
+    if len(args) % 2:
+        raise CommandError(SYNTAX)
+    context.node.parameters.set(list(zip(args[2::2], args[3::2], strict=True)))
+    return OK
+
+
+def _config_resetstat(context: Context, args: Args) -> Reply:
+    context.node.reset_statistics()
+    return OK
+
+
+def _config_rewrite(context: Context, args: Args) -> Reply:
+    # By design, no command writes to a path that the operator or a client has chosen.
+    raise CommandError("ERR CONFIG REWRITE is not supported: edit the configuration file")
+
+
+# -- durability ------------------------------------------------------------------------------------
+
+
+def _save(context: Context, args: Args) -> Reply:
+    """SAVE."""
+    return context.node.upkeep.checkpoint(OK)
+
+
+def _checkpoint(context: Context, args: Args) -> Reply:
+    """CHECKPOINT."""
+    return context.node.upkeep.checkpoint(OK)
+
+
+def _backup(context: Context, args: Args) -> Reply:
+    """BACKUP name: [epoch, sequence number] of the last batch in the backup."""
+    name = args[1].decode("ascii", "replace")
+    if not _BACKUP_NAME.fullmatch(name):
+        raise CommandError("ERR a backup's name has 1 to 64 letters, digits, '.', '_' and '-'")
+    return context.node.upkeep.backup(name, list)
+
+
+def _verify(context: Context, args: Args) -> Reply:
+    """VERIFY."""
+    return context.node.upkeep.verify(_report)
+
+
+def _report(report: Report) -> Reply:
+    return {
+        b"ok": int(report.ok),
+        b"problems": [problem.encode() for problem in report.problems],
+        b"checked": [[name.encode(), size] for name, size in report.checked],
+        b"rows": report.rows,
+        b"batches": report.batches,
+        b"torn_tail_bytes": report.torn_tail_bytes,
+        b"orphans": [name.encode() for name in report.orphans],
+    }
+
+
+def _compact(context: Context, args: Args) -> Reply:
+    """COMPACT."""
+    return context.node.upkeep.compact(None, Simple)
+
+
+def _compact_range(context: Context, args: Args) -> Reply:
+    """COMPACT RANGE start stop: keys of the selected database; "" means unbounded."""
+    start, stop = args[2], args[3] or None
+    if stop is not None and start >= stop:
+        return OK
+    return context.node.upkeep.compact((context.session.keyspace, start, stop), Simple)
+
+
+def _compact_pause(context: Context, args: Args) -> Reply:
+    context.node.upkeep.compaction.set_paused(True)
+    return OK
+
+
+def _compact_resume(context: Context, args: Args) -> Reply:
+    context.node.upkeep.compaction.set_paused(False)
+    return OK
+
+
+def _compact_status(context: Context, args: Args) -> Reply:
+    return context.node.upkeep.compaction.status()
+
+
+def _bgsave(context: Context, args: Args) -> Reply:
+    """BGSAVE [SCHEDULE]."""
+    if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
+        raise CommandError(SYNTAX)
+    if not context.node.upkeep.start_checkpoint():
+        raise CommandError("ERR Background save already in progress")
+    return Simple("Background saving started")
+
+
+def _bgrewriteaof(context: Context, args: Args) -> Reply:
+    """BGREWRITEAOF. A checkpoint does what it is for: it makes the log short again."""
+    if context.node.upkeep.start_checkpoint():
+        return Simple("Background append only file rewriting started")
+    context.node.upkeep.checkpoint(None)  # after the one that is running
+    return Simple("Background append only file rewriting scheduled")
+
+
+def _lastsave(context: Context, args: Args) -> Reply:
+    """LASTSAVE."""
+    return context.node.upkeep.last_save_s
+
+
+def _shutdown(context: Context, args: Args) -> Reply:
+    """SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]: no reply; the connection closes."""
+    words = {argument.upper() for argument in args[1:]}
+    if not words <= {b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"} or len(words) < len(args) - 1:
+        raise CommandError(SYNTAX)
+    if {b"SAVE", b"NOSAVE"} <= words or (b"ABORT" in words and len(words) > 1):
+        raise CommandError(SYNTAX)
+    if b"ABORT" in words:
+        raise CommandError("ERR No shutdown in progress.")
+    if context.node.on_shutdown is None:
+        raise CommandError("ERR SHUTDOWN is not available here")
+    context.node.on_shutdown(b"SAVE" in words)
+    return NO_REPLY
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+_ADMIN: Final = "admin noscript loading stale"
+
+_row: Final = partial(row, "server", control=True)
+
+_CONFIG: Final = container(
+    "config", "server", "Reads and changes the configuration while the server runs.",
+    (
+        _row("config|get", _config_get, -3, _ADMIN, "parameter:pattern...",
+             "Gives the parameters whose names match.", since="2.0.0",
+             complexity="O(N) for N parameters"),
+        _row("config|set", _config_set, -4, _ADMIN, "(parameter-value: parameter value)...",
+             "Sets parameters, all or none, until the server stops.", since="2.0.0",
+             tips="request_policy:all_nodes response_policy:all_succeeded"),
+        _row("config|resetstat", _config_resetstat, 2, _ADMIN, "",
+             "Sets the counters that INFO shows to zero.", since="2.0.0"),
+        _row("config|rewrite", _config_rewrite, 2, _ADMIN, "",
+             "Refused: no command writes configuration files.", since="2.8.0",
+             support=Support.PARTIAL, note="Always refused."),
+    ),
+    since="2.0.0",
+)  # fmt: skip
+
+_COMPACTS: Final = "admin noscript no_multi"
+
+_own: Final = partial(row, "marram", since="0.1.0", support=Support.OWN, control=True)
+
+_COMPACT: Final = container(
+    "compact", "marram",
+    "Compacts the store, dropping deleted and overwritten data, and answers when it is done; on "
+    "the memory engine it makes a checkpoint.",
+    (
+        _own("compact|range", _compact_range, 4, _COMPACTS, "start:string stop:string",
+             "The same for keys from start to stop of the selected database; an empty one is no "
+             "bound.", complexity="O(N) for N keys"),
+        _own("compact|pause", _compact_pause, 2, _COMPACTS, "",
+             "Cancels the compaction that runs and starts no further one."),
+        _own("compact|resume", _compact_resume, 2, _COMPACTS, "", "Resumes compactions."),
+        _own("compact|status", _compact_status, 2, "admin noscript", "",
+             "Gives the running compactions, the compaction debt, and the totals."),
+    ),
+    since="0.1.0", bare=_compact, words=_COMPACTS, support=Support.OWN,
+)  # fmt: skip
+
+ROWS: Final[tuple[Command, ...]] = (
+    _row("info", _info, -1, "loading stale", "[section...]", "Gives the server's statistics.",
+         categories="dangerous",
+         tips="nondeterministic_output request_policy:all_shards response_policy:special"),
+    _CONFIG,
+    _row("time", _time, 1, "loading stale fast", "", "Gives the time.", since="2.6.0",
+         tips="nondeterministic_output"),
+    _row("dbsize", _dbsize, 1, "readonly fast", "", "Counts the keys of a keyspace.",
+         categories="keyspace", tips="request_policy:all_shards response_policy:agg_sum"),
+    _row("lolwut", _lolwut, -1, "readonly fast", "[VERSION version:integer]", "Gives the version.",
+         since="5.0.0", support=Support.PARTIAL, note="Draws no picture."),
+    row("generic", "randomkey", _randomkey, 1, "readonly", "", "Gives a key picked at random.",
+        tips="nondeterministic_output request_policy:all_shards", control=True),
+    _row("save", _save, 1, "admin noscript no_async_loading no_multi", "",
+         "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
+         complexity="O(N) for N keys"),
+    _row("bgsave", _bgsave, -1, "admin noscript no_async_loading", "[SCHEDULE]",
+         "Starts a checkpoint in the background."),
+    _row("bgrewriteaof", _bgrewriteaof, 1, "admin noscript no_async_loading", "",
+         "Starts a checkpoint in the background, or schedules one."),
+    _row("lastsave", _lastsave, 1, "loading stale fast", "",
+         "Gives the time of the last checkpoint, seconds since 1970.", categories="dangerous admin",
+         tips="nondeterministic_output"),
+    _row("shutdown", _shutdown, -1, "admin noscript loading stale no_multi allow_busy",
+         "[save-selector: NOSAVE|SAVE] [NOW] [FORCE] [ABORT]",
+         "Syncs everything and stops the server; with SAVE it makes a checkpoint first."),
+    _own("checkpoint", _checkpoint, 1, "admin noscript no_multi", "",
+         "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
+         complexity="O(N) for N keys"),
+    _COMPACT,
+    _own("backup", _backup, 2, "admin noscript no_multi", "name",
+         "Copies the store as it is now to a new directory below the server's --backup-dir.",
+         complexity="O(N) for N keys"),
+    _own("verify", _verify, 1, "admin noscript no_multi", "",
+         "Reads every byte of the store's files and says what is wrong with them.",
+         complexity="O(N) for N bytes"),
+    *diagnostics.ROWS,
+    *absent.ROWS,
+)  # fmt: skip

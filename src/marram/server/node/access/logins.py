@@ -1,0 +1,74 @@
+"""Authentication: AUTH, HELLO, and the credentials in HTTP and gRPC headers.
+
+If the user "default" needs a password, a new session may only run HELLO, AUTH, QUIT and RESET until
+it has logged in. Sessions that are logged in stay so when the password changes.
+
+A failed login is answered after a delay, which doubles with each failure of that session. It is the
+same for a wrong name and a wrong password. Other sessions are not slowed down, and a correct
+password is accepted at once.
+
+Not here: the users and their password digests (users.py).
+Threading: the node's thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.node.access.rights import Denied, User
+from marram.server.node.access.users import Users
+from marram.server.node.deferred import Deferred
+from marram.server.node.loop import Loop
+from marram.server.node.session import Session
+
+WRONG: Final = "WRONGPASS invalid username-password pair or user is disabled."
+
+_FIRST_DELAY_S: Final = 0.1  # doubles with every failure of a session
+_MAX_DELAY_S: Final = 3.0
+
+Settle = Callable[[Deferred, Any], None]
+
+
+class Logins:
+    """Checks logins for the node."""
+
+    def __init__(self, users: Users, loop: Loop, settle: Settle) -> None:
+        self._users = users
+        self._loop = loop
+        self._settle = settle
+
+    @property
+    def required(self) -> bool:
+        """Whether new sessions have to log in."""
+        default = self._users.default
+        return default.needs_password or not default.is_on
+
+    def accept(self, session: Session, user: User | None = None) -> None:
+        """Log a session in as `user`, or as "default" if that is None."""
+        session.log_in(user or self._users.default)
+        session.failed_logins = 0
+        if session.on_authenticated is not None:
+            session.on_authenticated()
+
+    def find(self, name: bytes, password: bytes) -> User | None:
+        """Return the user with these credentials, or None."""
+        user = self._users.get(name.decode("utf-8", "surrogateescape"))
+        return user if user is not None and user.accepts(password) else None
+
+    def check(
+        self, session: Session, name: bytes, password: bytes, answer: Callable[[], Any]
+    ) -> Any:
+        """Log in and return answer(). For wrong credentials, return a deferred error."""
+        user = self.find(name, password)
+        if user is not None:
+            self.accept(session, user)
+            return answer()
+        shown = name.decode("utf-8", "backslashreplace")
+        self._users.note(session, Denied("auth", b"AUTH"), shown)
+        deferred = Deferred()
+        delay_s = min(_FIRST_DELAY_S * 2**session.failed_logins, _MAX_DELAY_S)
+        session.failed_logins = min(session.failed_logins + 1, 16)
+        self._loop.call_later(delay_s, lambda: self._settle(deferred, ErrorReply(WRONG)))
+        return deferred

@@ -1,0 +1,423 @@
+"""The ACL users, where they are stored, and ACL LOG.
+
+All users are stored in one row of the store's internal keyspace (OWN_KEYSPACE). So they are as
+durable as data, every replica has them, and they survive a failover. With a users file, that file
+is used instead; changes then last until the server stops, unless ACL SAVE writes them to the file.
+Passwords are kept only as digests, in memory and in the store.
+
+The row is the text of a users file. A change overwrites the user's line with blanks and appends the
+new one, so the log gets only these bytes. The row is written whole once half of it is blank. Its
+last line is never blank, so every release reads it, as replicas must during an upgrade.
+
+The user "default" always exists. If it needs no password, new sessions are logged in as it.
+
+The password that a server was started with (--password, requirepass) is local to that server. The
+row marks which password of "default" is the local one of the server that wrote it. A server that
+loads the row replaces that password with its own, if it has one.
+
+Not here: what a user may do (rights.py), and which user a session has (session.py).
+Threading: the node's thread.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from marram.commands.spec import CommandError
+from marram.errors import InvalidArgument
+from marram.foundation.coding.batch import OWN_KEYSPACE, patch, put
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.text import utf8_of
+from marram.foundation.env.layout import put_in_place, write_new
+from marram.server.node.access.rights import EVERYTHING, Denied, RuleError, User, read_user
+
+if TYPE_CHECKING:
+    from marram.server.node.node import Node
+    from marram.server.node.session import Session
+
+DEFAULT: Final = "default"
+_ROW: Final = b"users"
+_LOCAL_MARK: Final = "0" * 64
+"""In the row, this marker precedes the writer's local password. No password has this digest."""
+_GROUPED_MS: Final = 60_000
+"""Equal denials that are at most this far apart share one entry of ACL LOG."""
+_GROUPED_ENTRIES: Final = 10  # only so many of the newest entries are compared, as in Redis
+_PATCHES_MAX: Final = 8  # each one copies the row in memory, so for more it is written whole
+FILE_BYTES_MAX: Final = 16 << 20
+"""The longest users file; that is about 100,000 users."""
+
+NO_FILE: Final = (
+    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users "
+    "via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis "
+    "configuration file set) in order to store users in the Redis configuration."
+)
+
+
+@dataclass(slots=True)
+class AclLogEntry:
+    """An entry of ACL LOG. context: toplevel, multi or lua. client: its line in CLIENT LIST."""
+
+    number: int
+    reason: str
+    context: str
+    object: bytes
+    username: str
+    created_ms: int
+    at_ms: int
+    client: str
+    count: int = 1
+
+
+class _Line(NamedTuple):
+    """Where a user is in the row: the offset and the text of its line, with the line's end."""
+
+    at: int
+    text: bytes
+
+
+class Users:
+    """All users.
+
+    log: the entries of ACL LOG, newest first.
+    denials: how many there were of each kind: auth, command, key and channel.
+    """
+
+    def __init__(self, node: Node, path: str) -> None:
+        """Load the users. Raises InvalidArgument if they can't be read.
+
+        path: the absolute path of the users file; "" to keep them in the store.
+        """
+        self.log: deque[AclLogEntry] = deque(maxlen=node.settings.acl_log_entries)
+        self.denials: Counter[str] = Counter()
+        self._next_entry = 0
+        self._node = node
+        self._path = path
+        self._find = node.rows.lookup
+        self._by_name: dict[str, User] = {}
+        self._seen = b""  # the stored row, as last read or written
+        self._lines: dict[str, _Line] = {}  # of that row, by user
+        self._blank_bytes = 0  # of that row
+        self._local_digest = ""  # the digest of this server's local password
+        self._default = User(DEFAULT).set(EVERYTHING, self._find)  # unless the row or file has one
+        self.member: User = User("(member)").set(EVERYTHING, self._find)
+        """The user for requests from other shards. No real user can have this name."""
+        self.load()
+
+    def __iter__(self) -> Iterator[User]:
+        return iter([self._by_name[name] for name in sorted(self._by_name)])
+
+    @property
+    def default(self) -> User:
+        """The user of a client that does not log in."""
+        return self._by_name[DEFAULT]
+
+    def is_open_to_all(self, default: User | None = None) -> bool:
+        """Whether any client may do everything without a password.
+
+        default: answer as if this were the user "default".
+        """
+        found = default or self.default
+        return found.is_on and not found.needs_password and found.is_free
+
+    def get(self, name: str) -> User | None:
+        """Return the user with this name, or None."""
+        return self._by_name.get(name)
+
+    def has(self, name: bytes) -> bool:
+        """Whether a user with this name exists."""
+        return name.decode("utf-8", "surrogateescape") in self._by_name
+
+    def load(self) -> None:
+        """Reload from the file or the store. Raises InvalidArgument, and changes nothing."""
+        users = self._from_file() if self._path else self._from_store()
+        users.setdefault(DEFAULT, self._default)
+        self._adopt(users)
+
+    def reload(self) -> None:
+        """ACL LOAD. Raises CommandError if the file is missing or invalid, and changes nothing."""
+        if not self._path:
+            raise CommandError(NO_FILE)
+        try:
+            self._check_links(self._from_file().get(DEFAULT, self._default))
+            self.load()
+        except InvalidArgument as error:
+            raise CommandError(f"ERR {error}") from None
+
+    def save(self) -> None:
+        """Write the users file. Raises CommandError."""
+        if not self._path:
+            raise CommandError(NO_FILE)
+        env, (directory, _, name) = self._node.env, self._path.rpartition("/")
+        text = b"".join(map(_line_of, self))
+        if len(text) > FILE_BYTES_MAX:
+            raise CommandError(f"ERR users_file {self._path}: {_too_long(len(text))}")
+        try:
+            write_new(env, f"{self._path}.new", lambda _: text)
+            put_in_place(env, directory, f"{name}.new", name)
+        except OSError as error:
+            raise CommandError(f"ERR users_file {self._path}: {error.strerror}") from None
+
+    def set_default_password(self, digest: str) -> None:
+        """Set the server's local password for "default". digest: "" for no password."""
+        self._local_digest = digest
+        rules = ["resetpass", f"#{digest}"] if digest else ["nopass"]
+        self._default = self._default.set(rules, self._find)
+        if DEFAULT in self._by_name:
+            self._adopt({**self._by_name, DEFAULT: self.default.set(rules, self._find)})
+
+    def change(self, name: str, rules: Sequence[str]) -> None:
+        """Create or change a user; durable before the reply. Raises CommandError: no change."""
+        self.look()
+        user = self._by_name.get(name) or User(name)
+        try:
+            user = user.set(rules, self._find)
+        except RuleError as error:
+            raise CommandError(f"ERR {error}") from None
+        self._check_round_trip(user)
+        self._check_links(user)
+        self._store({name: user})
+
+    def _check_links(self, user: User) -> None:
+        """Raise CommandError if this change to "default" would lock out replicas or other nodes."""
+        if self._node.settings.password is not None or user.name != DEFAULT:
+            return
+        has_links = self._node.is_member or bool(self._node.replication.replica_connections)
+        if has_links and self.is_open_to_all() and not self.is_open_to_all(user):
+            raise CommandError(
+                "ERR this would lock out replicas and cluster nodes, which have no password yet: "
+                "first CONFIG SET requirepass on each server"
+            )
+
+    def _check_round_trip(self, user: User) -> None:
+        """Raise CommandError if the user would not read back the same from the row or the file."""
+        lines = str(user).splitlines()
+        with suppress(RuleError):
+            if len(lines) == 1 and str(read_user(lines[0], self._find)) == lines[0]:
+                return
+        raise CommandError("ERR Error in ACL SETUSER: a rule has blanks or brackets in odd places")
+
+    def remove(self, names: Sequence[str]) -> int:
+        """Remove users and close their sessions; return how many existed. Raises CommandError."""
+        if DEFAULT in names:
+            raise CommandError("ERR The 'default' user cannot be removed")
+        self.look()
+        gone = {name: None for name in names if name in self._by_name}
+        if gone:
+            self._store(gone)
+        return len(gone)
+
+    def look(self) -> None:
+        """Call every 100 ms. Reloads the users if replication or a rollback has changed the row."""
+        if not self._path and self._row() != self._seen:
+            self.load()
+
+    def note(self, session: Session, denied: Denied, username: str) -> None:
+        """Record a denied command or login in ACL LOG."""
+        node = self._node
+        if not session.id:
+            context, session = "lua", node.scripts.caller or session
+        elif session.queue is None and node.transactions.execution is None:
+            context = "toplevel"
+        else:
+            context = "multi"
+        self.denials[denied.kind] += 1
+        now_ms, client = node.store.clock.wall_ms(), node.describe(session)
+        what = denied.kind, context, denied.name, username
+        for at, entry in enumerate(islice(self.log, _GROUPED_ENTRIES)):
+            is_same = (entry.reason, entry.context, entry.object, entry.username) == what
+            if is_same and now_ms - entry.at_ms <= _GROUPED_MS:
+                entry.count += 1
+                entry.at_ms, entry.client = now_ms, client
+                del self.log[at]
+                self.log.appendleft(entry)
+                return
+        self.log.appendleft(AclLogEntry(self._next_entry, *what, now_ms, now_ms, client))
+        self._next_entry += 1
+
+    def resize_log(self, limit: int) -> None:
+        """Keep at most `limit` entries of ACL LOG from now on."""
+        self.log = deque(islice(self.log, limit), limit)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _adopt(self, users: dict[str, User]) -> None:
+        """Switch to these users, and apply them to the sessions that are logged in."""
+        self._by_name = users
+        for session in self._node.clients:
+            if session.user is self.member:
+                continue
+            user = users.get(session.user.name)
+            if user is None:
+                self._node.disconnect(session)
+            elif user is not session.user:
+                session.set_user(user)
+                self._node.feeds.hurry(session)
+                if not _may_hear(session):
+                    self._node.disconnect(session)
+
+    def _store(self, changed: Mapping[str, User | None]) -> None:
+        """Write these users to the store, unless there is a users file, and use them.
+
+        changed: None for a user that is removed.
+        """
+        if not self._path:
+            # "default" is in every change: its local password may be new, and it ends the row.
+            self._write({**changed, DEFAULT: self._marked(changed.get(DEFAULT) or self.default)})
+        for name, user in changed.items():
+            if user is None:
+                del self._by_name[name]
+            else:
+                self._by_name[name] = user
+        self._adopt(self._by_name)
+
+    def _write(self, changed: Mapping[str, User | None]) -> None:
+        """Replace these users' lines in the row. Raises the store's errors, and changes nothing."""
+        old = [self._lines[name] for name in changed if name in self._lines]
+        new = {name: _line_of(user) for name, user in changed.items() if user is not None}
+        blank_bytes = self._blank_bytes + sum(len(line.text) for line in old)
+        at = len(self._seen)
+        if 2 * blank_bytes < at and len(old) <= _PATCHES_MAX:
+            changes = [patch(OWN_KEYSPACE, _ROW, line.at, b" " * len(line.text)) for line in old]
+            changes.append(patch(OWN_KEYSPACE, _ROW, at, b"".join(new.values())))
+        else:
+            new = {n: line.text for n, line in self._lines.items() if n not in changed} | new
+            changes = [put(OWN_KEYSPACE, _ROW, b"".join(new.values()))]
+            at = blank_bytes = 0
+        self._node.append(self._node.session, changes)
+        self._seen, self._blank_bytes = self._row(), blank_bytes
+        for name in changed:
+            self._lines.pop(name, None)
+        for name, text in new.items():
+            self._lines[name] = _Line(at, text)
+            at += len(text)
+
+    def _row(self) -> bytes:
+        stored = self._node.store.engine.spaces[OWN_KEYSPACE].get(_ROW)
+        return b"" if stored is None else entry_of(stored).value
+
+    def _from_store(self) -> dict[str, User]:
+        """Read the row. Only the lines that have changed are parsed."""
+        known = {line.text: name for name, line in self._lines.items() if name != DEFAULT}
+        self._seen = self._row()
+        self._blank_bytes = len(self._seen)  # if it cannot be read, the next change replaces it
+        users: dict[str, User] = {}
+        lines: dict[str, _Line] = {}
+        end = 0
+        for padded in self._seen.splitlines(keepends=True):
+            text = padded.lstrip()
+            end += len(padded)
+            user = self._by_name.get(known.get(text, "")) or self._unmarked(self._read(text))
+            users[user.name], lines[user.name] = user, _Line(end - len(text), text)
+        self._lines = lines
+        self._blank_bytes = end - sum(len(line.text) for line in lines.values())
+        return users
+
+    def _marked(self, user: User) -> User:
+        """Put the marker before this server's local password, for writing the row."""
+        kept = user.passwords
+        if self._local_digest not in kept:
+            return user
+        at = kept.index(self._local_digest)
+        return replace(user, passwords=(*kept[:at], _LOCAL_MARK, *kept[at:]))
+
+    def _unmarked(self, user: User) -> User:
+        """Remove the marker, and replace the writer's local password with ours if we have one."""
+        kept = user.passwords
+        if _LOCAL_MARK not in kept:
+            return user
+        at = kept.index(_LOCAL_MARK)
+        own = self._local_digest or kept[at + 1]
+        return replace(user, passwords=(*kept[:at], own, *kept[at + 2 :]))
+
+    def _from_file(self) -> dict[str, User]:
+        env, path = self._node.env, self._path
+        try:
+            file = env.open(path)
+            try:
+                if file.size() > FILE_BYTES_MAX:
+                    raise InvalidArgument(f"users_file {path}: {_too_long(file.size())}")
+                data = file.read(file.size(), 0)
+            finally:
+                file.close()
+        except OSError as error:
+            raise InvalidArgument(f"users_file {path}: {error.strerror}") from None
+        try:
+            text = utf8_of(data)
+        except ValueError as error:
+            raise InvalidArgument(f"users_file {path}: {error}") from None
+        found: dict[str, User] = {}
+        for number, line in enumerate(text.splitlines(), 1):
+            if line.lstrip()[:1] in (b"", b"#"):
+                continue
+            user = self._read(line, f"{self._path}:{number}: ")
+            if user.name in found:
+                raise InvalidArgument(f"{self._path}:{number}: user {user.name} is there twice")
+            found[user.name] = user
+        return found
+
+    def _read(self, line: bytes, where: str = "") -> User:
+        try:
+            return read_user(line.decode("utf-8", "surrogateescape"), self._find)
+        except RuleError as error:
+            raise InvalidArgument(f"{where}{error}") from None
+
+
+def no_permission(denied: Denied) -> str:
+    """Return Redis's error for a denied command."""
+    if denied.option:
+        return f"ERR {denied.option} option of SORT denied due to insufficient ACL permissions."
+    if denied.kind == "command":
+        return f"NOPERM this user has no permissions to run the '{denied.name.decode()}' command"
+    return (
+        f"NOPERM this user has no permissions to access one of the {denied.kind}s used as arguments"
+    )
+
+
+def no_longer_permitted(denied: Denied) -> str:
+    """Return Redis's error for a queued command that is denied when EXEC runs it."""
+    if denied.option:
+        return no_permission(denied)
+    why = {
+        "command": "no permission to execute the command or subcommand",
+        "key": "no permission to touch the specified keys",
+        "channel": "no permission to access one of the channels used as arguments",
+    }
+    return (
+        "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC "
+        f"call. This command is no longer allowed for the following reason: {why[denied.kind]}"
+    )
+
+
+def no_permission_in_script(denied: Denied) -> str:
+    """Return Redis's error for a denied command in a script."""
+    if denied.option:
+        return no_permission(denied)
+    what = {
+        "command": "run this command or subcommand",
+        "key": "access at least one of the keys mentioned in the command arguments",
+        "channel": "publish to the channel mentioned in the command",
+    }
+    return f"ERR The user executing the script can't {what[denied.kind]}"
+
+
+def _may_hear(session: Session) -> bool:
+    """Whether a session's user is allowed all channels and patterns that it is subscribed to."""
+    user = session.user
+    names = (*session.channels, *session.shard_channels)
+    return all(user.may_hear(name, is_pattern=False) for name in names) and all(
+        user.may_hear(pattern, is_pattern=True) for pattern in session.patterns
+    )
+
+
+def _line_of(user: User) -> bytes:
+    """Serialize a user, for the users file or the store's row."""
+    return f"{user}\n".encode("utf-8", "surrogateescape")
+
+
+def _too_long(size: int) -> str:
+    return f"it has {size} bytes, and the limit is {FILE_BYTES_MAX}; remove some users or rules"

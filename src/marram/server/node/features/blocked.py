@@ -1,0 +1,216 @@
+"""Blocking commands: BLPOP, BLMOVE, BZPOPMIN, XREAD BLOCK and the like.
+
+A command that finds nothing is queued under each of its keys. Every write is passed to note(),
+which marks the awaited keys as ready. serve() then retries the blocked commands of each ready key.
+
+* Blocked clients are served right after the whole command, EXEC or script that added the elements,
+  before any other command runs. Keys are served in the order in which they became ready, and the
+  clients of one key in the order in which they blocked.
+* A pop for a blocked client is a batch of its own, and the reply waits until that is committed. A
+  reply that only reads waits for the batch that wrote the data.
+* A client that has timed out or disconnected pops nothing, even if the event loop has not reported
+  the disconnect yet.
+
+Not here: what each command pops (commands/lists.py, commands/sorted_sets.py, commands/streams.py).
+Threading: the node's thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.commands.context import Awaited
+from marram.commands.scores import score_of
+from marram.commands.spec import Args, CommandError
+from marram.foundation.coding.batch import DELETE, DELETE_RANGE, EXPIRE, Batch, Change, changes_of
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.slots import Slots, slot_of
+from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply
+from marram.server.node.deferred import UNBLOCKED, Deferred
+from marram.server.node.features.watches import KeyId, affected_keys
+
+if TYPE_CHECKING:
+    from marram.server.node.node import Node
+    from marram.server.node.rows import Row
+    from marram.server.node.session import Session
+
+NO_MORE_WRITES: Final = (
+    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
+)
+_LONGEST_S: Final = 2**53 / 1000
+_DELETIONS: Final = (DELETE, DELETE_RANGE, EXPIRE)
+
+
+class _Waiter:
+    """One blocked command."""
+
+    __slots__ = ("awaited", "command", "deferred", "key_ids", "session", "timer")
+
+    def __init__(
+        self, session: Session, awaited: Awaited, command: tuple[Row, list[bytes]]
+    ) -> None:
+        self.session = session
+        self.awaited = awaited
+        self.command = command
+        self.key_ids = dict.fromkeys((session.keyspace, key) for key in awaited.keys)
+        self.deferred = Deferred()
+        self.timer: Any = None
+
+
+class BlockedCommands:
+    """The blocked commands. by_key: the queue of each awaited key; empty if none is blocked."""
+
+    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+        """on_change: called when a command blocks or is unblocked."""
+        self._on_change = on_change
+        self._by_key: dict[KeyId, dict[_Waiter, None]] = {}
+        self.by_key: Mapping[KeyId, Mapping[_Waiter, None]] = self._by_key
+        self._by_session: dict[Session, _Waiter] = {}
+        self._fail_on_delete: dict[KeyId, int] = {}  # how many waiters fail if the key is deleted
+        self._node = node
+        self._ready: dict[KeyId, None] = {}
+        self._is_serving = False
+
+    def wait_for(self, awaited: Awaited, timeout: bytes) -> Any:
+        """Try the current session's command; if it finds nothing, block it and return a Deferred.
+
+        In a transaction or a script it never blocks.
+        timeout: seconds, as the client sent them; 0 for no limit. Raises CommandError.
+        """
+        timeout_s = score_of(timeout, "ERR timeout is not a float or out of range")
+        if timeout_s < 0:
+            raise CommandError("ERR timeout is negative")
+        if timeout_s > _LONGEST_S:
+            raise CommandError("ERR timeout is out of range")
+        node, session = self._node, self._node.session
+        reply = self._try(session, awaited, awaited.keys)
+        if not _is_nothing(reply) or node.transactions.execution is not None:
+            return reply
+        assert node.notices.command is not None, "the running command was recorded"
+        waiter = _Waiter(session, awaited, node.notices.command)
+        self._by_session[session] = waiter
+        for key_id in waiter.key_ids:
+            self._by_key.setdefault(key_id, {})[waiter] = None
+            if awaited.deleted_error:
+                self._fail_on_delete[key_id] = self._fail_on_delete.get(key_id, 0) + 1
+        if timeout_s:
+            waiter.timer = node.loop.call_later(timeout_s, lambda: self._end(waiter, NULL_ARRAY))
+        waiter.deferred.on_cancel = lambda with_error: self._end(
+            waiter, ErrorReply(UNBLOCKED) if with_error else NULL_ARRAY
+        )
+        self._on_change()
+        return waiter.deferred
+
+    def note(self, changes: Iterable[Change]) -> None:
+        """Mark the awaited keys that these changes affect as ready. Call it before the write."""
+        for change in changes:
+            for key_id in affected_keys(change, self.by_key):
+                if change[0] not in _DELETIONS or key_id in self._fail_on_delete:
+                    self._ready[key_id] = None
+
+    def note_all(self) -> None:
+        """Mark every awaited key as ready."""
+        self._ready.update(dict.fromkeys(self.by_key))
+
+    def serve(self) -> None:
+        """Retry the commands that are blocked on the ready keys."""
+        if not self._ready or self._is_serving or self._node.transactions.execution is not None:
+            return
+        node = self._node
+        before = node.session, node.reply_position
+        self._is_serving = True
+        try:
+            while self._ready:  # serving BLMOVE can make another key ready
+                key_id = next(iter(self._ready))
+                del self._ready[key_id]
+                for waiter in list(self.by_key.get(key_id, ())):
+                    if not self._serve(waiter, key_id[1]) and key_id not in self._fail_on_delete:
+                        break  # HOT: thousands may wait for one element
+        finally:
+            self._is_serving = False
+            node.session, node.reply_position = before
+
+    def drop(self, session: Session) -> None:
+        """Forget the blocked command of a session that ended."""
+        waiter = self._by_session.get(session)
+        if waiter is not None:
+            self._forget(waiter)
+
+    def end_all(self) -> None:
+        """Time out every blocked command, because the server is stopping."""
+        for waiter in list(self._by_session.values()):
+            self._end(waiter, NULL_ARRAY)
+
+    def end_writers(self) -> None:
+        """Fail the blocked commands that write, because this node no longer accepts writes."""
+        for waiter in list(self._by_session.values()):
+            if waiter.command[0].writes:
+                self._end(waiter, ErrorReply(NO_MORE_WRITES))
+
+    def end_moved(self, remaining: Slots) -> None:
+        """Rerun the commands whose keys moved to another shard, so that they are redirected.
+
+        remaining: the slots that this shard still has.
+        """
+        for waiter in list(self._by_session.values()):
+            if not all(slot_of(key) in remaining for _, key in waiter.key_ids):
+                self._forget(waiter)
+                self._node.resume(waiter.session, waiter.command[1], waiter.deferred)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _serve(self, waiter: _Waiter, key: bytes) -> bool:
+        """Retry one blocked command. Return whether the key existed, so that others may try too."""
+        node, awaited, view = self._node, waiter.awaited, waiter.session.view
+        node.session, node.reply_position, node.notices.command = waiter.session, 0, waiter.command
+        view.begin(node.now_ms)
+        with node.store.lock:  # so that nothing is postponed (large_values.py)
+            stored = view.stored(key)
+        if stored is not None and entry_of(stored).type == awaited.type:
+            if not waiter.session.is_connected():
+                return True  # the loop will report the disconnect, which ends the wait
+            try:
+                with node.replication.waits.level_of(waiter.session), node.store.lock:
+                    reply = self._try(waiter.session, awaited, [key])
+            except Exception as error:
+                reply = ErrorReply(node.refusal(error))
+        else:
+            reply = ErrorReply(awaited.deleted_error) if awaited.deleted_error else None
+        if not _is_nothing(reply):
+            self._forget(waiter)
+            node.tracking.note_read(waiter.session, *waiter.command)
+            node.depend_on(view.reads_at)
+            node.settle(waiter.deferred, reply, node.reply_position)
+        return stored is not None
+
+    def _try(self, session: Session, awaited: Awaited, keys: Args) -> Any:
+        found = awaited.attempt(session.view, keys)
+        if not isinstance(found, Batch):
+            return found
+        self._node.append(session, changes_of(found))
+        return found.reply
+
+    def _end(self, waiter: _Waiter, reply: Any) -> None:
+        if self._by_session.get(waiter.session) is waiter:
+            self._forget(waiter)
+            self._node.settle(waiter.deferred, reply)
+
+    def _forget(self, waiter: _Waiter) -> None:
+        if waiter.timer is not None:
+            waiter.timer.cancel()
+        del self._by_session[waiter.session]
+        for key_id in waiter.key_ids:
+            if waiter.awaited.deleted_error:
+                self._fail_on_delete[key_id] -= 1
+                if not self._fail_on_delete[key_id]:
+                    del self._fail_on_delete[key_id]
+            waiters = self._by_key[key_id]
+            del waiters[waiter]
+            if not waiters:
+                del self._by_key[key_id]
+        self._on_change()
+
+
+def _is_nothing(reply: Any) -> bool:
+    return reply is None or reply is NULL_ARRAY

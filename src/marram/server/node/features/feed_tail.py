@@ -1,0 +1,163 @@
+"""The newest changes in the log, read and decoded once for all change feeds that have caught up.
+
+RecentChanges buffers a gapless run of committed batches, RECENT_BYTES at most, while any feed is
+open. ByPrefix finds the readers that a change concerns by their key prefixes, so each change is
+examined once, however many readers wait.
+
+Not here: the readers and their requests (feeds.py).
+Threading: the node's thread.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from marram.errors import InvalidArgument
+from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
+from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, is_move
+from marram.foundation.knobs import knob
+from marram.storage.store.history.history import LogTail
+from marram.storage.store.store import Store
+
+RECENT_BYTES: Final = knob("node.live.recent_bytes", 4 << 20)
+_PIECE_BYTES: Final = knob("node.live.piece_bytes", 256 * 1024)
+_OVERHEAD: Final = 200  # bytes of memory that a batch needs in addition to its contents
+
+T = TypeVar("T")
+
+
+class _RecentBatch(NamedTuple):
+    epoch: int
+    sequence: int
+    size_bytes: int
+    changes: list[Change]
+
+
+class RecentChanges:
+    """A buffer of the newest committed batches. end: the position of the last one."""
+
+    end: FeedPosition
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._tail: LogTail | None = None
+        self._recent: deque[_RecentBatch] = deque()
+        self._size_bytes = 0
+        self._start = self.end = FeedPosition(0, 0)
+
+    @property
+    def is_on(self) -> bool:
+        """Whether it is following the log."""
+        return self._tail is not None
+
+    def begin(self, position: FeedPosition) -> None:
+        """Start following the log after a position. Raises LogGone."""
+        self.stop()
+        with suppress(InvalidArgument):  # the store's history was replaced in the meantime
+            self._tail = self._store.history.tail(position.sequence)
+        self._start = self.end = position
+
+    def stop(self) -> None:
+        """Stop following, and empty the buffer. Idempotent."""
+        if self._tail is not None:
+            self._tail.close()
+            self._tail = None
+        self._recent.clear()
+        self._size_bytes = 0
+
+    def poll(self) -> list[Change]:
+        """Read and return the changes committed since the last call. Raises LogGone, Corruption."""
+        found: list[Change] = []
+        tail = self._tail
+        while tail is not None and self.end.sequence < self._store.committed:
+            frames = tail.read(_PIECE_BYTES, self._store.committed)
+            if not frames:
+                break
+            for frame in frames:
+                at = 0
+                for sequence in range(frame.first_sequence, frame.last_sequence + 1):
+                    end = batch_end(frame.payload, at, len(frame.payload))
+                    changes = decode(frame.payload, at, end)
+                    self._add(_RecentBatch(frame.epoch, sequence, end - at + _OVERHEAD, changes))
+                    found += changes
+                    at = end
+        return found
+
+    def covers(self, position: FeedPosition) -> bool:
+        """Whether a position belongs to this history, and all that follows it is in the buffer."""
+        sequence = position.sequence - 1 if position.part else position.sequence
+        if not self.is_on or not self._start.sequence <= sequence <= self.end.sequence:
+            return False
+        at = position.sequence - self._start.sequence
+        epoch = self._start.epoch if at == 0 else self._recent[at - 1].epoch
+        return epoch <= position.epoch
+
+    def since(self, position: FeedPosition, scope: Scope, limit: int) -> list[Event]:
+        """Return up to `limit` events after a position that it covers. Raises LogGone at SWAPDB."""
+        events: list[Event] = []
+        ahead_ms = self._store.clock.ahead_ms
+        first = position.sequence - self._start.sequence - (1 if position.part else 0)
+        for at in range(first, len(self._recent)):
+            epoch, sequence, _, changes = self._recent[at]
+            seen = position.part if sequence == position.sequence else 0
+            for event in events_of(changes, scope, FeedPosition(epoch, sequence, seen), ahead_ms):
+                events.append(event)
+                if len(events) == limit:
+                    return events
+        return events
+
+    def _add(self, recent: _RecentBatch) -> None:
+        self._recent.append(recent)
+        self._size_bytes += recent.size_bytes
+        self.end = FeedPosition(recent.epoch, recent.sequence)
+        while self._size_bytes > RECENT_BYTES:
+            oldest = self._recent.popleft()
+            self._size_bytes -= oldest.size_bytes
+            self._start = FeedPosition(oldest.epoch, oldest.sequence)
+
+
+class ByPrefix(Generic[T]):
+    """Waiting readers, indexed by the keyspace and key prefix that they follow."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[tuple[int, bytes], dict[T, None]] = {}  # by keyspace and prefix
+        self._lengths: dict[int, int] = {}  # the number of prefixes of each length
+
+    def add(self, scope: Scope, reader: T) -> None:
+        """Add a reader."""
+        if scope[:2] not in self._waiting:
+            self._waiting[scope[:2]] = {}
+            size = len(scope.prefix)
+            self._lengths[size] = self._lengths.get(size, 0) + 1
+        self._waiting[scope[:2]][reader] = None
+
+    def remove(self, scope: Scope, reader: T) -> None:
+        """Remove a reader, if it is there."""
+        waiting = self._waiting.get(scope[:2])
+        if waiting is None or reader not in waiting:
+            return
+        del waiting[reader]
+        if not waiting:
+            del self._waiting[scope[:2]]
+            size = len(scope.prefix)
+            self._lengths[size] -= 1
+            if not self._lengths[size]:
+                del self._lengths[size]
+
+    def concerned(self, changes: Sequence[Change]) -> list[T]:
+        """Return the readers that these changes may concern."""
+        found: dict[T, None] = {}
+        for change in changes:
+            kind, keyspace, key, *_ = change
+            if kind in (DELETE_RANGE, SWAP) or is_move(change):
+                return [reader for waiting in self._waiting.values() for reader in waiting]
+            for size in self._lengths:
+                if size <= len(key):
+                    found.update(self._waiting.get((keyspace, key[:size]), {}))
+        return list(found)
+
+    def __iter__(self) -> Iterator[T]:
+        return iter([reader for waiting in self._waiting.values() for reader in waiting])

@@ -1,0 +1,378 @@
+"""The change feeds that sessions read with CHANGES.
+
+A session has one feed at a time, which continues where the last reply ended. So a client in any
+language only has to keep the position from its last reply. If its connection breaks, any server
+that has the log can continue from there.
+
+A reader is in one of two states:
+
+    behind      it reads the log with a Feed of its own: in a background thread, or on the node's
+                thread if it is close to the end of the log
+    following   it has caught up, and shares the decoded end of the log (feed_tail.py)
+
+A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with its session.
+
+A store with replica_log_bytes keeps that much log for all readers. One without, such as a shared
+directory's, keeps what the connected readers have not read yet.
+
+Not here: a feed's events (storage/store/read/feed.py), the command (server/control/changes.py).
+Threading: the node's thread, except for the background reads of the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from marram.errors import Error, LogGone
+from marram.foundation.coding.event import Event, FeedPosition, Scope, read_feed_position, to_fields
+from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.node.deferred import UNBLOCKED, Deferred
+from marram.server.node.features.feed_tail import ByPrefix, RecentChanges
+from marram.server.node.work import Work
+from marram.storage.store.read.feed import Feed
+
+if TYPE_CHECKING:
+    from marram.server.node.node import Node
+    from marram.server.node.session import Session
+
+_INLINE_BYTES: Final = knob("node.feeds.inline_bytes", 1 << 20)
+"""A feed at most this far behind the end of the log is read on the node's thread."""
+
+_HOLDER: Final = "following feeds"
+
+
+T = TypeVar("T")
+
+
+class ChangesRequest(NamedTuple):
+    """The arguments of CHANGES.
+
+    scope: which keys.
+    after: the cursor from the last reply, or where to begin.
+    position: `after` as a position; None if it is not one.
+    may_copy: begin with a copy of all keys if the log does not continue from there.
+    limit: the maximum number of events.
+    wait_ms: how long to wait for the first event; 0 for no limit, None for not at all.
+    """
+
+    scope: Scope
+    after: bytes
+    position: FeedPosition | None
+    may_copy: bool
+    limit: int
+    wait_ms: int | None
+
+
+class _Reader:
+    """The state of one session's feed.
+
+    feed: reads the log while the reader is behind; None while it is following.
+    position: while it is following, the position up to which it has got all events.
+    cursor: what the last reply gave, and what the next request should bring.
+    deferred: the pending reply, or None.
+    is_reading: a background thread is reading `feed` right now.
+    must_reply: reply as soon as possible, even without events.
+    """
+
+    __slots__ = (
+        "began_ms",
+        "cursor",
+        "deferred",
+        "feed",
+        "is_reading",
+        "must_reply",
+        "number",
+        "position",
+        "request",
+    )
+
+    must_reply: bool
+    is_reading: bool
+
+    def __init__(self, number: int, request: ChangesRequest, now_ms: int) -> None:
+        self.feed: Feed | None = None
+        self.position: FeedPosition = request.position or FeedPosition(0, 0)
+        self.number: int = number
+        self.request: ChangesRequest = request
+        self.cursor: bytes = request.after
+        self.began_ms: int = now_ms
+        self.deferred: Deferred | None = None
+        self.is_reading = self.must_reply = False
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether it is sending the initial copy of all keys, for which it holds a snapshot."""
+        return self.feed is not None and not self.feed.position
+
+
+class Feeds:
+    """The feeds of all sessions. is_stopping: the server is stopping, so no request may wait."""
+
+    def __init__(self, node: Node) -> None:
+        self.is_stopping: bool = False
+        self._node = node
+        self._readers: dict[Session, _Reader] = {}
+        self._behind: dict[_Reader, None] = {}  # with a pending reply, and reading the log
+        self._following: ByPrefix[_Reader] = ByPrefix()  # with a pending reply, and caught up
+        self._recent = RecentChanges(node.store)
+        self._holds = not node.store.options.replica_log_bytes
+        self._numbers = count(1)
+        self._work = Work(node.env, node.loop, "marram-changes")
+
+    def __len__(self) -> int:
+        return len(self._readers)
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether advanced() has anything to do."""
+        return self._recent.is_on or bool(self._behind)
+
+    def read(self, session: Session, request: ChangesRequest) -> Any:
+        """Return the next changes, or a Deferred that resolves when there are some or on timeout.
+
+        The reply is [cursor, [position, kind, key, value, number, type, ...]]. Raises LogGone.
+        """
+        reader = self._readers.get(session)
+        if (
+            reader is None
+            or reader.cursor != request.after
+            or reader.request.scope != request.scope
+        ):
+            self.drop(session)
+            if request.position is not None and not self._has_reached(request.position):
+                return self._await(session, request)
+            reader = _Reader(next(self._numbers), request, self._node.now_ms)
+            if request.position is None or not self._recent.covers(request.position):
+                self._fall_behind(reader, request.position)
+            self._readers[session] = reader
+            self._hold_log()
+            self._node.replication.look_for_audience()
+        reader.request = request
+        reader.must_reply = request.wait_ms is None or self.is_stopping
+        deferred = reader.deferred = Deferred()
+        if request.wait_ms is not None:
+            self._set_timeout(session, reader, deferred)
+        self._try_reply(reader)
+        return deferred.reply if deferred.done else deferred
+
+    def drop(self, session: Session) -> None:
+        """End a session's feed, if it has one."""
+        reader = self._readers.pop(session, None)
+        if reader is None:
+            return
+        reader.deferred = None
+        self._stop_waiting(reader)
+        if reader.feed is not None:
+            self._work.do(reader.feed.close, lambda _: None)  # after any read in flight
+        if not self._readers:
+            self._hold_log()
+            self._recent.stop()
+            self._node.replication.look_for_audience()
+
+    def hurry(self, session: Session) -> None:
+        """Answer a session's pending request now, because its permissions have changed."""
+        reader = self._readers.get(session)
+        if reader is not None and reader.deferred is not None:
+            self._hurry(reader)
+
+    def stop(self) -> None:
+        """Answer all pending requests, and let no later request wait."""
+        self.is_stopping = True
+        for reader in [*self._behind, *self._following]:
+            self._hurry(reader)
+
+    def advanced(self) -> None:
+        """Answer the requests that can be, after a commit or after the history was replaced."""
+        for reader in list(self._behind):
+            self._try_reply(reader)
+        if not self._recent.is_on:
+            return
+        before = self._recent.end  # every following reader has all its events up to here
+        try:
+            concerned = self._following.concerned(self._recent.poll())
+        except (Error, OSError):  # each reader then reads the log itself, and gets the error
+            self._recent.stop()
+            concerned = list(self._following)
+        for reader in concerned:
+            reader.position = before
+            self._try_reply(reader)
+
+    def tick(self) -> None:
+        """Call every 100 ms. Ends initial copies that have exceeded the age limit of snapshots."""
+        self.advanced()
+        self._hold_log()
+        age_ms = 1000 * self._node.settings.snapshot_age_s
+        for session, reader in list(self._readers.items()):
+            is_old = self._node.now_ms - reader.began_ms > age_ms
+            if is_old and reader.is_copying and reader.deferred is None:
+                self.drop(session)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _hold_log(self) -> None:
+        """Keep the log for the following reader that is furthest behind. A Feed keeps its own."""
+        if not self._holds:
+            return
+        waiting = set(self._following)  # they have all their events up to the shared end
+        positions = [
+            self._recent.end if reader in waiting else reader.position
+            for reader in self._readers.values()
+            if reader.feed is None
+        ]
+        if positions:
+            after = min(position.sequence - bool(position.part) for position in positions)
+            self._node.store.history.hold(_HOLDER, after)
+        else:
+            self._node.store.history.unhold(_HOLDER)
+
+    def _has_reached(self, position: FeedPosition) -> bool:
+        """Whether there is no point in waiting for a position.
+
+        Either it is committed here, or it never will be: this server is a standalone primary, and
+        has not written that far.
+        """
+        store, replication = self._node.store, self._node.replication
+        if position.epoch <= store.epoch and position.sequence <= store.committed:
+            return True
+        follows = replication.is_replica or self._node.is_member
+        return not follows and (position.epoch > store.epoch or position.sequence > store.last)
+
+    def _await(self, session: Session, request: ChangesRequest) -> Any:
+        """read() of a position that this server does not have yet."""
+        position = request.position
+        assert position is not None
+        wait_ms = 1 if request.wait_ms is None else request.wait_ms
+        return self._node.upkeep.wait_until(
+            lambda: self._has_reached(position),
+            wait_ms,
+            lambda has_reached: self.read(session, request) if has_reached else [request.after, []],
+        )
+
+    def _set_timeout(self, session: Session, reader: _Reader, deferred: Deferred) -> None:
+        """Let a pending reply end at its timeout, or by CLIENT UNBLOCK."""
+
+        def over() -> None:
+            if reader.deferred is deferred:
+                self._hurry(reader)
+
+        def cancel(with_error: bool) -> None:
+            if with_error:
+                self.drop(session)  # a read in flight is discarded; the next request repeats it
+                self._node.settle(deferred, ErrorReply(UNBLOCKED))
+            else:
+                over()
+
+        deferred.on_cancel = cancel
+        if reader.request.wait_ms:
+            timer = self._node.loop.call_later(reader.request.wait_ms / 1000, over)
+            deferred.on_done(lambda _: timer.cancel())
+
+    def _hurry(self, reader: _Reader) -> None:
+        """Reply now with the events there are, or with only a cursor if there are none."""
+        reader.must_reply = True
+        if reader.feed is None:
+            reader.position = self._recent.end  # it still waits, so no event up to here was for it
+        self._try_reply(reader)
+
+    def _try_reply(self, reader: _Reader) -> None:
+        """Reply if there are events, or if the request may wait no longer."""
+        if reader.is_reading:
+            return
+        if reader.feed is None:
+            self._try_reply_following(reader)
+            return
+        feed, limit = reader.feed, reader.request.limit
+        self._behind[reader] = None
+        if feed.position and self._node.replication.behind_bytes(feed.sequence) <= _INLINE_BYTES:
+            self._on_read(reader, _outcome(lambda: feed.read(limit)))
+            return
+
+        def on_done(outcome: list[Event] | Exception) -> None:
+            reader.is_reading = False
+            self._on_read(reader, outcome)
+
+        reader.is_reading = True
+        self._work.do(lambda: feed.read(limit), on_done)
+
+    def _on_read(self, reader: _Reader, outcome: list[Event] | Exception) -> None:
+        """Handle the result of a read of the log."""
+        feed = reader.feed
+        if reader.deferred is None or feed is None:
+            return  # the session is gone
+        if isinstance(outcome, Exception) or outcome or reader.must_reply:
+            # An initial copy has no position: its cursor is valid in this session only.
+            cursor = feed.position.encode() or b"copy-%d" % reader.number
+            self._answer(reader, outcome, cursor)
+        elif feed.position:
+            self._catch_up(reader, read_feed_position(feed.position))
+
+    def _catch_up(self, reader: _Reader, position: FeedPosition) -> None:
+        """Switch a reader that has caught up from its own Feed to the shared end of the log."""
+        if not self._recent.is_on:
+            outcome = _outcome(lambda: self._recent.begin(position))
+            if isinstance(outcome, Exception):
+                return  # the next read of its own Feed reports the error
+        if self._recent.covers(position):
+            del self._behind[reader]
+            feed, reader.feed, reader.position = reader.feed, None, position
+            assert feed is not None
+            self._hold_log()
+            feed.close()
+            self._try_reply_following(reader)
+
+    def _try_reply_following(self, reader: _Reader) -> None:
+        """_try_reply() for a reader that is following."""
+        live, (scope, limit) = self._recent, (reader.request.scope, reader.request.limit)
+        if not live.covers(reader.position):  # it has fallen too far behind
+            self._fall_behind(reader, reader.position)
+            self._try_reply(reader)
+            return
+        try:
+            events = live.since(reader.position, scope, limit)
+        except LogGone:  # its own Feed will report that, or begin an initial copy
+            self._fall_behind(reader, reader.position)
+            self._try_reply(reader)
+            return
+        is_cut = len(events) == limit
+        reader.position = read_feed_position(events[-1].position) if is_cut else live.end
+        if events or reader.must_reply:
+            self._answer(reader, events, str(reader.position).encode())
+        else:
+            self._following.add(scope, reader)
+
+    def _fall_behind(self, reader: _Reader, position: FeedPosition | None) -> None:
+        """Give a reader a Feed of its own. position: None to begin with a copy of all keys."""
+        self._stop_waiting(reader)
+        request = reader.request
+        reader.feed = Feed(
+            self._node.store, request.scope, position, may_copy=request.may_copy, holds=self._holds
+        )
+
+    def _answer(self, reader: _Reader, outcome: list[Event] | Exception, cursor: bytes) -> None:
+        """Resolve the pending reply with a cursor and the events, or with the error."""
+        self._stop_waiting(reader)
+        deferred, reader.deferred = reader.deferred, None
+        if deferred is None:
+            return
+        if isinstance(outcome, Exception):
+            reader.cursor = b""
+            self._node.settle(deferred, ErrorReply(self._node.refusal(outcome)))
+            return
+        reader.cursor = cursor
+        self._node.settle(deferred, [cursor, to_fields(outcome)])
+
+    def _stop_waiting(self, reader: _Reader) -> None:
+        """Take a reader off the lists of pending requests."""
+        self._behind.pop(reader, None)
+        self._following.remove(reader.request.scope, reader)
+
+
+def _outcome(read: Callable[[], T]) -> T | Exception:
+    """Return what read() returns, or the exception that it raises."""
+    try:
+        return read()
+    except Exception as error:  # becomes the client's error reply
+        return error

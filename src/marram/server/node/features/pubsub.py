@@ -1,0 +1,153 @@
+"""Publish and subscribe: the subscribers of each channel and pattern, and delivery to them.
+
+A session gets a message once for its channel and once for each matching pattern, in the order of
+publishing. A message may reveal what its publisher has read or written, so it is not sent before
+the position that the publisher depends on is committed.
+
+Each subscription is recorded twice, here and in its session. The two always agree.
+
+Not here: the commands (server/control/pubsub.py), and output limits (server/listeners/).
+Threading: the node's thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+
+from marram.commands.glob import Glob
+from marram.commands.spec import CommandError
+from marram.foundation.protocol.replies import Push
+from marram.server.node.session import CHANNEL, PATTERN, SHARD_CHANNEL, Session
+from marram.server.node.settings import Settings
+
+
+class Channels:
+    """The subscriptions of all sessions. A node has a second one for shard channels."""
+
+    def __init__(self, settings: Settings, prefix: bytes = b"") -> None:
+        """prefix: b"s" for sharded channels, which have no patterns."""
+        self._settings = settings
+        self._prefix = prefix
+        self._kind = SHARD_CHANNEL if prefix else CHANNEL
+        self._channels: dict[bytes, dict[Session, None]] = {}
+        self._patterns: dict[bytes, tuple[Glob, dict[Session, None]]] = {}
+        self.tell_others: Callable[[bytes, bytes, int], None] = _forward_nothing
+        """Called by publish(). In a cluster it forwards the message to the other nodes."""
+
+    # -- subscribing -------------------------------------------------------------------------------
+
+    def subscribe(self, session: Session, channel: bytes) -> None:
+        """Subscribe to a channel. Raises CommandError: too many subscriptions."""
+        if channel not in self._of(session):
+            self._check_room(session)
+            session.add_subscription(self._kind, channel)
+            self._channels.setdefault(channel, {})[session] = None
+
+    def unsubscribe(self, session: Session, channel: bytes) -> None:
+        """Unsubscribe from a channel, if subscribed."""
+        if channel in self._of(session):
+            session.remove_subscription(self._kind, channel)
+            listeners = self._channels[channel]
+            del listeners[session]
+            if not listeners:
+                del self._channels[channel]
+
+    def psubscribe(self, session: Session, pattern: bytes) -> None:
+        """Subscribe to a pattern. Raises CommandError: too many subscriptions."""
+        if pattern not in session.patterns:
+            self._check_room(session)
+            if pattern not in self._patterns:
+                self._patterns[pattern] = (Glob(pattern), {})
+            session.add_subscription(PATTERN, pattern)
+            self._patterns[pattern][1][session] = None
+
+    def punsubscribe(self, session: Session, pattern: bytes) -> None:
+        """Unsubscribe from a pattern, if subscribed."""
+        if pattern in session.patterns:
+            session.remove_subscription(PATTERN, pattern)
+            listeners = self._patterns[pattern][1]
+            del listeners[session]
+            if not listeners:
+                del self._patterns[pattern]
+
+    def drop(self, session: Session) -> None:
+        """End all subscriptions of a session."""
+        for channel in list(self._of(session)):
+            self.unsubscribe(session, channel)
+        for pattern in list(session.patterns):
+            self.punsubscribe(session, pattern)
+
+    def leave(self, is_served: Callable[[bytes], bool]) -> None:
+        """Unsubscribe all sessions from channels that moved to another shard, and notify them."""
+        for channel in [channel for channel in self._channels if not is_served(channel)]:
+            for session in list(self._channels[channel]):
+                self.unsubscribe(session, channel)
+                left = len(self._of(session))
+                session.push(Push([self._prefix + b"unsubscribe", channel, left]), 0)
+
+    # -- publishing --------------------------------------------------------------------------------
+
+    def audience(self, channel: bytes) -> int:
+        """Return the number of deliveries that a message to this channel would make."""
+        found = self.count(channel)
+        for glob, listeners in self._patterns.values():
+            if glob.matches(channel):
+                found += len(listeners)
+        return found
+
+    def publish(self, channel: bytes, message: bytes, position: int) -> int:
+        """Publish a message, to be sent once `position` is committed. Count local deliveries."""
+        self.tell_others(channel, message, position)
+        return self.deliver(channel, message, position)
+
+    def deliver(self, channel: bytes, message: bytes, position: int) -> int:
+        """Deliver a message to the subscribers on this node; return the number of deliveries."""
+        found = 0
+        listeners = self._channels.get(channel)
+        if listeners:
+            push = Push([self._prefix + b"message", channel, message])
+            for session in list(listeners):  # a push may close a session that reads too slowly
+                session.push(push, position)
+                found += 1
+        for pattern, (glob, sessions) in list(self._patterns.items()):
+            if glob.matches(channel):
+                push = Push([b"pmessage", pattern, channel, message])
+                for session in list(sessions):
+                    session.push(push, position)
+                    found += 1
+        return found
+
+    # -- figures -----------------------------------------------------------------------------------
+
+    def names(self) -> Collection[bytes]:
+        """Return the channels that have subscribers, in the order in which they got their first."""
+        return self._channels.keys()
+
+    def count(self, channel: bytes) -> int:
+        """Return the number of subscribers of a channel, not counting patterns."""
+        return len(self._channels.get(channel, ()))
+
+    def num_patterns(self) -> int:
+        """Return the number of distinct patterns that have subscribers."""
+        return len(self._patterns)
+
+    def _of(self, session: Session) -> Mapping[bytes, None]:
+        return session.shard_channels if self._prefix else session.channels
+
+    def _check_room(self, session: Session) -> None:
+        limit = self._settings.max_subscriptions
+        if session.subscriptions >= limit:
+            raise CommandError(f"ERR a connection may have {limit} subscriptions")
+
+    def _check(self) -> None:
+        """Assert that the registry agrees with the sessions. Tests call it after every step."""
+        for channel, listeners in self._channels.items():
+            assert listeners, "a channel without listeners is forgotten"
+            assert all(channel in self._of(session) for session in listeners), "sessions agree"
+        for pattern, (_, sessions) in self._patterns.items():
+            assert sessions, "a pattern without listeners is forgotten"
+            assert all(pattern in session.patterns for session in sessions), "sessions agree"
+
+
+def _forward_nothing(channel: bytes, message: bytes, position: int) -> None:
+    """Forward nothing: this server is not in a cluster."""

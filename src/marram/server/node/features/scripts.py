@@ -1,0 +1,463 @@
+"""Lua scripts: EVAL and EVALSHA, the script cache, and the checks behind redis.call().
+
+Functions (libraries.py) run through this module too.
+
+A script is atomic: all its writes are one batch in the log, or a part of EXEC's batch. As in Redis,
+what it wrote before an error stays. Its commands run as the caller's user and at the caller's time,
+but in a session of their own, so a change of protocol or database affects only the script.
+
+Scripts from SCRIPT LOAD stay cached until SCRIPT FLUSH. Of those that only EVAL sent, the 500 that
+it sent last stay. The cache does not survive a restart; clients then send their scripts again.
+
+A script that runs longer than settings.busy_script_ms is busy. Other clients then get a BUSY error,
+and can kill it as long as it has not written.
+
+Not here: the interpreter (server/lua/), and the batch (transactions.py).
+Threading: the node's thread. Lua runs on it, and calls back into look() periodically.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from marram.commands.spec import NOT_AN_INTEGER, CommandError, integer
+from marram.errors import Error
+from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
+from marram.server.lua.runtime import FLAGS, Host, Lua, ScriptError
+from marram.server.node.access.users import no_permission_in_script
+from marram.server.node.context import COMPATIBLE_VERSION
+from marram.server.node.deferred import Deferred
+from marram.server.node.session import Session
+from marram.storage.store.clock import ask
+
+if TYPE_CHECKING:
+    from marram.server.node.node import Node
+    from marram.server.node.rows import Row
+
+_SHA1_DIGITS: Final = 40
+_EVAL_CACHE_MAX: Final = 500  # cached scripts that only EVAL sent
+_BATCH_BYTES: Final = 256 << 10  # reserved in the log before a script's first write
+_LOOK_EVERY_NS: Final = 10_000_000  # how often other clients are answered while a script is busy
+
+_NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
+_BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE."
+_KILLED: Final = "Script killed by user with SCRIPT KILL..."
+_UNKILLABLE: Final = (
+    "UNKILLABLE Sorry the script already executed write commands against the dataset. You can "
+    "either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE "
+    "command."
+)
+_READS_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
+_NO_WRITE_FLAG: Final = "ERR Can not execute a script with write flag using *_ro command."
+_NOT_HERE: Final = "ERR Script attempted to access a non local key in a cluster node"
+_NO_CLUSTER: Final = "ERR Can not run script on cluster, 'no-cluster' flag is set."
+
+
+class Running:
+    """Describes a script or function that is to run.
+
+    name: the script's SHA1, or the function's name.
+    flags: those of the shebang line, or of the function; None for a script without that line.
+    command: the arguments of FCALL; empty for a script.
+    """
+
+    __slots__ = ("command", "flags", "name", "only_reads")
+
+    def __init__(
+        self, name: bytes, flags: frozenset[str] | None, command: Sequence[bytes] = ()
+    ) -> None:
+        self.name: bytes = name
+        self.flags: frozenset[str] | None = flags
+        self.command: Sequence[bytes] = command
+        self.only_reads: bool = flags is not None and "no-writes" in flags
+
+
+class Script:
+    """A cached script."""
+
+    __slots__ = ("function", "running", "text")
+
+    def __init__(self, text: bytes, running: Running) -> None:
+        self.text: bytes = text
+        self.running: Running = running
+        self.function: Any = None  # compiled for the current interpreter; None: not yet
+
+
+class Shell(Protocol):
+    """The server's hook that answers other clients while a script blocks the event loop."""
+
+    def serve(self) -> None:
+        """Read and answer pending requests. Called about every 10 ms (_LOOK_EVERY_NS)."""
+        ...
+
+    def end(self) -> None:
+        """Called when the busy script has ended."""
+        ...
+
+
+class Scripts(Host):
+    """Caches and runs scripts.
+
+    running, caller: the script that is running and the session that called it, or None.
+    began_ns: when look() was first called for it; 0 until then.
+    is_busy: it has exceeded the time limit, so other clients get BUSY.
+    shell: answers other clients meanwhile; set by the server. With None they wait for the script.
+    """
+
+    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+        """on_change: called when `is_busy` changes."""
+        self._on_change = on_change
+        self.is_busy: bool = False
+        self.running: Running | None = None
+        self.began_ns: int = 0
+        self.caller: Session | None = None
+        self.shell: Shell | None = None
+        self._node = node
+        self._transactions = node.transactions
+        self._scripts: dict[bytes, Script] = {}  # by SHA1
+        self._from_eval: dict[bytes, None] = {}  # those that only EVAL sent, the newest last
+        self._lua: Lua | None = None
+        self._session = Session(
+            0, "lua", "", _nowhere, _never, node.store.view(0), 0, node.users.default
+        )
+        self._spellings: dict[bytes, Row] = node.rows.spellings
+        self._monotonic_ns = node.env.monotonic_ns
+        self._is_unrestricted = False  # the caller needs no ACL checks
+        self._reads_only = False  # the running script may not write
+        self._has_written = False  # its batch is open, so it can't be killed
+        self._stop_reason = ""  # why it must stop; "" while it may go on
+        self._looks_at_ns = 0
+        self._call_error: str | None = None  # of the running script's last command that failed
+
+    # -- the cache ---------------------------------------------------------------------------------
+
+    def load(self, text: bytes) -> bytes:
+        """Cache a script; return its SHA1 in hex. Raises CommandError if it doesn't compile."""
+        name = self._of(text).running.name
+        self._from_eval.pop(name, None)
+        return name
+
+    def exists(self, name: bytes) -> bool:
+        """Whether a script with this SHA1 is cached."""
+        return name.lower() in self._scripts
+
+    def only_reads(self, given: bytes, *, is_text: bool) -> bool:
+        """Whether a script, given as its text or as the SHA1 of a cached one, says no-writes."""
+        if not is_text:
+            script = self._scripts.get(given.lower())
+            return script is not None and script.running.only_reads
+        try:
+            return "no-writes" in (_without_shebang(given)[1] or ())
+        except CommandError:
+            return False
+
+    def num_cached(self) -> int:
+        """Return the number of cached scripts."""
+        return len(self._scripts)
+
+    def flush(self) -> None:
+        """Empty the cache, and discard the interpreter."""
+        self._scripts.clear()
+        self._from_eval.clear()
+        self._lua = None
+
+    # -- running -----------------------------------------------------------------------------------
+
+    def run(self, command: Sequence[bytes], reads_only: bool) -> Reply:
+        """EVALSHA sha1 numkeys [key ...] [arg ...]. Raises CommandError."""
+        name = command[1]
+        if len(name) != _SHA1_DIGITS:
+            raise CommandError(_NO_SCRIPT)
+        count = count_keys(command)
+        script = self._scripts.get(name) or self._scripts.get(name.lower())
+        if script is None:
+            raise CommandError(_NO_SCRIPT)
+        return self._run(script, command, count, reads_only)
+
+    def run_text(self, command: Sequence[bytes], reads_only: bool) -> Reply:
+        """EVAL script numkeys [key ...] [arg ...]. Raises CommandError."""
+        count = count_keys(command)
+        script = self._of(command[1])
+        name = script.running.name
+        if name in self._from_eval:
+            self._from_eval.pop(name)
+            self._from_eval[name] = None
+            if len(self._from_eval) > _EVAL_CACHE_MAX:
+                oldest = next(iter(self._from_eval))
+                del self._from_eval[oldest], self._scripts[oldest]
+        return self._run(script, command, count, reads_only)
+
+    def _run(
+        self, script: Script, command: Sequence[bytes], num_keys: int, reads_only: bool
+    ) -> Reply:
+        running = script.running
+        if running.flags is not None:
+            self.check_flags(running.flags, reads_only=reads_only)
+        lua = self._lua
+        if lua is None or lua.is_spent or script.function is None:
+            lua = self._compile(script)
+        return self.run_function(running, lua, script.function, command, num_keys, reads_only)
+
+    def check_flags(self, flags: frozenset[str], *, reads_only: bool) -> None:
+        """Refuse a script whose flags rule out running it now. Raises CommandError, StoreFull."""
+        node = self._node
+        if "no-writes" not in flags:
+            if "allow-oom" not in flags:
+                node.store.eviction.admit_unit(node.store.writer)
+            if node.replication.write_refusal:
+                raise CommandError(node.replication.write_refusal)
+            if reads_only:
+                raise CommandError(_NO_WRITE_FLAG)
+        if "no-cluster" in flags and node.is_member:
+            raise CommandError(_NO_CLUSTER)
+
+    def run_function(
+        self, running: Running, lua: Lua, function: Any, command: Sequence[bytes], num_keys: int,
+        reads_only: bool,
+    ) -> Reply:  # fmt: skip
+        """Run a compiled script or function for the current session."""
+        # HOT: every script. What is rarely needed is computed only when it is.
+        node, own, transactions = self._node, self._session, self._transactions
+        caller = self.caller = node.session
+        own.keyspace, own.view = caller.keyspace, caller.view
+        if own.user is not caller.user:
+            own.set_user(caller.user)
+        self._is_unrestricted = not caller.needs_checks or caller.user.is_free
+        self._reads_only = reads_only or running.only_reads
+        self._has_written = False
+        self._stop_reason = ""
+        self._call_error = None
+        self.running = running
+        self.began_ns = 0
+        node.session = own
+        is_outermost = transactions.begin_script()
+        try:
+            reply: Any = lua.run_function(function, command, 3, 3 + num_keys)
+            if type(reply) is ErrorReply:
+                return self._failed(caller, reply.text, "")
+            return reply  # type: ignore[no-any-return]
+        except ScriptError as error:
+            place = f" script: {running.name.decode()}, on {error.at}." if error.at else ""
+            return self._failed(caller, str(error), place)
+        finally:
+            if is_outermost:
+                transactions.end(caller)
+            node.session = caller
+            self.running = self.caller = None
+            if self.is_busy:
+                self._set_busy(False)
+                if self.shell is not None:
+                    self.shell.end()
+
+    @property
+    def busy_refusal(self) -> str:
+        """The BUSY error that other clients get."""
+        assert self.running is not None
+        return _BUSY.format("FUNCTION" if self.running.command else "SCRIPT")
+
+    def kill(self, *, function: bool = False) -> None:
+        """SCRIPT KILL, or FUNCTION KILL.
+
+        Raises CommandError if nothing is busy, it has written, or the other command is needed.
+        """
+        if not self.is_busy or self.running is None:
+            raise CommandError("NOTBUSY No scripts in execution right now.")
+        if self._has_written:
+            raise CommandError(_UNKILLABLE)
+        if bool(self.running.command) != function:
+            raise CommandError(self.busy_refusal)
+        self._stop_reason = _KILLED
+
+    def stop(self) -> bool:
+        """Abort the running script for a shutdown. Return False if it wrote, and so must finish.
+
+        Safe in a signal handler.
+        """
+        if self.caller is not None and self._has_written:
+            return False
+        self._stop_reason = "the server is stopping"
+        return True
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _failed(self, caller: Session, text: str, place: str) -> ErrorReply:
+        """Count a script's error reply. One that it passes on from a command is counted already."""
+        assert caller.last_row is not None
+        caller.last_row.failed += 1
+        reply = ErrorReply(text + place)
+        return reply if text == self._call_error else self._node.count_error(reply)
+
+    def _refuse(self, row: Row | None, refusal: str) -> ErrorReply:
+        """Refuse a script's command without running it."""
+        if row is not None:
+            row.rejected += 1
+        self._call_error = refusal
+        return self._node.count_error(ErrorReply(refusal))
+
+    def _of(self, text: bytes) -> Script:
+        """Return the cached script, compiling it if it is new. Raises CommandError, Postponed."""
+        name = hashlib.sha1(text).hexdigest().encode()
+        script = self._scripts.get(name)
+        if script is None:
+            if b"dbsize" in text.lower():  # a reopened store has no count yet, and no cached script
+                caller = self._node.session
+                self._node.large_values.count_beforehand(caller.view, caller.keyspace)
+            code, flags = _without_shebang(text)
+            script = Script(code, Running(name, flags))
+            self._compile(script)
+            self._scripts[name] = script
+            self._from_eval[name] = None
+        return script
+
+    def _compile(self, script: Script) -> Lua:
+        """Compile a script; return the interpreter, which may be a new one. Raises CommandError."""
+        lua = self._lua
+        try:
+            if lua is None or lua.is_spent:
+                self._lua = None
+                for other in self._scripts.values():
+                    other.function = None
+                lua = self._lua = Lua(self, COMPATIBLE_VERSION)
+            script.function = lua.compile(script.text)
+        except ScriptError as error:
+            raise CommandError(str(error)) from None
+        return lua
+
+    def call(self, protocol: int, words: list[bytes]) -> Reply:
+        """redis.call(), with Redis's checks in their order."""
+        # HOT: every command of a script.
+        node, session = self._node, self._session
+        row = self._spellings.get(words[0])
+        if row is None or row.subs:
+            row = self._node.find(words)
+            if row is None:
+                return self._refuse(None, "ERR Unknown Redis command called from script")
+        count = len(words)
+        if count < row.least or count > row.most:
+            return self._refuse(row, "ERR Wrong number of args calling Redis command from script")
+        if row.no_script:
+            return self._refuse(row, "ERR This Redis command is not allowed from script")
+        refusal = node.check_keys(row, words)
+        membership = node.replication.membership if node.is_member else None
+        if membership is not None and membership.uses_foreign_key(row, words):
+            refusal = _NOT_HERE
+        if not self._is_unrestricted:
+            denied = session.user.denies(row.command, words)
+            if denied is not None:
+                node.users.note(session, denied, session.user.name)
+                refusal = no_permission_in_script(denied)
+        if not (self._has_written or refusal) and (
+            row.writes or (self._reads_only and row.may_write)
+        ):
+            refusal = self._begin_writing(row)
+        if refusal:
+            return self._refuse(row, refusal)
+        if session.protocol != protocol:
+            session.set_protocol(protocol)
+        reply: Any = node.run(session, row, words)
+        assert type(reply) is not Deferred, f"{row.name} waits, and may run in scripts"
+        if type(reply) is ErrorReply:
+            self._call_error = reply.text
+        return reply  # type: ignore[no-any-return]
+
+    def _begin_writing(self, row: Row) -> str:
+        """Open the script's batch for its first write. Return the error if it may not write."""
+        node = self._node
+        execution = self._transactions.execution
+        assert execution is not None
+        if self._reads_only:
+            return _READS_ONLY
+        if self._stop_reason:
+            return f"ERR {self._stop_reason}"
+        if not execution.writes:
+            if row.needs_checks and node.replication.write_refusal:
+                return node.replication.write_refusal
+            try:
+                flags = self.running.flags if self.running is not None else None
+                may_exceed = flags is not None and "allow-oom" in flags
+                self._transactions.begin_batch(execution, _BATCH_BYTES, row.adds, may_exceed)
+            except Error as error:
+                return node.refusal(error)
+        self._has_written = True
+        return ""
+
+    def allows(self, words: list[bytes]) -> bool | ErrorReply:
+        """redis.acl_check_cmd()."""
+        row = self._node.find(words)
+        if row is None:
+            return ErrorReply("ERR Invalid command passed to redis.acl_check_cmd()")
+        return self._session.user.denies(row.command, words) is None
+
+    def look(self) -> str:
+        """Called by Lua about every millisecond. Return why the script must stop, or ""."""
+        now_ns = ask(self._monotonic_ns)
+        if not self.began_ns:
+            self.began_ns = now_ns
+            self._looks_at_ns = now_ns + self._node.settings.busy_script_ms * 1_000_000
+        if now_ns >= self._looks_at_ns:
+            self._looks_at_ns = now_ns + _LOOK_EVERY_NS
+            if not self.is_busy:
+                self._set_busy(True)
+            if self.shell is not None:
+                node = self._node
+                expiry, now_ms = node.store.expiry, node.now_ms
+                before = node.session, node.reply_position, now_ms
+                # Serving others advances the node's time. Keys that the script can still see must
+                # not be deleted as expired, so expiry keeps the script's time.
+                began_ms, expiry.began_ms = expiry.began_ms, partial(int, now_ms)
+                try:
+                    self.shell.serve()
+                finally:
+                    node.session, node.reply_position, node.now_ms = before
+                    expiry.began_ms = began_ms
+        return self._stop_reason
+
+    def _set_busy(self, is_busy: bool) -> None:
+        self.is_busy = is_busy
+        self._on_change()
+
+
+def count_keys(args: Sequence[bytes], refusal: str = NOT_AN_INTEGER) -> int:
+    """Return the numkeys argument of EVAL or FCALL, which is args[2]. Raises CommandError."""
+    count = integer(args[2], refusal)
+    if count > len(args) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    return count
+
+
+def _without_shebang(text: bytes) -> tuple[bytes, frozenset[str] | None]:
+    """Parse a first line like "#!lua flags=no-writes"; return (the code to compile, the flags).
+
+    The line is left blank, so that line numbers stay the same. Raises CommandError.
+    """
+    if not text.startswith(b"#!"):
+        return text, None
+    line, end, rest = text.partition(b"\n")
+    if not end:
+        raise CommandError("ERR Invalid script shebang")
+    engine, *options = wire_to_text(line).split() or [""]
+    if engine != "#!lua":
+        raise CommandError(f"ERR Unexpected engine in script shebang: {engine}")
+    flags: list[str] = []
+    for option in options:
+        name, _, value = option.partition("=")
+        if name != "flags":
+            raise CommandError(f"ERR Unknown lua shebang option: {option}")
+        flags += value.split(",") if value else []
+    for flag in flags:
+        if flag not in FLAGS:
+            raise CommandError(f"ERR Unexpected flag in script shebang: {flag}")
+    return end + rest, frozenset(flags)
+
+
+def _nowhere(message: Any, position: int) -> None:
+    """push() of the scripts' session, which has no connection."""
+
+
+def _never() -> None:
+    """close() of the scripts' session."""

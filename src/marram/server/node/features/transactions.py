@@ -1,0 +1,177 @@
+"""Running several commands as one batch: MULTI ... EXEC, and the commands of a script.
+
+All changes of one EXEC are one batch in the log, so a crash keeps all of them or none. Each command
+sees the effects of the earlier ones. As in Redis there is no rollback: if one command fails, the
+changes of the others stay. If the store has no room for the queue, or accepts no writes, no command
+runs.
+
+Effects outside the store are put off until the end. The reply and the published messages wait for
+the batch to be committed, and WATCH in other sessions is notified once the batch is complete.
+
+Not here: the watched keys (watches.py).
+Threading: the node's thread. The store's lock is held from the first change to the end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from marram.commands.spec import CommandError
+from marram.errors import Error
+from marram.foundation.protocol.replies import NULL_ARRAY, QUEUED, ErrorReply, Reply
+from marram.server.node.features.pubsub import Channels
+from marram.server.node.features.watches import Watches
+from marram.server.node.pipeline import exec_abort
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
+from marram.storage.store.store import Store
+
+if TYPE_CHECKING:
+    from marram.server.node.node import Node
+
+_ARG_OVERHEAD: Final = 64  # bytes of memory that an argument needs in addition to its contents
+
+ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
+
+
+class Execution:
+    """A running EXEC or script, and the notifications that it has put off until its end."""
+
+    __slots__ = ("messages", "touched", "writes")
+
+    def __init__(self) -> None:
+        self.writes: bool = False  # its batch has begun
+        self.messages: list[tuple[Channels, bytes, bytes]] = []  # to publish
+        self.touched: set[Session] = set()  # the sessions whose watched keys it wrote
+
+
+class Transactions:
+    """MULTI, EXEC, DISCARD, WATCH, UNWATCH for the node's sessions."""
+
+    def __init__(self, node: Node, store: Store) -> None:
+        self._node = node
+        self._store = store
+        self._writer = store.writer
+        self.watches: Watches = Watches()
+        self.execution: Execution | None = None
+        self._spare: Execution | None = None  # HOT: an empty one, for the next script to reuse
+
+    # -- queueing ----------------------------------------------------------------------------------
+
+    def begin(self, session: Session) -> None:
+        """MULTI. Raises CommandError: nested."""
+        if session.queue is not None:
+            raise CommandError("ERR MULTI calls can not be nested")
+        session.begin_multi()
+
+    def enqueue(self, session: Session, row: Row, args: list[bytes]) -> Reply:
+        """Queue a command for EXEC."""
+        queue = session.queue
+        assert queue is not None
+        size = sum(map(len, args)) + _ARG_OVERHEAD * len(args)
+        limit = self._node.settings.max_queue_bytes
+        if session.queue_bytes + size > limit:
+            session.queue_refused = True
+            return ErrorReply(f"ERR the queue of a transaction may have {limit} bytes")
+        queue.append((row, args))
+        session.queue_bytes += size
+        return QUEUED
+
+    def discard(self, session: Session) -> None:
+        """DISCARD. Raises CommandError: no MULTI."""
+        if session.queue is None:
+            raise CommandError("ERR DISCARD without MULTI")
+        self.forget(session)
+
+    def forget(self, session: Session) -> None:
+        """Leave MULTI, if the session is in it, and unwatch all its keys."""
+        session.end_multi()
+        self.watches.drop(session)
+
+    # -- watching ----------------------------------------------------------------------------------
+
+    def watch(self, session: Session, keys: Sequence[bytes]) -> None:
+        """WATCH. Raises CommandError: within MULTI, or too many keys."""
+        if session.queue is not None:
+            raise CommandError("ERR WATCH inside MULTI is not allowed")
+        limit = self._node.settings.max_watched_keys
+        if len(session.watched) + len(keys) > limit:
+            raise CommandError(f"ERR a connection may watch {limit} keys")
+        space = self._store.engine.spaces[session.keyspace]
+        for key in keys:
+            self.watches.add(session, session.keyspace, key, space, self._node.now_ms)
+
+    def unwatch(self, session: Session) -> None:
+        """UNWATCH."""
+        self.watches.drop(session)
+
+    # -- running -----------------------------------------------------------------------------------
+
+    def run(self, session: Session) -> Reply:
+        """EXEC. Raises CommandError: no MULTI, something was refused, or the store refuses."""
+        queue = session.queue
+        if queue is None:
+            raise CommandError("ERR EXEC without MULTI")
+        refused, size_bytes = session.queue_refused, session.queue_bytes
+        # Use the clock, not the turn's time: a watched key may have expired since the turn began.
+        spoiled = self.watches.spoiled(session, self._store.now_ms())
+        self.forget(session)
+        if refused:
+            raise CommandError(ABORTED)
+        if spoiled:
+            # The null reply reveals that a key was written, so it waits for that write.
+            self._node.depend_on(self._store.last)
+            return NULL_ARRAY
+        return self._run_queue(session, queue, size_bytes)
+
+    def _run_queue(
+        self, session: Session, queue: list[tuple[Row, list[bytes]]], size_bytes: int
+    ) -> Reply:
+        node = self._node
+        execution = Execution()
+        if any(node.is_write(session, row) for row, _ in queue):
+            try:
+                self.begin_batch(execution, size_bytes, adds=any(row.adds for row, _ in queue))
+            except Error as error:
+                raise CommandError(exec_abort(node.refusal(error))) from error
+        self.execution = execution
+        try:
+            return [node.run_queued(session, row, args) for row, args in queue]
+        finally:
+            self.end(session)
+
+    def begin_batch(
+        self, execution: Execution, size_bytes: int, adds: bool, may_exceed: bool = False
+    ) -> None:
+        """Begin collecting all further writes into one batch. Raises as the store's write() does.
+
+        adds: some of them may add data. may_exceed: they may exceed the memory limit.
+        """
+        self._writer.begin_unit(size_bytes, adds, may_exceed)
+        execution.writes = True
+
+    def begin_script(self) -> bool:
+        """Begin a script's execution. Return False inside EXEC, whose execution it then shares."""
+        if self.execution is not None:
+            return False
+        self.execution, self._spare = self._spare or Execution(), None
+        return True
+
+    def end(self, session: Session) -> None:
+        """End the execution: complete its batch, then notify watchers and publish its messages."""
+        execution, self.execution = self.execution, None
+        assert execution is not None
+        if execution.writes:
+            execution.writes = False
+            self._node.depend_on(self._writer.end_unit())
+        if self._node.needs_checks:
+            self._node.tracking.broadcast()
+        if not (execution.touched or execution.messages):
+            self._spare = execution
+            return
+        for other in execution.touched:
+            other.touched = True
+        position = max(self._node.reply_position, session.depends_on)
+        for channels, channel, message in execution.messages:
+            channels.publish(channel, message, position)

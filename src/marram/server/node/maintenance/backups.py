@@ -1,0 +1,148 @@
+"""Scheduled backups: when the next one is due, and how the last one went.
+
+A failed backup does not affect clients. It is reported in the log, in INFO and in the metrics, and
+is tried again after RETRY_S, or when the next one is due if that is sooner.
+
+With --backup-to, a ContinuousBackup does all this instead, and is only started and watched here. If
+--restore-from is the same URL, the bucket is the store's home: the next server starts from what is
+there. So once another server has taken it over, this one refuses writes, which would be lost.
+
+Not here: making a backup (storage/tools/series.py, storage/bucket/).
+Threading: tick() runs on the node's thread, the backup in a background thread. Each field that they
+share is set by a single assignment.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.foundation.env.api import Env
+from marram.server.node.settings import Settings
+from marram.storage.store.store import Store
+from marram.storage.tools.series import HOLDER, Backup, BackupSeries
+
+if TYPE_CHECKING:
+    from marram.server.replication.role import Replication
+    from marram.storage.bucket.continuous import ContinuousBackup, Standing
+
+_logger = logging.getLogger("marram.backup")
+
+RETRY_S: Final = 300
+
+
+class Backups:
+    """Starts a backup at the interval given by --backup-every."""
+
+    def __init__(self, store: Store, settings: Settings, env: Env) -> None:
+        self.every_s: int = settings.backup_every_s if settings.backup_dir else 0
+        self.continuous: ContinuousBackup | None = None
+        self._replication: Replication | None = None  # if the bucket is the store's home
+        self._store = store
+        self._env = env
+        self._settings = settings
+        self._due_ns = env.monotonic_ns()  # at once: writes since the last backup have no copy yet
+        self._is_running = False
+        self._newest: Backup | None = None
+        self._count = 0
+        self._failures = 0
+        self._last_error = ""
+        self._knows_commit = False
+
+    def open(self, replication: Replication) -> None:
+        """Start the backup of --backup-to, if there is one. It blocks: call it before serving.
+
+        Raises InvalidArgument, UnsupportedFormat.
+        """
+        settings = self._settings
+        if not settings.backup_to:
+            return
+        from marram.storage.bucket.archive import Archive
+        from marram.storage.bucket.continuous import ContinuousBackup
+
+        archive = Archive.open(self._env, settings.backup_to, settings.backup_key_file)
+        self.continuous = ContinuousBackup(
+            self._store, archive, settings.backup_every_s or 1, settings.backup_keep_s,
+            partial(self._standing, replication),
+        )  # fmt: skip
+        self._store.history.unhold(HOLDER)  # it has a hold of its own
+        self._replication = replication if settings.restore_from == settings.backup_to else None
+        self.continuous.start()
+        self.tick()
+
+    def tick(self) -> None:
+        """Start the next backup if it is due."""
+        if self.continuous is not None:
+            if self._replication is not None:
+                self._replication.note_replaced(self.continuous.replaced)
+            return
+        is_due = self.every_s and self._env.monotonic_ns() >= self._due_ns
+        if is_due and not self._is_running and self._store.failure is None:
+            self._is_running = True
+            try:
+                self._env.start("marram-backup", self._run)
+            except RuntimeError as error:  # no more threads
+                self._due_ns = self._env.monotonic_ns() + self._failed(error) * 10**9
+                self._is_running = False
+
+    def figures(self) -> dict[str, Any]:
+        """Return the statistics for INFO and the metrics.
+
+        every_s: the interval; 0 if there are no scheduled backups.
+        last_ms: the wall-clock time up to which the newest backup has all writes; 0 for none.
+        last_error: "" if the last backup succeeded.
+
+        With --backup-to only:
+        url: where they go. replaced: whether another server has taken that over.
+        uploaded_bytes: of batches. upload_s: how long the last upload took.
+        """
+        if self.continuous is not None:
+            return self.continuous.figures()
+        newest = self._newest
+        return {
+            "every_s": self.every_s,
+            "running": self._is_running,
+            "count": self._count,
+            "failures": self._failures,
+            "last_ms": 0 if newest is None else newest.stop_ms,
+            "last_sequence": 0 if newest is None else newest.stop,
+            "last_error": self._last_error,
+        }
+
+    def _standing(self, replication: Replication) -> Standing:
+        from marram.storage.bucket.continuous import Standing
+
+        # After a start, `committed` may be too high until other nodes confirm it; later never.
+        self._knows_commit |= not replication.read_refusal
+        if replication.is_leading:
+            return Standing.LEADS
+        if not replication.node.is_member:
+            return Standing.REPLICA if replication.is_replica else Standing.UNSURE
+        return Standing.FOLLOWS if self._knows_commit else Standing.UNSURE
+
+    def _failed(self, error: Exception) -> int:
+        """Record a failed run; return the seconds until the next one."""
+        self._failures += 1
+        self._last_error = str(error) or type(error).__name__
+        pause_s = min(self.every_s, RETRY_S)
+        _logger.error("a backup failed, retrying in %d s: %s", pause_s, self._last_error)
+        return pause_s
+
+    def _run(self) -> None:
+        pause_s = self.every_s
+        started_ns = self._env.monotonic_ns()
+        try:
+            settings = self._settings
+            series = BackupSeries(self._store, settings.backup_dir, settings.backup_keep_s)
+            # After a restart, report the backup on disk while the first run lasts, or if it fails.
+            self._newest = self._newest or series.newest()
+            self._newest = series.run()
+            self._count += 1
+            self._last_error = ""
+        except Exception as error:  # nothing above this thread would report it
+            if self._store.closed is None:
+                pause_s = self._failed(error)
+        finally:
+            self._due_ns = started_ns + pause_s * 10**9
+            self._is_running = False

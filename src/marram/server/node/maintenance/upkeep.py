@@ -1,0 +1,394 @@
+"""Maintenance of the store: expiry, eviction, checkpoints, syncs and backups, and waiting for them.
+
+Nothing here blocks the node's thread. Checkpoints, syncs, backups and checks run in background
+threads, and the commands that ask for them get a Deferred. The reply of checkpoint() or
+wait_synced() always comes from a run that began after the request.
+
+Expired keys are deleted on the node's thread, in slices of EXPIRY_SLICE_MS, or of one batch if that
+takes longer. If more are due, the next slice follows after a pause twice as long, so expiry takes
+about a third of the time at most. In addition, each write that sets a deadline deletes two expired
+keys (storage/store/removal/expiry.py), so no write rate can outrun expiry.
+
+Not here: the work itself (storage/store/), and holding writes back (stalls.py).
+Threading: the node's thread; the work of a SharedJob and of _run() in background threads.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, Protocol
+
+from marram.commands.spec import CommandError
+from marram.errors import Corruption, Error, StoreFailed, StoreFull
+from marram.foundation.env.api import Env
+from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.node.deferred import UNBLOCKED, Deferred
+from marram.server.node.loop import Loop
+from marram.server.node.maintenance.backups import Backups
+from marram.server.node.maintenance.compaction import Compaction
+from marram.server.node.maintenance.stalls import Stalls
+from marram.server.node.reports.rates import Rates
+from marram.server.node.settings import Settings
+from marram.server.node.work import Work
+from marram.storage.engines.contract import Range
+from marram.storage.store.read.counting import Counted, count
+from marram.storage.store.store import Store
+
+_logger = logging.getLogger("marram.server.node")
+
+EXPIRY_KEYS: Final = knob("node.upkeep.expiry_keys", 200)  # deleted in one batch
+EXPIRY_SLICE_MS: Final = 2
+LOGS_EVERY_NS: Final = 60 * 10**9
+# A wait polls its condition. The interval doubles each time, from the first value to the second.
+_POLL_MIN_S: Final = 0.0005
+_POLL_MAX_S: Final = 0.01
+
+
+class Replies(Protocol):
+    """The methods of Node that Upkeep needs."""
+
+    def settle(self, deferred: Deferred, reply: Any, position: int = 0) -> None:
+        """Resolve a deferred. Its reply is held until `position` is committed."""
+        ...
+
+    def depend_on(self, position: int) -> None:
+        """Hold the running command's reply until `position` is committed."""
+        ...
+
+    def allows_own_writes(self) -> bool:
+        """Whether the node may write on its own initiative."""
+        ...
+
+
+class SharedJob:
+    """A background job that many callers share. All requests during one run share the next run."""
+
+    def __init__(self, env: Env, loop: Loop, name: str, work: Callable[[], None]) -> None:
+        self._thread = Work(env, loop, name)
+        self._work = work
+        self._waiting: list[Callable[[Exception | None], None]] = []
+        self.running: bool = False
+
+    def ask(self, answer: Callable[[Exception | None], None]) -> None:
+        """Request a run. Afterwards, answer(its exception or None) is called on the loop."""
+        self._waiting.append(answer)
+        if not self.running:
+            self._start()
+
+    def _start(self) -> None:
+        self.running = True
+        answers, self._waiting = self._waiting, []
+        self._thread.do(self._work, partial(self._finish, answers))
+
+    def _finish(
+        self, answers: list[Callable[[Exception | None], None]], failure: Exception | None
+    ) -> None:
+        self.running = False
+        if self._waiting:
+            self._start()
+        for answer in answers:
+            answer(failure)
+
+
+class Upkeep:
+    """Starts the store's maintenance, and completes the replies that wait for it."""
+
+    def __init__(
+        self,
+        store: Store,
+        settings: Settings,
+        env: Env,
+        loop: Loop,
+        replies: Replies,
+        stalls: Stalls,
+    ) -> None:
+        self.stalls: Stalls = stalls
+        self.compaction: Compaction = Compaction(store)
+        self.backups: Backups = Backups(store, settings, env)
+        self.rates: Rates = Rates()
+        self._settings = settings
+        self._store = store
+        self._env = env
+        self._loop = loop
+        self._replies = replies
+        self._started_s = env.wall_ms() // 1000
+        self._checkpoints = SharedJob(env, loop, "marram-checkpoint", store.checkpoint)
+        self._syncs = SharedJob(env, loop, "marram-sync", store.sync)
+        self._no_room = False
+        self._expiring = False  # the next slice is scheduled
+        self._evicting = False  # likewise
+        self._logs_looked_at_ns = env.monotonic_ns()
+        self._counts = Work(self._env, self._loop, "marram-count")
+        self._removals = Work(self._env, self._loop, "marram-logs")
+        self._running: set[str] = set()  # the names of the jobs that _run() has in flight
+
+    @property
+    def active_expiry(self) -> bool:
+        """Whether expired keys are deleted in the background. Reads hide them either way."""
+        return self._store.expiry.is_active
+
+    @active_expiry.setter
+    def active_expiry(self, active: bool) -> None:
+        self._store.expiry.is_active = active
+
+    @property
+    def last_save_s(self) -> int:
+        """When a checkpoint last ended, or the node started; seconds since 1970."""
+        return max(self._started_s, self._store.checkpointer.last_ms // 1000)
+
+    @property
+    def is_checkpoint_awaited(self) -> bool:
+        """Whether a checkpoint that checkpoint() asked for has not ended yet."""
+        return self._checkpoints.running
+
+    @property
+    def all_synced(self) -> bool:
+        """Whether all that was written is known to be on disk."""
+        return self._store.options.durability == "sync" and not self._store.has_uncommitted
+
+    # -- ticks -------------------------------------------------------------------------------------
+
+    def tick(self) -> float:
+        """Expire and evict keys, start what is due, check for a stall. Return the ms it took."""
+        started_ns = self._env.monotonic_ns()
+        if not self._expiring:
+            self._expire()
+        if not self._evicting:
+            self._evict()
+        if self._store.failure is None and self._store.checkpoint_due():
+            self._store.start_checkpoint()
+        if started_ns - self._logs_looked_at_ns >= LOGS_EVERY_NS:
+            self._logs_looked_at_ns = started_ns
+            self._release_logs()
+            if self._store.engine.compactor is not None:  # tables may have expired meanwhile
+                self._store.engine.compactor.poke()
+        self.backups.tick()
+        self.stalls.look()
+        return (self._env.monotonic_ns() - started_ns) / 1e6
+
+    def _release_logs(self) -> None:
+        """Delete, in the background, the logs that no replica needs. Checkpoints do that too."""
+        store = self._store
+        if store.failure is None and store.history.has_excess(store.now_ms()):
+
+            def released(failure: object) -> None:
+                if isinstance(failure, Exception):  # the store is marked failed
+                    _logger.error("old logs could not be removed: %s", failure)
+
+            self._removals.do(store.generations.release_logs, released)
+
+    def _expire(self) -> None:
+        """Delete expired keys for one slice, and schedule the next slice if more are due."""
+        self._expiring = False
+        if not self._replies.allows_own_writes():
+            return
+        until_ns = self._env.monotonic_ns() + EXPIRY_SLICE_MS * 1_000_000
+        try:
+            while self._store.expire_due(EXPIRY_KEYS) >= EXPIRY_KEYS:
+                if self._env.monotonic_ns() >= until_ns:
+                    self._expiring = True
+                    self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._expire)
+                    break
+        except StoreFull as error:
+            if not self._no_room:
+                _logger.warning("expired keys cannot be deleted now: %s", error)
+            self._no_room = True
+        except Error as error:
+            _logger.warning("expired keys cannot be deleted: %s", error)
+            self.active_expiry = False
+        else:
+            self._no_room = False
+
+    def _evict(self) -> None:
+        """Evict for one slice, after the limit was lowered or EXEC or a script exceeded it."""
+        self._evicting = False
+        if not self._replies.allows_own_writes():
+            return
+        until_ns = self._env.monotonic_ns() + EXPIRY_SLICE_MS * 1_000_000
+        try:
+            while self._store.evict():
+                if self._env.monotonic_ns() >= until_ns:
+                    self._evicting = True
+                    self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._evict)
+                    break
+        except Error as error:  # writes are refused meanwhile, and say why
+            _logger.debug("nothing can be evicted now: %s", error)
+
+    # -- checkpoints and syncs ---------------------------------------------------------------------
+
+    def start_checkpoint(self) -> bool:
+        """Start a checkpoint in the background. Return False if one is running already."""
+        return not self._checkpoints.running and self._store.start_checkpoint()
+
+    def checkpoint(self, reply: Any) -> Deferred:
+        """Make a checkpoint. The Deferred then resolves to `reply`, or to an error."""
+        deferred = Deferred()
+
+        def answer(failure: Exception | None) -> None:
+            self._replies.settle(deferred, reply if failure is None else _refusal(failure))
+
+        self._checkpoints.ask(answer)
+        return deferred
+
+    # -- backups and checks ------------------------------------------------------------------------
+
+    def backup(self, name: str, answer: Callable[[Any], Any]) -> Deferred:
+        """Back up the store to a new directory; the reply is answer(the backup's position).
+
+        name: of that directory, inside --backup-dir.
+        Raises CommandError: backups are off, or one is running.
+        """
+        root = self._settings.backup_dir
+        if not root:
+            raise CommandError("ERR backups are off: start the server with --backup-dir")
+        return self.backup_to(f"{root}/{name}", answer)
+
+    def backup_to(self, path: str, answer: Callable[[Any], Any]) -> Deferred:
+        """Like backup(), to any path. The caller must have checked that the client may name it."""
+        from marram.storage.tools.backup import backup
+
+        return self._run("backup", lambda: answer(backup(self._store, path)))
+
+    def verify(self, answer: Callable[[Any], Any]) -> Deferred:
+        """Check every byte of the store's files; the reply is answer(the report)."""
+        from marram.storage.tools.verify import verify_store
+
+        return self._run("verify", lambda: answer(verify_store(self._store)))
+
+    def compact(self, where: Range | None, answer: Callable[[str], Any]) -> Deferred:
+        """Compact the store; the reply is answer(a status line).
+
+        where: a key range, or None for everything.
+        Raises CommandError: compactions are paused, or a requested one is still running.
+        """
+        self.compaction.check()
+        return self._run("compact", lambda: answer(self.compaction.run(where)))
+
+    def count(self, counted: Counted) -> Deferred:
+        """Count keys in the background; the reply is their number. Requests take turns."""
+        deferred = Deferred()
+
+        def finish(found: tuple[int, int] | Exception) -> None:
+            if isinstance(found, Exception):
+                self._replies.settle(deferred, _refusal(found))
+            else:
+                self._replies.settle(deferred, *found)
+
+        self._counts.do(lambda: count(self._store, counted), finish)
+        return deferred
+
+    @property
+    def is_working(self) -> bool:
+        """Whether a checkpoint, a backup, a verification or a requested compaction is running."""
+        return bool(self._running) or self._store.generations.is_held()
+
+    def _run(self, name: str, work: Callable[[], Any]) -> Deferred:
+        """Run `work` in a thread, and reply with its result. One of each name runs at a time."""
+        if name in self._running:
+            raise CommandError(f"ERR a {name} is already running")
+        self._running.add(name)
+        deferred = Deferred()
+
+        def finish(reply: Any) -> None:
+            self._running.discard(name)
+            refused = isinstance(reply, Exception)
+            self._replies.settle(deferred, _refusal(reply) if refused else reply)
+
+        Work(self._env, self._loop, f"marram-{name}").do(work, finish)
+        return deferred
+
+    # -- waiting -----------------------------------------------------------------------------------
+
+    def wait_committed(self, position: int, timeout_ms: int, answer: Callable[[bool], Any]) -> Any:
+        """Reply answer(True) once `position` is committed, or answer(False) on timeout.
+
+        timeout_ms: 0 for no limit.
+        """
+        if not timeout_ms or self._store.committed >= position:
+            self._replies.depend_on(position)  # the listener then holds the reply until the commit
+            return answer(True)
+        store = self._store
+        return self.wait_until(lambda: store.committed >= position, timeout_ms, answer)
+
+    def wait_until(
+        self, is_met: Callable[[], bool], timeout_ms: int, answer: Callable[[bool], Any]
+    ) -> Deferred:
+        """Reply answer(True) once is_met(), or answer(False) on timeout.
+
+        timeout_ms: 0 for no limit. answer(True) may itself return a Deferred.
+        """
+        deferred = self._waiting(timeout_ms, answer)
+        store = self._store
+
+        def look(again_s: float) -> None:
+            if deferred.done:
+                return
+            if is_met():
+                deferred.on_cancel = None
+                self._settle_with(deferred, answer(True))
+            elif store.failure is not None:
+                self._replies.settle(deferred, _refusal(store.failure))
+            else:
+                later_s = min(2 * again_s, _POLL_MAX_S)
+                self._loop.call_later(again_s, lambda: look(later_s))
+
+        look(_POLL_MIN_S)
+        return deferred
+
+    def _settle_with(self, deferred: Deferred, reply: Any) -> None:
+        if isinstance(reply, Deferred):
+            reply.on_done(lambda value: self._replies.settle(deferred, value))
+        else:
+            self._replies.settle(deferred, reply)
+
+    def wait_synced(self, timeout_ms: int, answer: Callable[[bool], Any]) -> Any:
+        """Reply answer(True) once all earlier writes are on disk, whatever the durability."""
+        if self._store.options.durability == "sync":
+            return self.wait_committed(self._store.last, timeout_ms, answer)
+        deferred = self._waiting(timeout_ms, answer)
+
+        def synced(failure: Exception | None) -> None:
+            self._replies.settle(deferred, answer(True) if failure is None else _refusal(failure))
+
+        self._syncs.ask(synced)
+        return deferred
+
+    def sleep(self, duration_ms: int, answer: Callable[[bool], Any]) -> Deferred:
+        """Reply answer(False) after a delay. With 0, wait until CLIENT UNBLOCK."""
+        return self._waiting(duration_ms, answer)
+
+    def _waiting(self, timeout_ms: int, answer: Callable[[bool], Any]) -> Deferred:
+        """A deferred that ends by timeout, or by CLIENT UNBLOCK."""
+        deferred = Deferred()
+
+        def cancel(with_error: bool) -> None:
+            self._replies.settle(deferred, ErrorReply(UNBLOCKED) if with_error else answer(False))
+
+        deferred.on_cancel = cancel
+        if timeout_ms:
+            ends_ns = self._env.monotonic_ns() + timeout_ms * 1_000_000
+
+            def look() -> None:
+                left_ns = ends_ns - self._env.monotonic_ns()
+                if left_ns > 0 and not deferred.done:  # an event loop's timer may fire early
+                    self._loop.call_later(left_ns / 1e9, look)
+                else:
+                    cancel(False)
+
+            timer = self._loop.call_later(timeout_ms / 1000, look)
+            deferred.on_done(lambda _: timer.cancel())
+        return deferred
+
+
+def _refusal(failure: BaseException) -> ErrorReply:
+    if isinstance(failure, StoreFull | StoreFailed):
+        return ErrorReply(f"MISCONF {failure}")
+    if isinstance(failure, CommandError):
+        return ErrorReply(str(failure))
+    if isinstance(failure, Corruption):
+        return ErrorReply(f"CORRUPTION {failure}")
+    _logger.error("background work failed: %s", failure)
+    return ErrorReply(f"ERR {failure}")

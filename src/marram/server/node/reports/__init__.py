@@ -1,0 +1,10 @@
+"""What a node tells its operator.
+
+problems.py  what is wrong, since when, and what to do
+info.py      INFO
+process.py   the memory and CPU usage of the process
+slowlog.py   SLOWLOG, and the redaction of passwords
+latency.py   LATENCY
+rates.py     commands and bytes per second
+monitor.py   MONITOR
+"""

@@ -1,0 +1,235 @@
+"""What is wrong with a server, since when, and what the operator should do about it.
+
+There is one list of problems. `marram cluster status`, `marram doctor`, /readyz, /metrics, the web
+console and the log all show this list, so they cannot disagree. To add a problem, give it a reason
+in REASONS and yield it from one of the functions that find problems.
+
+* Every lasting state in which clients get errors is a problem whose `refuses` is set. So are
+  a lost thread and a replica at a gap: no request fails yet, but clients should go elsewhere.
+* A problem is logged once when two checks in a row have found it, and once when it is over. So an
+  ordinary election, which takes milliseconds, logs none.
+
+Not here: the problems of replication and of a shard (server/replication/problems.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from marram.storage.engines.contract import ANY
+from marram.storage.store.removal.eviction import POLICIES
+from marram.storage.store.store import Store
+
+if TYPE_CHECKING:
+    from marram.server.node.node import Node
+
+_logger = logging.getLogger("marram.server.node")
+
+WRITES: Final = "writes"
+ALL: Final = "all"
+REASONS: Final = {
+    "store_failed": ALL,
+    "disk_full": WRITES,
+    "flush_failed": WRITES,
+    "memory_limit": WRITES,
+    "too_many_clients": ALL,
+    "certificate_expired": ALL,
+    "replaced": WRITES,
+    "thread_failed": WRITES,
+    # A primary and its replicas:
+    "too_few_replicas": WRITES,
+    "deposed": WRITES,
+    "commit_unknown": ALL,
+    "upstream_down": "",
+    "bucket_gap": ALL,
+    # A shard:
+    "removed": ALL,
+    "not_joined": ALL,
+    "no_leader": ALL,
+    "no_majority": WRITES,
+    "leader_cannot_write": WRITES,
+    "node_down": "",
+    "wrong_password": "",
+    "tls_refused": "",
+    "node_cannot_write": "",
+    "node_not_following": "",
+    "changing_voters": "",
+    "one_voter": "",
+    "slots_stuck": "",
+}
+"""The kinds of problem, each with the requests that fail at the server which has it. The names are
+public: they are the labels of the metric marram_problem."""
+
+ROOMY_BYTES: Final = 32 << 20
+"""With so much spare disk space, a server is in no danger of refusing a write soon."""
+_CHECK_NS: Final = 10**9
+_WRITE_BYTES: Final = 64 << 10  # a batch for which there should be room
+_REJECTING_NS: Final = 5 * 10**9  # for so long a refused connection counts as a problem
+_MAKE_ROOM: Final = "Make room on the disk: writes then resume without a restart"
+
+
+class Problem(NamedTuple):
+    """Something that is wrong.
+
+    reason: one of REASONS. text: what is wrong. advice: what to do, as a sentence.
+    node: in a cluster, the id of the node that the problem is about; b"" for the whole shard.
+    since_ms: when this server first noticed it, by the wall clock.
+    """
+
+    reason: str
+    text: str
+    advice: str
+    node: bytes = b""
+    since_ms: int = 0
+
+    @property
+    def refuses(self) -> str:
+        """The requests that fail because of it: ALL, WRITES, or "" for none."""
+        return REASONS[self.reason]
+
+    def __str__(self) -> str:
+        return f"{self.text}. {self.advice}"
+
+    def as_json(self) -> dict[str, Any]:
+        """The problem as plain values, for CLUSTER STATUS and the statistics."""
+        return self._asdict() | {"node": self.node.hex(), "refuses": self.refuses}
+
+
+class Problems:
+    """Finds a server's problems, remembers when each began, and logs them.
+
+    spare_bytes: the free disk space at the last check, once the store's reserve is full.
+    certificate_expires_s: returns when the TLS certificate in use expires, in seconds since 1970;
+    0 if there is none. The server sets it.
+    """
+
+    def __init__(self, node: Node, find: Callable[[], Iterable[Problem]]) -> None:
+        """find: returns all present problems, including those of own()."""
+        self.spare_bytes: int = ROOMY_BYTES
+        self.certificate_expires_s: Callable[[], int] = lambda: 0
+        self._node = node
+        self._find = find
+        self._no_room: Problem | None = None  # as of the last check
+        self._checked_ns = self._rejected_ns = node.env.monotonic_ns() - _REJECTING_NS
+        self._rejected = 0  # connections, as of the last check
+        # By (reason, node):
+        self._since_ms: dict[tuple[str, bytes], int] = {}
+        self._checked: set[tuple[str, bytes]] = set()  # found by the last check
+        self._logged: dict[tuple[str, bytes], Problem] = {}
+
+    def present(self) -> list[Problem]:
+        """The present problems. The oldest is first, because it often causes the others."""
+        now_ms, before = self._node.env.wall_ms(), self._since_ms
+        found = [
+            each._replace(since_ms=before.get((each.reason, each.node), now_ms))
+            for each in self._find()
+        ]
+        self._since_ms = {(each.reason, each.node): each.since_ms for each in found}
+        return sorted(found, key=lambda each: each.since_ms)
+
+    def lasting(self) -> Iterable[Problem]:
+        """The problems that the last two checks have both found."""
+        return self._logged.values()
+
+    def why_not_ready(self, *, for_reads: bool = False) -> str:
+        """The oldest problem that makes requests fail, with its advice; "" if there is none."""
+        counted = (ALL,) if for_reads else (ALL, WRITES)
+        return next((str(each) for each in self.present() if each.refuses in counted), "")
+
+    def tick(self, now_ns: int) -> bool:
+        """Once a second, check the store and log what has changed; return whether it was time."""
+        if now_ns - self._checked_ns < _CHECK_NS:
+            return False
+        self._checked_ns = now_ns
+        self._no_room = self._check_room()
+        rejected = self._node.traffic.rejected_connections
+        if rejected > self._rejected:
+            self._rejected_ns = now_ns
+        self._rejected = rejected
+        self._log({(each.reason, each.node): each for each in self.present()})
+        return True
+
+    # -- this server's own problems ----------------------------------------------------------------
+
+    def own(self) -> Iterator[Problem]:
+        """The problems that need no other server. Each text lacks its subject, this server."""
+        node = self._node
+        if (problem := self.of_store()) is not None:
+            yield problem
+        if failed := node.store.env.failed_threads:
+            causes = "; ".join(f"{name}: {cause}" for name, cause in failed.items())
+            advice = "Restart it, and report the traceback in its log"
+            yield Problem("thread_failed", f"has lost a background thread: {causes}", advice)
+        if node.env.monotonic_ns() - self._rejected_ns < _REJECTING_NS:
+            yield Problem(
+                "too_many_clients",
+                f"refuses connections: it has {node.settings.maxclients}, which is the limit",
+                "Find the client that keeps them open (CLIENT LIST), or raise maxclients",
+            )
+        if 0 < self.certificate_expires_s() * 1000 < node.env.wall_ms():
+            yield Problem(
+                "certificate_expired",
+                "has a TLS certificate that has expired",
+                "Replace the file: it is reloaded within a second",
+            )
+
+    def of_store(self) -> Problem | None:
+        """Why this server's store cannot take writes; None if it can. The text is as in own()."""
+        failure = self._node.store.failure
+        if failure is None:
+            return self._no_room
+        advice = "Check the disk, then restart it: all acknowledged writes are on disk"
+        return Problem("store_failed", f"cannot write: the store failed: {failure}", advice)
+
+    def _check_room(self) -> Problem | None:
+        store = self._node.store
+        if store.failure is not None or store.closed is not None:
+            return None
+        try:
+            self.spare_bytes = store.logs.disk.spare_bytes()
+        except OSError:  # the directory is missing: the next write will report that
+            self.spare_bytes = 0
+        if why := self._why_full():
+            return Problem("disk_full", f"has no room for writes: {why}", _MAKE_ROOM)
+        if why := store.checkpointer.refusal():
+            return Problem("flush_failed", f"has no room for writes: {why}", _MAKE_ROOM)
+        if not store.read_only and _is_at_limit(store):
+            return Problem(
+                "memory_limit",
+                f"is at its memory limit of {store.eviction.max_bytes} bytes, and can evict no key",
+                "Delete keys, raise the limit (CONFIG SET maxmemory), or choose an eviction policy",
+            )
+        return None
+
+    def _why_full(self) -> str:
+        node = self._node
+        # A quota shows only when the log tries to grow. That makes the file larger, so a server is
+        # asked only if it has refused a write, or must be fit to lead without having had any.
+        is_suspect = self.spare_bytes < ROOMY_BYTES or "MISCONF" in node.errors or node.is_member
+        why = node.store.why_full(_WRITE_BYTES) if is_suspect else ""
+        if not why and self.spare_bytes < _WRITE_BYTES:
+            return "the disk is full, except for what the next checkpoint needs"
+        return why
+
+    def _log(self, found: dict[tuple[str, bytes], Problem]) -> None:
+        for key in [key for key in self._logged if key not in found]:
+            _logger.info("resolved: %s", self._logged.pop(key).text)
+        for key, problem in found.items():
+            if key in self._checked and key not in self._logged:
+                self._logged[key] = problem
+                _logger.log(logging.ERROR if problem.refuses else logging.WARNING, "%s", problem)
+        self._checked = set(found)
+
+
+def _is_at_limit(store: Store) -> bool:
+    """Whether the memory limit leaves next to no room, and no key may be evicted."""
+    engine, limit = store.engine, store.eviction.max_bytes
+    if not limit or engine.bounded_bytes() + min(_WRITE_BYTES, limit // 20) <= limit:
+        return False
+    policy = POLICIES[store.eviction.rules.eviction]
+    if policy is None:
+        return True
+    return policy.among != ANY and not any(space.volatile for space in engine.spaces)

@@ -1,0 +1,17 @@
+"""A primary and its replicas: marram.cluster's log shipping, on a store and sockets.
+
+role.py                 Replication: a node's role, its links, and what it refuses
+hooks.py                what it needs of the server around it
+sockets.py              those hooks, on asyncio's sockets
+replica_connection.py   the link to a replica, at its upstream
+upstream_connection.py  the link to the upstream, at a replica
+bucket_link.py          the link to a primary's backups, at a replica
+push.py                 when new batches are sent to which replica
+ack_levels.py           the commit bound, and the commands that wait for replicas
+record.py               the files in which role and vote survive a restart
+secrets.py              a cache of the secrets derived from the password
+address.py              the syntax of addresses
+descriptions.py         shards and nodes, as they are described to clients
+figures.py              what INFO, ROLE and `marram cluster status` report
+problems.py             what is wrong with replication or the shard, and what to do
+"""

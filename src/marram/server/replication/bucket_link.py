@@ -1,0 +1,158 @@
+"""A replica's link to a bucket: it follows the backups that a primary uploads (--backup-to).
+
+The primary does not know of this replica, which therefore acknowledges nothing. All that is in the
+bucket is committed, so it is shown to clients at once. The replica lags by up to two intervals: the
+primary's between uploads, and its own between polls.
+
+Not here: reading the segments (storage/bucket/follower.py), and the role (role.py).
+Threading: the thread that owns the node. Requests run on a worker, which changes nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.errors import Corruption, Error, LogGone
+from marram.foundation.knobs import knob
+from marram.server.node.work import Work
+from marram.storage.bucket.archive import Archive
+from marram.storage.bucket.follower import Follower
+from marram.storage.bucket.segment import End
+from marram.storage.log.tail import Frame
+
+if TYPE_CHECKING:
+    from marram.server.replication.role import Replication
+
+_logger = logging.getLogger("marram.server.node")
+
+# How much is applied at a time; clients are served in between.
+_STEP_BYTES: Final = knob("cluster.bucket_link.step_bytes", 256 << 10)
+_POLL_S: Final = 1  # without --backup-every
+_STALL_S: Final = 0.01
+_RETRY_S: Final = 5
+_RETRY_GONE_S: Final = 300  # an attempt reads all of the log since the newest copy
+
+_Step = tuple[list[Frame], End | None]
+"""Frames to apply, and their segment if they are its last."""
+
+
+class BucketLink:
+    """Follows the archive at one URL, until stop().
+
+    trouble: why it does not follow; "" if it does. is_lost: it has stopped at a gap, or at damage.
+    is_verified: whether the archive was found to continue the store's history.
+    """
+
+    def __init__(self, replication: Replication, url: str) -> None:
+        """Raises InvalidArgument."""
+        node = replication.node
+        self.upstream = url
+        self.trouble = ""
+        self.is_lost = self.is_verified = False
+        self._replication = replication
+        self._node = node
+        self._store = node.store
+        self._archive = Archive.open(node.env, url, node.settings.backup_key_file)
+        self._work = Work(node.env, node.loop, "marram-follow")
+        self._follower: Follower | None = None
+        self._steps: Iterator[_Step] | None = None  # of the running poll
+        self._heard_ns = node.env.monotonic_ns()
+        self._is_stopped = False
+
+    def start(self) -> None:
+        """Fetch the next frames, and go on from there."""
+        if not self._is_stopped:
+            self._work.do(self._fetch, self._fetched)
+
+    def stop(self) -> None:
+        """Apply nothing more. A request that is in flight is not waited for."""
+        self._is_stopped = True
+
+    def figures(self) -> dict[str, Any]:
+        """Return the same figures as for an upstream server. What is missing here is unknown."""
+        heard_s = round((self._node.env.monotonic_ns() - self._heard_ns) / 1e9, 3)
+        is_up = self.is_verified and not self.trouble
+        return {
+            "host": self.upstream, "port": 0, "state": "connected" if is_up else "connect",
+            "trouble": self.trouble, "heard_s": heard_s, "primary": {}, "lag_positions": 0,
+            "lag_bytes": 0, "lag_seconds": 0.0 if is_up else heard_s, "full_syncs": 0,
+        }  # fmt: skip
+
+    def _fetch(self) -> _Step | None:
+        """On the worker: return the next step; None if the archive has no more for now."""
+        store = self._store
+        store.wait_durable(store.last)
+        while store.engine.throttle() >= 1.0 and not self._is_stopped:
+            store.env.wait(_STALL_S)
+        if self._follower is None:
+            mark = store.history.newest()
+            self._follower = Follower(store.env, self._archive, store.store_id, mark)
+        self._steps = self._steps or _steps_of(self._follower)
+        return next(self._steps, None)
+
+    def _fetched(self, outcome: _Step | Exception | None) -> None:
+        if self._is_stopped:
+            return
+        if isinstance(outcome, Exception):
+            self._failed(outcome)
+            return
+        try:
+            if outcome is not None:
+                self._apply(*outcome)
+        except (ValueError, Error, OSError) as error:
+            self._follower = None  # it is ahead of the store now
+            self._failed(error)
+            return
+        if self.trouble:
+            _logger.info("replication from %s has resumed", self.upstream)
+        self.trouble, self.is_lost, self.is_verified = "", False, True
+        self._heard_ns = self._node.env.monotonic_ns()
+        if outcome is None:
+            self._poll_after(self._node.settings.backup_every_s or _POLL_S)
+        else:
+            self.start()
+
+    def _apply(self, frames: list[Frame], end: End | None) -> None:
+        replication, node, store = self._replication, self._node, self._store
+        try:
+            for frame in frames:
+                if node.has_observers:
+                    replication.notify_clients(frame)
+                store.write_frame(frame)
+                replication.received_bytes += len(frame.payload)
+                replication.received_batches += frame.count
+            if end is not None:
+                # Not hear_clock(): this time is old, so a promotion must not continue from it.
+                store.clock.hear(end.time_ms)
+                store.clock.ahead_ms = end.ahead_ms
+                store.watch_clocks()
+        finally:
+            replication.committed_upstream(store.last)
+            node.waiting.serve()
+            replication.hooks.appended()
+
+    def _failed(self, error: Exception) -> None:
+        text = str(error) or type(error).__name__
+        if not self.trouble:
+            _logger.warning("replication from %s: %s", self.upstream, text)
+        self.trouble, self.is_lost = text, isinstance(error, LogGone | Corruption)
+        self._poll_after(_RETRY_GONE_S if self.is_lost else _RETRY_S)
+
+    def _poll_after(self, seconds: float) -> None:
+        self._steps = None
+        self._node.loop.call_later(seconds, self.start)
+
+
+def _steps_of(follower: Follower) -> Iterator[_Step]:
+    for segment in follower.read():
+        frames: list[Frame] = []
+        size_bytes = 0
+        for frame in segment.frames:
+            if size_bytes > _STEP_BYTES:
+                yield frames, None
+                frames, size_bytes = [], 0
+            frames.append(frame)
+            size_bytes += len(frame.payload)
+        yield frames, segment.end

@@ -1,0 +1,204 @@
+"""The problems of replication and of a shard, as one server sees them, each with its advice.
+
+A follower knows which nodes it reaches, and what they report of their stores. Only the leader knows
+which nodes follow it, and so whether a majority can store a write.
+
+The advice never names a command that this server would refuse, or one that could lose data in the
+present state: while other nodes are known to run, it does not mention `marram cluster recover`.
+
+Not here: what a Problem is, and the problems of the store (node/reports/problems.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from marram.cluster.replication.quorum import reached
+from marram.cluster.replication.replica import State
+from marram.server.node.reports.problems import Problem
+from marram.server.replication.record import HOW_TO_REJOIN, removal
+from marram.server.shard.peers import Mismatch
+
+if TYPE_CHECKING:
+    from marram.server.replication.role import Replication
+    from marram.server.shard.membership import Membership
+
+NO_MAJORITY: Final = "cannot commit writes: no majority of the voters is able to store them"
+FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
+_MISMATCHES: Final = {
+    Mismatch.PASSWORD: (
+        "wrong_password",
+        "Give all nodes the same password: correct the password file, then send SIGHUP",
+    ),
+    Mismatch.TLS: (
+        "tls_refused",
+        "Check the certificates and --tls-ca of both nodes: changed files are reloaded",
+    ),
+}
+
+
+def find_problems(replication: Replication) -> Iterator[Problem]:
+    """All problems of a server."""
+    membership = replication.membership
+    node_id = b"" if membership is None else membership.node_id
+    for each in replication.problems.own():
+        name = "this server" if membership is None else membership.name_of(node_id)
+        yield each._replace(text=f"{name} {each.text}", node=node_id)
+    if replication.replaced:
+        advice = "Send its clients to the new server, then stop it"
+        yield Problem(
+            "replaced", f"this server was replaced: {replication.replaced}", advice, node_id
+        )
+    if (link := replication.bucket_link) is not None and link.trouble:
+        advice = "Start it again with an empty directory" if link.is_lost else "Check the bucket"
+        reason = "bucket_gap" if link.is_lost else "upstream_down"
+        yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
+    if membership is None:
+        yield from _of_primary(replication)
+        yield from _of_replica(replication, "Check the primary, or `marram promote` this replica")
+    elif membership.is_removed:
+        yield Problem("removed", removal(membership.removed_from), HOW_TO_REJOIN, node_id)
+    elif membership.trouble:
+        return  # it has withdrawn, so what it knows of the other nodes is stale
+    elif node_id not in membership.roster.members.all_nodes:
+        yield _not_joined(membership)
+    else:
+        yield from _of_nodes(membership)
+        yield from _of_leadership(membership)
+        yield from _of_changes(membership)
+
+
+# -- a primary and its replicas --------------------------------------------------------------------
+
+
+def _of_primary(replication: Replication) -> Iterator[Problem]:
+    if replication.is_replica:
+        return
+    start_replicas = "Start the replicas, or restart this server with a lower --min-acks"
+    if replication.deposed_by:
+        yield Problem(
+            "deposed",
+            f"this primary was deposed: another server began epoch {replication.deposed_by}",
+            "Make it a replica of the new primary with `marram follow`",
+        )
+    elif replication.read_refusal:
+        yield Problem("commit_unknown", replication.read_refusal, start_replicas)
+    elif replication.write_refusal.startswith("NOREPLICAS"):
+        yield Problem("too_few_replicas", replication.write_refusal, start_replicas)
+
+
+def _of_replica(replication: Replication, advice: str) -> Iterator[Problem]:
+    link, membership = replication.upstream_connection, replication.membership
+    if link is None:
+        return
+    node_id = b"" if membership is None else membership.node_id
+    if link.follower.state is not State.STREAMING:
+        name = "this replica" if membership is None else membership.name_of(node_id)
+        why = link.follower.trouble or "it is still connecting, or taking a full copy"
+        text = f"{name} does not follow {link.name}: {why}"
+        yield Problem("upstream_down", text, advice, node_id)
+    if replication.read_refusal:
+        advice = "It serves reads once it has caught up"
+        yield Problem("commit_unknown", replication.read_refusal, advice, node_id)
+
+
+# -- a shard ---------------------------------------------------------------------------------------
+
+
+def _not_joined(membership: Membership) -> Problem:
+    link = membership.replication.upstream_connection
+    failure = membership.mesh.failures.get(membership.contact)
+    why = f"no leader has admitted it by way of {membership.contact}"
+    advice = "Check that --cluster names the frame port of a node, and that its shard has a leader"
+    if link is not None:
+        why = link.follower.trouble or "it is still copying the shard's data"
+        advice = "It needs an empty directory, and time for the copy"
+    elif failure is not None and failure.mismatch is not None:
+        why, advice = f"{membership.contact} {failure.why}", _MISMATCHES[failure.mismatch][1]
+    elif failure is not None:
+        why = failure.why
+    text = f"this server has not joined its shard yet: {why}"
+    return Problem("not_joined", text, advice, membership.node_id)
+
+
+def _of_nodes(membership: Membership) -> Iterator[Problem]:
+    """What is wrong with each of the other nodes."""
+    members, now_ns = membership.roster.members, membership.replication.node.env.monotonic_ns()
+    for node in sorted(members.all_nodes - {membership.node_id}):
+        failure = membership.mesh.failure_of(node)
+        if failure is not None and failure.mismatch is not None:
+            reason, advice = _MISMATCHES[failure.mismatch]
+            yield Problem(reason, f"{membership.name_of(node)} {failure.why}", advice, node)
+        elif trouble := membership.health.trouble_of(node):
+            text, _, advice = trouble.rpartition(". ")
+            reason = "leader_cannot_write" if node == membership.leader else "node_cannot_write"
+            yield Problem(reason, f"{membership.name_of(node)} {text}", advice, node)
+        elif not membership.is_connected(node, now_ns):
+            why = "" if failure is None else f": {failure.why}"
+            advice = (
+                "Start it again. If it is lost, start a new node with --cluster, then run "
+                f"`marram cluster replace {node.hex()[:8]} NEW`"
+            )
+            text = f"{membership.name_of(node)} does not answer{why}"
+            yield Problem("node_down", text, advice, node)
+        elif membership.leads and node in members.voting and not membership.is_followed_by(node):
+            text = f"{membership.name_of(node)} votes, but does not follow the leader"
+            advice = "If that lasts, `marram doctor` on that node says why"
+            yield Problem("node_not_following", text, advice, node)
+
+
+def _of_leadership(membership: Membership) -> Iterator[Problem]:
+    """Whether the shard can serve requests."""
+    me = membership.node_id
+    if not membership.leader:
+        yield _no_leader(membership)
+    elif membership.leader != me:
+        advice = "If that lasts, check its disk, and the network to the leader's frame port"
+        yield from _of_replica(membership.replication, advice)
+    else:
+        fit = {
+            node: 1 for node in membership.roster.members.voting
+            if membership.is_followed_by(node) and not membership.health.trouble_of(node)
+        }  # fmt: skip
+        if not membership.leads or reached({**fit, me: 1}, *membership.roster.members.sets) != 1:
+            yield Problem("no_majority", f"{membership.name_of(me)} {NO_MAJORITY}", FIX_VOTERS, me)
+
+
+def _no_leader(membership: Membership) -> Problem:
+    voters = membership.roster.members.voting
+    now_ns = membership.replication.node.env.monotonic_ns()
+    absent = [node for node in voters if not membership.is_connected(node, now_ns)]
+    failures = [membership.mesh.failure_of(node) for node in absent]
+    mismatches = [each.mismatch for each in failures if each and each.mismatch is not None]
+    connected = len(voters) - len(absent)
+    if 2 * connected > len(voters):
+        advice = "They should elect one within seconds; if not, their logs say why"
+    elif mismatches:
+        advice = f"Other nodes are running, and may have one. {_MISMATCHES[mismatches[0]][1]}"
+    else:
+        advice = (
+            "Start the other nodes, or fix the network. Only if a majority is lost for ever, see "
+            "`marram cluster recover --help`"
+        )
+    text = f"no leader: this node reaches {connected} of {len(voters)} voters"
+    return Problem("no_leader", text, advice)
+
+
+def _of_changes(membership: Membership) -> Iterator[Problem]:
+    """Changes of nodes and slots that have not finished."""
+    members = membership.roster.members
+    if members.old:
+        advice = "Keep both the old and the new ones running until that is done"
+        yield Problem("changing_voters", "the voters are being changed", advice)
+    if len(members.voting) == 1 and members.learners:
+        advice = "Start a third node: then all three vote, and one may fail"
+        yield Problem("one_voter", "only one node votes", advice)
+    if membership.shard.trouble and "arriving" in membership.shard.status():
+        shard = membership.shard_id.hex()[:8]
+        yield Problem(
+            "slots_stuck",
+            f"shard {shard} cannot take its slots: {membership.shard.trouble}",
+            "It tries again until that is fixed, or `marram cluster rebalance --cancel` ends it",
+        )

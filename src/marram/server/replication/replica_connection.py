@@ -1,0 +1,327 @@
+"""A replica's connection, at its upstream: the shell that carries out a ReplicaFeed's effects.
+
+It holds what the link needs of the store: a reader of the log, a pinned snapshot, and a hold that
+keeps the log from being deleted. However the link ends, all three are released.
+
+The end of the log is read on the node's thread: it was written a moment ago, so reading it costs
+less than waking a thread. Older log, and all rows of a snapshot, are read by the link's worker.
+
+Not here: what is sent when (replication/primary.py).
+Threading: the thread that owns the node; reads that may block run in the link's Work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.cluster.replication import effects as fx
+from marram.cluster.replication.codec import Decoder, encode, encode_message, refusal_line
+from marram.cluster.replication.lag import Lag
+from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Refusal
+from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
+from marram.errors import Error, LogGone
+from marram.foundation.knobs import knob
+from marram.foundation.protocol.frames import encode_error, encode_ok
+from marram.server.listeners.paced import LONG_WRITE_BYTES
+from marram.server.node.work import Work
+from marram.server.replication.address import read_addresses
+from marram.server.replication.hooks import LinkTransport
+from marram.storage.engines.contract import Pin
+from marram.storage.log.tail import Frame
+from marram.storage.store.history.history import LogTail, Mark
+
+if TYPE_CHECKING:
+    from marram.server.replication.role import Replication
+
+LIVE_BYTES: Final = knob("cluster.replica_connection.live_bytes", 1 << 20)
+"""How far behind its end the log is still read on the node's thread."""
+
+_STATES: Final = {
+    Phase.SNAPSHOT: "send_bulk",
+    Phase.SWITCHING: "send_bulk",
+    Phase.OPENING: "wait_bgsave",
+    Phase.TAIL: "online",
+}
+
+
+class ReplicaConnection:
+    """The link to one replica."""
+
+    def __init__(
+        self,
+        replication: Replication,
+        transport: LinkTransport,
+        feed: ReplicaFeed,
+        peer: str,
+        number: int,
+    ) -> None:
+        """peer: "host:port" of its end of the connection. number: unique among the links."""
+        self.feed = feed
+        self.peer = peer
+        self._number = number
+        self.since_ms: int = replication.node.now_ms
+        self.full_syncs = 0
+        self._replication = replication
+        self._transport = transport
+        self._store = replication.node.store
+        self._now = replication.node.env.monotonic_ns
+        self._decoder = Decoder(GREETING_FRAME_BYTES)
+        self._work = Work(replication.node.env, replication.node.loop, "marram-feed")
+        self._out: list[bytes] = []
+        self._is_answered = False
+        self._tail: LogTail | None = None
+        self._pin: Pin | None = None
+        self._rows: Iterator[list[fx.Row]] = iter(())
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the link has not ended."""
+        return self.feed.phase is not Phase.CLOSED
+
+    @property
+    def state(self) -> str:
+        """The state of the link, by Redis's name for it."""
+        return _STATES.get(self.feed.phase, "handshake")
+
+    @property
+    def address(self) -> str:
+        """The replica's "host:port": where it serves RESP, or else where it connected from."""
+        return read_addresses(self.feed.address, self.peer.rpartition(":")[0]).get(
+            "resp", self.peer
+        )
+
+    @property
+    def name(self) -> str:
+        """The replica in messages: by its id and address, once it has logged in."""
+        node_id = self.feed.node_id
+        return f"{node_id.hex()[:8]} at {self.address}" if node_id else self.peer
+
+    @cached_property
+    def _hold_name(self) -> str:
+        """The name of this link's hold on the log. It is first used after the login."""
+        return f"{self.name} #{self._number}"
+
+    def lag(self) -> Lag:
+        """How far the replica is behind, by what it has on disk."""
+        return self.feed.lag(self._now())
+
+    # -- events ------------------------------------------------------------------------------------
+
+    def hello(self, hello: Hello) -> None:
+        """Handle the request that turned the connection into a link."""
+        self.do(self.feed.hello(hello, self._replication.node.env.random_bytes(16), self._now()))
+
+    def received(self, data: bytes) -> None:
+        """Handle bytes from the replica."""
+        for message in self._decoder.feed(data):
+            if not self.is_open:
+                return
+            self.do(self.feed.receive(message, self._now()))
+        if self._decoder.error is not None:
+            code = Code.TOO_LARGE if self._decoder.too_large else Code.MALFORMED
+            self.stop(code, self._decoder.error)
+
+    def lost(self) -> None:
+        """The connection was lost."""
+        self.do(self.feed.lost())
+
+    def advanced(self) -> None:
+        """More is durable, or committed."""
+        self.do(self.feed.advanced(self._replication.upstream_status(), self._now()))
+
+    def send_ahead(self, frame: fx.LogFrame) -> None:
+        """Send the batches that follow the durable log, if the replica was sent all of that."""
+        self.do(self.feed.ahead(frame, self._replication.upstream_status(), self._now()))
+
+    def tick(self, now_ns: int) -> None:
+        """Tick the machine if its deadline has come."""
+        if self.feed.deadline_ns <= now_ns:
+            self.do(self.feed.tick(self._replication.upstream_status(), now_ns))
+
+    def stop(self, code: Code, text: str) -> None:
+        """End the link from this side."""
+        self.do(self.feed.stop(code, text))
+
+    # -- effects -----------------------------------------------------------------------------------
+
+    def do(self, todo: list[fx.Effect]) -> None:
+        """Carry out effects in order. Consecutive messages are sent in one write."""
+        for effect in todo:
+            if effect.__class__ is fx.Send:
+                self._send(effect.message)
+            else:
+                if self._out:
+                    self._flush()
+                _STEPS[effect.__class__](self, effect)
+        if self._out:
+            self._flush()
+
+    def _send(self, message: Any) -> None:
+        if self._is_answered:
+            self._out += encode(message)
+            return
+        self._is_answered = True  # the first message answers the request
+        if isinstance(message, Refusal):
+            self._out.append(encode_error(refusal_line(message)))
+        else:
+            self._out.append(encode_ok(encode_message(message)))
+
+    def _flush(self) -> None:
+        out = self._out
+        if len(out) > 1 and sum(map(len, out)) <= LONG_WRITE_BYTES:
+            out[:] = [b"".join(out)]
+        for data in out:
+            self._transport.write(data)
+        out.clear()
+
+    def _report(self, job: Callable[[], Any], then: Callable[[Any], list[fx.Effect]]) -> None:
+        """Run a job on the worker, and pass its outcome to the machine if the link is open."""
+
+        def on_done(outcome: Any) -> None:
+            if not self.is_open:
+                return
+            if isinstance(outcome, LogGone):
+                self.do(self.feed.log_gone())
+            elif isinstance(outcome, Exception):
+                self._replication.note_trouble(self, outcome)
+                self.do(self.feed.failed(str(outcome) or type(outcome).__name__))
+            else:
+                self.do(then(outcome))
+
+        self._work.do(job, on_done)
+
+    def _close(self, effect: fx.Close) -> None:
+        """Release all that the link holds, and close it."""
+        self._release(None)
+        tail, self._tail = self._tail, None
+        if tail is not None:
+            self._work.do(tail.close, lambda _: None)  # after any read that is still running
+        self._store.history.unhold(self._hold_name)
+        self._transport.close()
+        self._replication.replica_left(self, effect.why)
+
+    def _find_marks(self, effect: fx.FindMarks) -> None:
+        store, history = self._store, self._store.history
+        ahead = min(effect.sequences[-1], store.last)
+
+        def find() -> tuple[list[Mark | None], Mark, Mark]:
+            store.wait_durable(ahead)  # rule compare-after-sync
+            marks = [history.mark(sequence) for sequence in effect.sequences]
+            # Old log may be deleted between the two calls; then ask again what the oldest is.
+            while (oldest := history.mark(history.oldest)) is None:
+                pass
+            return marks, oldest, history.newest()
+
+        self._report(find, lambda found: self.feed.found(found[0], found[1], found[2], self._now()))
+
+    def _admit(self, effect: fx.Admit) -> None:
+        self._replication.admit(self)
+
+    def _hold(self, effect: fx.Hold) -> None:
+        self._store.history.hold(self._hold_name, effect.after)
+
+    def _acked(self, effect: fx.Acked) -> None:
+        self._replication.acked(self, effect.received, effect.durable)
+
+    def _open_tail(self, effect: fx.OpenTail) -> None:
+        def opened(tail: LogTail) -> list[fx.Effect]:
+            self._tail = tail
+            return self.feed.tail_opened(self._replication.upstream_status(), self._now())
+
+        history = self._store.history
+        self._report(lambda: history.tail(effect.after), opened)
+
+    def _read_tail(self, effect: fx.ReadTail) -> None:
+        tail, sent = self._tail, self.feed.sent.sequence
+        assert tail is not None
+
+        def read() -> list[Frame]:
+            tail.skip_to(sent)  # past the batches that were sent ahead
+            return tail.read(effect.max_bytes)
+
+        if self._replication.behind_bytes(sent) > LIVE_BYTES:
+            self._report(
+                read,
+                lambda frames: self.feed.frames(
+                    frames, self._replication.upstream_status(), self._now()
+                ),
+            )
+            return
+        try:
+            frames = read()
+        except LogGone:
+            self.do(self.feed.log_gone())
+        except (Error, OSError) as error:
+            self._replication.note_trouble(self, error)
+            self.do(self.feed.failed(str(error)))
+        else:
+            self.do(self.feed.frames(frames, self._replication.upstream_status(), self._now()))
+
+    def _pin_state(self, effect: fx.PinState) -> None:
+        store = self._store
+
+        def pinned(found: tuple[Pin, Mark]) -> list[fx.Effect]:
+            self._pin, mark = found
+            self._rows = store.rows(self._pin, 0)
+            self.full_syncs += 1
+            self._replication.full_syncs += 1
+            about = sum(space.estimate_count() for space in store.engine.spaces)
+            return self.feed.pinned(mark, about, self._replication.upstream_status(), self._now())
+
+        def unused(outcome: Any) -> None:
+            if not isinstance(outcome, Exception):
+                store.release(outcome[0])
+
+        def on_done(outcome: Any) -> None:
+            # If the link has ended meanwhile, the pin must be released.
+            if self.is_open and not isinstance(outcome, Exception):
+                self.do(pinned(outcome))
+            else:
+                unused(outcome)
+                if self.is_open:
+                    self.do(self.feed.failed(str(outcome)))
+
+        self._work.do(store.marked_snapshot, on_done)
+
+    def _read_rows(self, effect: fx.ReadRows) -> None:
+        checksum = self.feed.checksum
+
+        def read() -> tuple[bytes, int]:
+            rows: list[fx.Row] = []
+            size = 0
+            while size < effect.max_bytes:
+                more = next(self._rows, None)
+                if more is None:
+                    break
+                rows += more
+                size += sum(len(row[1]) + len(row[2]) for row in more)
+            return encode_rows(rows, checksum)
+
+        self._report(read, lambda rows: self.feed.rows(rows, self._now()))
+
+    def _release(self, effect: fx.ReleaseState | None) -> None:
+        pin, self._pin = self._pin, None
+        if pin is not None:
+            # On the worker, so that it comes after any read of the snapshot that is still running.
+            self._work.do(partial(self._store.release, pin), lambda _: None)
+        self._rows = iter(())
+
+    def _higher_epoch(self, effect: fx.HigherEpoch) -> None:
+        self._replication.observe_epoch(effect.epoch)
+
+
+_STEPS: Final[dict[type[Any], Callable[[ReplicaConnection, Any], None]]] = {
+    fx.Close: ReplicaConnection._close,
+    fx.FindMarks: ReplicaConnection._find_marks,
+    fx.Admit: ReplicaConnection._admit,
+    fx.Hold: ReplicaConnection._hold,
+    fx.Acked: ReplicaConnection._acked,
+    fx.OpenTail: ReplicaConnection._open_tail,
+    fx.ReadTail: ReplicaConnection._read_tail,
+    fx.PinState: ReplicaConnection._pin_state,
+    fx.ReadRows: ReplicaConnection._read_rows,
+    fx.ReleaseState: ReplicaConnection._release,
+    fx.HigherEpoch: ReplicaConnection._higher_epoch,
+}

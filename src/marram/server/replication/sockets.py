@@ -1,0 +1,299 @@
+"""The sockets of replication: to replicas, to the upstream, and between the nodes of a cluster.
+
+An incoming connection begins as a client's, on the frame port. Op 3 (REPLICATE) turns it into a
+replica's link, and op 7 (MEET) into one between members. From then on the limits for clients no
+longer apply to it. What a replication link buffers is bounded by its window, in both directions.
+
+A link that is closed first sends what it has, and is cut off after CLOSE_GRACE_S.
+
+Not here: what is sent (replica_connection.py, upstream_connection.py, peers.py).
+Threading: the event loop's thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, cast
+
+from marram.cluster.replication.codec import decode_hello
+from marram.commands.spec import CommandError
+from marram.errors import ProtocolError
+from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
+from marram.server.commit import Committer
+from marram.server.listeners.paced import Paced, paced
+from marram.server.listeners.socket_info import keep_alive
+from marram.server.listeners.transport import Receiver, Transport
+from marram.server.node.node import Node
+from marram.server.replication.address import join_address
+from marram.server.replication.hooks import ReplyGate
+from marram.server.replication.replica_connection import ReplicaConnection
+from marram.server.replication.upstream_connection import UpstreamConnection
+from marram.server.shard.peers import Mismatch, Peer
+
+if TYPE_CHECKING:
+    from marram.server.listeners.connection import ConnectionRegistry
+    from marram.server.tls import Tls
+
+_logger = logging.getLogger("marram.server")
+
+CONNECT_TIMEOUT_S: Final = 10.0
+CLOSE_GRACE_S: Final = 5.0
+_KEEPALIVE_S: Final = 60
+_SHUTDOWN_GRACE_S: Final = 1.0  # for a link to end when the server does
+_TRIES: Final = 100
+
+
+class Link(Receiver):
+    """A LinkTransport over a Paced transport: the base of the three kinds of link."""
+
+    _transport: Transport  # from connection_made() on
+
+    def __init__(self, hooks: EventLoopHooks) -> None:
+        self._hooks = hooks
+        self._grace: asyncio.TimerHandle | None = None
+        self._is_over = False
+
+    def connection_made(self, transport: Transport) -> None:
+        """Register the link, and switch TCP keepalive on."""
+        self._transport = transport
+        self._hooks.links.add(self)
+        keep_alive(transport, _KEEPALIVE_S)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Unregister the link."""
+        self._is_over = True
+        self._hooks.links.discard(self)
+        if self._grace is not None:
+            self._grace.cancel()
+
+    def write(self, data: bytes) -> None:
+        """Send bytes, unless the link is closing."""
+        if not self._is_over and not self._transport.is_closing():
+            self._transport.write(data)
+
+    def close(self) -> None:
+        """Close once the buffered bytes are sent, or after CLOSE_GRACE_S."""
+        if not self._is_over:
+            self._is_over = True
+            self._transport.close()
+            self._grace = self._hooks.loop.call_later(CLOSE_GRACE_S, self._transport.abort)
+
+    def abort(self) -> None:
+        """Close at once, and drop what was not sent."""
+        self._transport.abort()
+
+    def unsent_bytes(self) -> int:
+        """How many written bytes are still buffered here."""
+        return self._transport.get_write_buffer_size()
+
+    def pause(self) -> None:
+        """Stop reading."""
+        if not self._transport.is_closing():
+            self._transport.pause_reading()
+
+    def resume(self) -> None:
+        """Read again."""
+        if not self._transport.is_closing():
+            self._transport.resume_reading()
+
+
+class ReplicaLink(Link):
+    """The socket of a replica, at its upstream, from its REPLICATE request on."""
+
+    def __init__(self, hooks: EventLoopHooks, node: Node) -> None:
+        super().__init__(hooks)
+        self._node = node
+        self._link: ReplicaConnection | None = None
+
+    def begin(self, transport: Paced, value: bytes, peer: str) -> None:
+        """Take over a client's connection. value: of its request, which no other bytes followed."""
+        transport.pass_to(self)
+        self.connection_made(transport)
+        try:
+            self._link = self._node.replication.accept(value, self, peer)
+        except CommandError as error:
+            self.write(encode_error(str(error)))
+            self.close()
+            return
+        self._link.hello(decode_hello(value))
+
+    def data_received(self, data: bytes) -> None:
+        """Pass the bytes to the ReplicaConnection."""
+        if self._link is not None and not self._is_over:
+            self._link.received(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Notify the ReplicaConnection."""
+        super().connection_lost(exc)
+        if self._link is not None:
+            self._link.lost()
+
+
+class UpstreamLink(Link):
+    """The socket to the upstream. link: UpstreamConnection.link, when connecting began."""
+
+    def __init__(
+        self, hooks: EventLoopHooks, upstream_connection: UpstreamConnection, link: int
+    ) -> None:
+        super().__init__(hooks)
+        self._upstream_connection = upstream_connection
+        self._link = link
+
+    def connection_made(self, transport: Transport) -> None:
+        """Begin the handshake, unless this attempt has been given up meanwhile."""
+        super().connection_made(transport)
+        if not self._upstream_connection.connected(self._link, self):
+            self.close()
+
+    def data_received(self, data: bytes) -> None:
+        """Pass the bytes to the UpstreamConnection."""
+        self._upstream_connection.received(self._link, data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Notify the UpstreamConnection."""
+        super().connection_lost(exc)
+        why = "the connection was closed" if exc is None else f"the connection broke: {exc}"
+        self._upstream_connection.lost(self._link, why)
+
+
+class MemberLink(Link):
+    """The socket of a Peer: a connection between two nodes of a cluster."""
+
+    def __init__(self, hooks: EventLoopHooks, peer: Peer) -> None:
+        super().__init__(hooks)
+        self._peer = peer
+
+    def connection_made(self, transport: Transport) -> None:
+        """This node has connected: begin the handshake."""
+        super().connection_made(transport)
+        self._peer.connected(self)
+
+    def begin(self, transport: Paced, value: bytes) -> None:
+        """Take over a connection that the other node opened. value: as for ReplicaLink."""
+        transport.pass_to(self)
+        super().connection_made(transport)
+        try:
+            self._peer.accepted(self, value)
+        except ProtocolError as error:
+            self.write(encode_error(f"ERR {error}"))
+            self._peer.close(str(error))
+
+    def data_received(self, data: bytes) -> None:
+        """Pass the bytes to the Peer."""
+        if not self._is_over:
+            self._peer.received(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Notify the Peer."""
+        super().connection_lost(exc)
+        self._peer.lost("the connection was closed" if exc is None else str(exc))
+
+
+def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) -> None:
+    """Turn a client's connection into a link, as its first request asks."""
+    hooks = cast(EventLoopHooks, node.replication.hooks)
+    if request.op is Op.REPLICATE:
+        ReplicaLink(hooks, node).begin(transport, request.value, peer)
+        return
+    membership = node.replication.membership
+    if membership is None:
+        transport.write(encode_error("ERR this server is not a node of a cluster"))
+        transport.close()
+    else:
+        MemberLink(hooks, membership.mesh.accept(peer.rpartition(":")[0])).begin(
+            transport, request.value
+        )
+
+
+def _cannot_connect(host: str, port: int, error: OSError) -> str:
+    why = error.strerror or str(error) or "no answer in time"
+    return f"cannot connect to {join_address(host, port)}: {why}"
+
+
+class EventLoopHooks:
+    """The ServerHooks of a real server, on its event loop. links: those that are open."""
+
+    def __init__(
+        self,
+        committer: Committer,
+        clients: ConnectionRegistry,
+        loop: asyncio.AbstractEventLoop,
+        tls: Tls | None = None,
+    ) -> None:
+        """tls: None for links without it."""
+        self._tls = tls
+        self.gate: ReplyGate = committer
+        self._committer = committer
+        self._clients = clients
+        self.loop = loop
+        self.links: set[Link] = set()
+        self._dialling: set[asyncio.Task[None]] = set()
+
+    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
+        """Open a link to the upstream, in the background."""
+        link = upstream_connection.link
+
+        def failed(error: OSError) -> None:
+            upstream_connection.lost(link, _cannot_connect(host, port, error))
+
+        self._dial(host, port, lambda: UpstreamLink(self, upstream_connection, link), failed)
+
+    def meet(self, host: str, port: int, peer: Peer) -> None:
+        """Open a link to another node of the cluster, in the background."""
+
+        def failed(error: OSError) -> None:
+            if isinstance(error, ssl.SSLError):
+                peer.lost(f"fails the TLS handshake: {error.strerror or error}", Mismatch.TLS)
+            else:
+                peer.lost(_cannot_connect(host, port, error))
+
+        self._dial(host, port, lambda: MemberLink(self, peer), failed)
+
+    def _dial(
+        self, host: str, port: int, make: Callable[[], Link], failed: Callable[[OSError], None]
+    ) -> None:
+        async def dial() -> None:
+            try:
+                async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                    context = None if self._tls is None else self._tls.link
+                    await self.loop.create_connection(paced(make), host, port, ssl=context)
+            except OSError as error:  # TimeoutError is one
+                failed(error)
+            except RuntimeError as error:  # asyncio could start no thread to look the host up
+                failed(OSError(str(error)))
+
+        task = self.loop.create_task(dial())
+        self._dialling.add(task)
+        task.add_done_callback(self._dialling.discard)
+
+    def dismiss(self) -> None:
+        """Close the connections of all clients, once they have their replies."""
+        for connection in list(self._clients.connections):
+            connection.finish()
+
+    def appended(self) -> None:
+        """Have the committer write the new batches to the log."""
+        self._committer.wake()
+
+    def committed(self) -> None:
+        """Have the committer release the replies that may be sent now."""
+        self._committer.advance()
+
+    def give_up(self, first: int, last: int) -> None:
+        """Have the committer report the outcome of these positions as unknown."""
+        self._committer.give_up(first, last)
+
+    async def close(self) -> None:
+        """Cancel connecting, and wait for the links to close; abort those that take too long."""
+        for task in self._dialling:
+            task.cancel()
+        for _ in range(_TRIES):
+            if not self.links:
+                return
+            await asyncio.sleep(_SHUTDOWN_GRACE_S / _TRIES)
+        for link in list(self.links):
+            link.abort()
+        await asyncio.sleep(0)

@@ -1,0 +1,492 @@
+"""The connection to the upstream, at a replica: the shell that carries out a Follower's effects.
+
+A *link* is one connection to the upstream. An UpstreamConnection makes a new link whenever the last
+one breaks, and `link` numbers them. The jobs of a closed link are skipped, or finish before the
+next link connects.
+
+Batches are applied on the node's thread, so a command sees all of a batch or none of it. The
+batches that arrive during one sync share the next.
+
+Back-pressure: while the engine or the disk cannot keep up, the socket is not read. What waits here
+is bounded by the window, and what waits for the disk by UNWRITTEN_BYTES plus one message.
+
+Not here: when to connect, and what to append or refuse (replication/replica.py).
+Threading: the thread that owns the node; jobs that may block run in a background thread (Work).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from marram.cluster.replication import effects as fx
+from marram.cluster.replication.codec import (
+    Decoder,
+    encode,
+    encode_hello,
+    refusal_of,
+)
+from marram.cluster.replication.messages import (
+    GREETING_FRAME_BYTES,
+    NO_STORE,
+    Batches,
+    Code,
+    FromUpstream,
+    Hello,
+)
+from marram.cluster.replication.replica import Follower, FollowerOptions, State, StoreState
+from marram.errors import Error, ProtocolError, StoreFailed, StoreFull
+from marram.foundation.knobs import knob
+from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
+from marram.server.node.work import Work
+from marram.server.replication.hooks import LinkTransport
+from marram.storage.engines.contract import Origin
+from marram.storage.log.tail import Frame
+from marram.storage.store.history.diverged import save_diverged
+from marram.storage.store.history.history import Mark
+from marram.storage.store.history.install import Installation
+from marram.storage.store.history.rollback import truncate
+
+if TYPE_CHECKING:
+    from marram.server.replication.role import Replication
+
+_logger = logging.getLogger("marram.server.node")
+
+UNWRITTEN_BYTES: Final = knob("cluster.upstream_connection.unwritten_bytes", 32 << 20)
+"""How much may be applied and still wait to be written. Applied batches are acknowledged, so the
+window does not limit this: the upstream may send faster than a slow disk here writes.
+"""
+# With a larger lag, the checkpointer is set to `is_far_behind`.
+_FAR_BYTES: Final = knob("cluster.upstream_connection.far_bytes", 8 << 20)
+_STALL_POLL_S: Final = 0.01
+_SHOWN: Final = 60  # so many bytes of an unexpected reply are quoted in the error
+
+
+class UpstreamConnection:
+    """The link to one upstream, renewed whenever it breaks, until stop()."""
+
+    def __init__(
+        self,
+        replication: Replication,
+        host: str,
+        port: int,
+        options: FollowerOptions,
+        committed: int,
+    ) -> None:
+        """committed: up to where the history here is known to be committed; 0 if unknown."""
+        self.host = host
+        self.port = port
+        self._replication = replication
+        self._node = replication.node
+        self._store = replication.node.store
+        self._now = replication.node.env.monotonic_ns
+        self.follower: Follower = Follower(
+            replication.node_id, replication.run_id, options, address=replication.address,
+            committed=committed, is_member=self._node.is_member,
+        )  # fmt: skip
+        self.link: int = 0
+        """The number of the present link. Events that carry another number are ignored."""
+        self._transport: LinkTransport | None = None
+        self._work = Work(replication.node.env, replication.node.loop, "marram-follow")
+        self._greeting: FrameReplyParser | None = None  # until the reply to Hello is complete
+        self._decoder = Decoder(GREETING_FRAME_BYTES)
+        self._out: list[bytes] = []
+        self._installation: Installation | None = None
+        self._sync_mark = Mark(0, 0, 0)
+        self._waiting: deque[Any] = deque()  # messages that arrived during a stall
+        self._logged_trouble = ""
+        self._presented: tuple[bytes, bytes] | None = None  # (parameters, secret) of this login
+        membership = replication.membership
+        self.name: str = self.upstream if membership is None else membership.name_of_leader()
+        """The upstream in messages."""
+
+    @property
+    def upstream(self) -> str:
+        """The upstream's "host:port"."""
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether batches come as the upstream writes them."""
+        return self.follower.state is State.STREAMING
+
+    def lag_seconds(self) -> float:
+        """About the age of the oldest batch that is missing here; 0.0 if none is known to be."""
+        follower = self.follower
+        if follower.upstream_newest <= self._store.positions.durable:
+            return 0.0
+        unheard_s = max(0, self._now() - follower.heard_ns) / 1e9
+        return round(follower.behind.seconds + unheard_s, 3)
+
+    # -- events ------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Connect, and reconnect whenever the link is lost."""
+        self.do(self.follower.start(self._now()))
+
+    def stop(self, then: Callable[[], None]) -> None:
+        """Stop following; call then() once all jobs have finished."""
+        self.do(self.follower.stop())
+        self._work.do(lambda: None, lambda _: then())
+
+    def tick(self, now_ns: int) -> None:
+        """Tick the Follower if its deadline has come."""
+        if self._waiting:
+            self.follower.heard_ns = now_ns  # the upstream is not silent: we are not reading
+        due_ns = self.follower.deadline_ns
+        if due_ns is not None and due_ns <= now_ns:
+            self.do(self.follower.tick(now_ns))
+
+    def connected(self, link: int, transport: LinkTransport) -> bool:
+        """The socket for that link is connected. Returns False if the link was given up."""
+        if link != self.link or self.follower.state is not State.CONNECTING:
+            return False
+        self._transport = transport
+        self._greeting = FrameReplyParser(GREETING_FRAME_BYTES)
+        self._decoder = Decoder(GREETING_FRAME_BYTES)
+        nonce = self._node.env.random_bytes(16)
+        self.follower.has_password = bool(self._node.settings.replication.password)
+        self.do(self.follower.connected(self._own(), nonce, self._now()))
+        return True
+
+    def lost(self, link: int, why: str) -> None:
+        """Connecting failed, or the connection was lost."""
+        if link == self.link:
+            self.do(self.follower.lost(why, self._now()))
+
+    def received(self, link: int, data: bytes) -> None:
+        """Handle bytes from the upstream."""
+        if link != self.link:
+            return
+        if self._greeting is not None:
+            messages = self._greeted(self._greeting, data)
+        else:
+            messages = self._decoder.feed(data)
+        for at, message in enumerate(messages):
+            if self._waiting or self._must_wait():
+                self._stall(messages[at:])
+                return
+            self.do(self.follower.receive(cast(FromUpstream, message), self._now()))
+            if link != self.link:
+                return
+        self._decoder.max_frame_bytes = self.follower.frame_limit_bytes
+        self._check_decoder()
+
+    def synced(self) -> None:
+        """More is durable here."""
+        if self.follower.state is State.STREAMING:
+            self.do(self.follower.synced(self._store.positions.durable, self._now()))
+
+    # -- the greeting ------------------------------------------------------------------------------
+
+    def _greeted(self, parser: FrameReplyParser, data: bytes) -> list[Any]:
+        """Parse the reply to Hello, and return its messages; none while it is incomplete."""
+        now_ns = self._now()
+        try:
+            replies = parser.feed(data)
+            if parser.error is not None or len(replies) > 1:
+                raise ProtocolError("more than one answer")
+        except ProtocolError:
+            why = f"{self.upstream} is no frame port of a marram server: it sent {data[:_SHOWN]!r}"
+            self.do(self.follower.not_marram(why, now_ns))
+            return []
+        if not replies:
+            return []
+        self._greeting = None
+        if replies[0].status is Status.OK:
+            return self._decoder.feed(replies[0].payload)
+        text = replies[0].message
+        refusal = refusal_of(text)
+        if refusal is not None:
+            return [refusal]
+        self.do(self.follower.not_marram(f"{self.upstream} answered: {text}", now_ns))
+        return []
+
+    def _check_decoder(self) -> None:
+        error = self._decoder.error
+        if error is not None:
+            code = Code.TOO_LARGE if self._decoder.too_large else Code.MALFORMED
+            self.do(self.follower.malformed(code, error, self._now()))
+
+    # -- back-pressure -----------------------------------------------------------------------------
+
+    def _must_wait(self) -> bool:
+        """Whether the engine or the disk is overloaded. It is checked before each message."""
+        store = self._store
+        return self.is_streaming and (
+            store.positions.open_bytes > UNWRITTEN_BYTES or store.engine.throttle() >= 1.0
+        )
+
+    def _stall(self, messages: list[Any]) -> None:
+        was_waiting = bool(self._waiting)
+        self._waiting += messages
+        if not was_waiting:
+            if self._transport is not None:
+                self._transport.pause()
+            link = self.link
+            self._node.loop.call_later(_STALL_POLL_S, lambda: self._end_stall(link))
+
+    def _end_stall(self, link: int) -> None:
+        """Handle the waiting messages if the stall is over; otherwise check again later."""
+        while self._waiting and link == self.link and not self._must_wait():
+            self.do(self.follower.receive(self._waiting.popleft(), self._now()))
+        if link != self.link:
+            return
+        if self._waiting:
+            self._node.loop.call_later(_STALL_POLL_S, lambda: self._end_stall(link))
+            return
+        if self._transport is not None:
+            self._transport.resume()
+        self._check_decoder()
+
+    # -- effects -----------------------------------------------------------------------------------
+
+    def do(self, todo: list[fx.Effect]) -> None:
+        """Carry out effects in order. Consecutive messages are sent in one write."""
+        for effect in todo:
+            if effect.__class__ is fx.Send:
+                message = effect.message
+                if isinstance(message, Hello):
+                    value = encode_hello(message)
+                    self._out.append(encode_request(Op.REPLICATE, b"", value))
+                else:
+                    self._out += encode(message)
+            else:
+                if self._out:
+                    self._flush()
+                _STEPS[effect.__class__](self, effect)
+        if self._out:
+            self._flush()
+
+    def _flush(self) -> None:
+        if self._transport is not None:
+            self._transport.write(b"".join(self._out))
+        self._out.clear()
+
+    def _report(
+        self,
+        job: Callable[[], Any],
+        then: Callable[[Any], list[fx.Effect]],
+        always: Callable[[Any], None] | None = None,
+    ) -> None:
+        """Run a job on the worker, and pass its outcome to the Follower unless the link has ended.
+
+        always: called with the result if the job ran, even if the link has ended meanwhile.
+        """
+        link = self.link
+
+        def run() -> tuple[bool, Any]:
+            return (True, job()) if link == self.link else (False, None)
+
+        def on_done(outcome: Any) -> None:
+            if isinstance(outcome, Exception):
+                if link == self.link:
+                    self._failed(outcome)
+                return
+            was_done, value = outcome
+            if was_done and always is not None:
+                always(value)
+            if was_done and link == self.link:
+                self.do(then(value))
+
+        self._work.do(run, on_done)
+
+    def _failed(self, error: Exception) -> None:
+        """Report to the Follower that an effect has failed."""
+        needs_operator = isinstance(error, StoreFull | StoreFailed | OSError)
+        text = str(error) or type(error).__name__
+        self.do(self.follower.failed(text, self._now(), needs_operator=needs_operator))
+
+    # -- effects: the connection -------------------------------------------------------------------
+
+    def _connect(self, effect: fx.Connect) -> None:
+        link = self.link
+        store = self._store
+
+        def on_done(outcome: Any) -> None:
+            if link != self.link:
+                return
+            if isinstance(outcome, Exception):
+                self._failed(outcome)
+                if self.follower.state is State.CONNECTING:  # failed() does nothing in this state
+                    self.do(self.follower.lost(str(outcome), self._now()))
+            else:
+                self._replication.hooks.connect(self.host, self.port, self)
+
+        # Connect only after the earlier link's jobs, and once all that it appended is durable.
+        self._work.do(lambda: store.wait_durable(store.last), on_done)
+
+    def _own(self) -> StoreState:
+        store = self._store
+        store_id = store.store_id if store.last else NO_STORE
+        return StoreState(
+            store_id, self._replication.epoch, store.history.newest(), store.history.oldest,
+            store.generations.position,
+        )  # fmt: skip
+
+    def _close(self, effect: fx.Close) -> None:
+        self.link += 1
+        self._store.checkpointer.is_far_behind = False
+        self._waiting.clear()
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            transport.close()
+        if effect.why != self._logged_trouble and self.follower.state is not State.STOPPED:
+            self._logged_trouble = effect.why
+            _logger.warning("replication from %s: %s", self.name, effect.why)
+
+    def _derive(self, effect: fx.Derive) -> None:
+        link = self.link
+
+        def on_done(outcome: bytes | Exception) -> None:
+            if link != self.link:
+                return
+            if isinstance(outcome, Exception):
+                self._failed(outcome)
+            else:
+                self._presented = effect.parameters, outcome
+                self.do(self.follower.derived(outcome, self._now()))
+
+        self._replication.secrets.find(effect.parameters, on_done)
+
+    def _find_marks(self, effect: fx.FindMarks) -> None:
+        history = self._store.history
+
+        def find() -> list[Mark | None]:
+            return [history.mark(sequence) for sequence in effect.sequences]
+
+        self._report(find, lambda marks: self.follower.found(marks, self._now()))
+
+    # -- effects: the stream -----------------------------------------------------------------------
+
+    def _raise_epoch(self, effect: fx.RaiseEpoch) -> None:
+        if self._node.is_member:
+            # In a cluster, the election decides which node to follow in a later epoch, and must
+            # persist that epoch before anything is acknowledged in it. So this link ends.
+            self._replication.observe_epoch(effect.epoch)
+            return
+        self._report(
+            lambda: self._store.raise_epoch(effect.epoch),
+            lambda _: self.follower.epoch_raised(effect.epoch, self._now()),
+            lambda _: self._replication.epoch_changed(),
+        )
+
+    def _save_diverged(self, effect: fx.SaveDiverged) -> None:
+        self._report(
+            lambda: save_diverged(self._store, effect.after),
+            lambda _: self.follower.diverged_saved(effect.after, self._now()),
+            self._replication.note_diverged_file,
+        )
+
+    def _roll_back(self, effect: fx.RollBack) -> None:
+        store, before = self._store, self._store.last
+
+        def roll_back() -> tuple[str | None, Mark]:
+            path = truncate(store, effect.after, is_committed=False)
+            return path, store.history.newest()
+
+        def note(outcome: tuple[str | None, Mark]) -> None:
+            self._replication.note_diverged_file(outcome[0])
+            self._replication.history_changed(outcome[1].sequence, before)
+
+        self._report(
+            roll_back, lambda outcome: self.follower.rolled_back(outcome[1], self._now()), note
+        )
+
+    def _append(self, effect: fx.Append) -> None:
+        # HOT: every replicated write. Each message is one write_frame(), however many batches.
+        store, node = self._store, self._node
+        try:
+            for batches in effect.batches:
+                frame = Frame(
+                    batches.first, batches.count, batches.epoch, batches.time_ms, batches.payload,
+                    batches.chain,
+                )  # fmt: skip
+                if node.has_observers:
+                    self._replication.notify_clients(frame)
+                store.write_frame(frame)
+                self._received_frame(batches)
+        except (ValueError, Error, OSError) as error:
+            self._failed(error)
+            return
+        node.waiting.serve()
+        self._replication.hooks.appended()
+        self.do(self.follower.appended(store.last, self._now()))
+
+    def _received_frame(self, batches: Batches) -> None:
+        self._replication.received_bytes += len(batches.payload)
+        self._replication.received_batches += batches.count
+        if self._logged_trouble:
+            self._logged_trouble = ""
+            _logger.info("replication from %s has resumed", self.name)
+
+    def _committed(self, effect: fx.Committed) -> None:
+        if self._presented is not None:
+            self._replication.secrets.accepted(*self._presented)
+            self._presented = None
+        self._replication.committed_upstream(effect.sequence)
+
+    def _follow_time(self, effect: fx.FollowTime) -> None:
+        self._store.hear_clock(effect.time_ms, effect.ahead_ms)
+        self._store.checkpointer.is_far_behind = self.follower.behind.bytes > _FAR_BYTES
+
+    # -- effects: a full sync ----------------------------------------------------------------------
+
+    def _begin_install(self, effect: fx.BeginInstall) -> None:
+        mark = self._sync_mark = effect.mark
+        origin = Origin(effect.store_id, mark.epoch, mark.sequence, effect.time_ms, mark.chain)
+        _logger.info("a full copy of %s begins, as of position %s", self.name, mark.sequence)
+
+        def begin() -> None:
+            self._installation = Installation(self._store, origin, effect.epoch, is_committed=False)
+
+        self._report(begin, lambda _: [])
+
+    def _install_rows(self, effect: fx.InstallRows) -> None:
+        def add() -> None:
+            assert self._installation is not None, "begin() failed, which ended the link"
+            self._installation.add(list(effect.rows))
+
+        self._report(add, lambda _: self.follower.rows_added(self._now()))
+
+    def _finish_install(self, effect: fx.FinishInstall) -> None:
+        mark, before = self._sync_mark, self._store.last
+
+        def finish() -> None:
+            assert self._installation is not None
+            self._installation.finish()
+            self._installation = None
+
+        self._report(
+            finish,
+            lambda _: self.follower.installed(self._now()),
+            lambda _: self._replication.history_changed(mark.sequence, before),
+        )
+
+    def _abort_install(self, effect: fx.AbortInstall) -> None:
+        def abort() -> None:
+            installation, self._installation = self._installation, None
+            if installation is not None:
+                installation.abort()
+
+        self._work.do(abort, lambda _: None)
+
+
+_STEPS: Final[dict[type[Any], Callable[[UpstreamConnection, Any], None]]] = {
+    fx.Connect: UpstreamConnection._connect,
+    fx.Close: UpstreamConnection._close,
+    fx.Derive: UpstreamConnection._derive,
+    fx.FindMarks: UpstreamConnection._find_marks,
+    fx.RaiseEpoch: UpstreamConnection._raise_epoch,
+    fx.SaveDiverged: UpstreamConnection._save_diverged,
+    fx.RollBack: UpstreamConnection._roll_back,
+    fx.Append: UpstreamConnection._append,
+    fx.Committed: UpstreamConnection._committed,
+    fx.FollowTime: UpstreamConnection._follow_time,
+    fx.BeginInstall: UpstreamConnection._begin_install,
+    fx.InstallRows: UpstreamConnection._install_rows,
+    fx.FinishInstall: UpstreamConnection._finish_install,
+    fx.AbortInstall: UpstreamConnection._abort_install,
+}

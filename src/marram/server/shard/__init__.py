@@ -1,0 +1,22 @@
+"""A node in a cluster: marram.cluster's elections and sharding, on a store and sockets.
+
+A shard that elects its leader (docs/internals/raft.md):
+
+    membership.py           Membership: carries out what the election decides
+    election_log.py         the leaders so far, and why each was replaced
+    mesh.py                 the connections to the other nodes
+    peers.py                one of them, and its handshake
+    address_book.py         where the other nodes are reached
+    reconfiguration.py      how a leader adds and removes members
+    health.py               which members could accept writes
+    routing.py              redirecting clients: MOVED, CLUSTERDOWN
+    outbox.py               messages that wait until a position is committed
+    broadcast.py            PUBLISH across nodes
+    recover.py              recovering a shard that lost its majority
+
+Several shards (docs/internals/sharding.md):
+
+    shard.py                Shard: the slots served here, gossip, and giving slots away
+    shard_connections.py    requests between shards
+    slot_migration.py       importing slots, and deleting the keys left behind
+"""

@@ -1,0 +1,65 @@
+"""Forwards pub/sub messages to the other nodes of the cluster.
+
+PUBLISH is sent to the other members of this shard, and to one member of each other shard, which
+passes it on. SPUBLISH stays within the shard. A node that does not read its connection misses
+messages once UNSENT_MAX bytes are waiting for it.
+
+Not here: subscribers, which each node keeps for itself (node/features/pubsub.py); holding a message
+back until its position is committed (outbox.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from marram.cluster.replication.codec import encode_message
+from marram.cluster.replication.member_messages import Published
+from marram.server.shard.outbox import Outbox
+
+if TYPE_CHECKING:
+    from marram.server.shard.membership import Membership
+    from marram.server.shard.peers import Peer
+
+UNSENT_MAX: Final = 16 << 20
+
+
+class Broadcast:
+    """Sends what is published here to the other nodes, and delivers what they send."""
+
+    def __init__(self, membership: Membership) -> None:
+        self._membership = membership
+        self._outbox = Outbox(membership.replication)
+
+    def publish_here(self, channel: bytes, message: bytes, position: int) -> None:
+        """SPUBLISH: send to the members of this shard, once `position` is committed."""
+        published = Published(channel, message, is_sharded=True)
+        self._outbox.put(position, lambda: _send_to(self._membership.mesh.reached(), published))
+
+    def publish(self, channel: bytes, message: bytes, position: int) -> None:
+        """PUBLISH: send to all nodes, once `position` is committed."""
+
+        def send() -> None:
+            membership = self._membership
+            _send_to(membership.mesh.reached(), Published(channel, message))
+            others = membership.shard.connections.reached()
+            _send_to(others, Published(channel, message, is_for_all=True))
+
+        self._outbox.put(position, send)
+
+    def deliver(self, published: Published) -> None:
+        """Deliver what was published on another node; pass it on if that is of another shard."""
+        channel, message = published.channel, published.message
+        if published.is_for_all:
+            _send_to(self._membership.mesh.reached(), Published(channel, message))
+        node = self._membership.replication.node
+        channels = node.shard_channels if published.is_sharded else node.channels
+        channels.deliver(channel, message, 0)
+
+
+def _send_to(peers: Iterable[Peer], published: Published) -> None:
+    data = encode_message(published)
+    for peer in peers:
+        if peer.unsent_bytes() < UNSENT_MAX:
+            peer.write(data)

@@ -1,0 +1,78 @@
+"""The leaders that a node has known, and the log lines that say why one replaced another.
+
+The election (replication/election.py) only says that there is no leader any more. The cause is
+whatever the election was handling then: a tick, a message, or the end of a connection.
+
+Not here: carrying the election out (membership.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from marram.cluster.replication.election import ElectionMessage, RequestVote, TimeoutNow
+
+if TYPE_CHECKING:
+    from marram.server.shard.membership import Membership
+
+_logger = logging.getLogger("marram.server.node")
+
+_LEADERSHIPS_MAX: Final = 20
+
+Cause = tuple[bytes, ElectionMessage] | str | None
+"""What the election was handling: a message with its sender; an event, in words; None, a tick."""
+
+
+class Leadership(NamedTuple):
+    """The leader of an epoch, and when this node learned of it."""
+
+    time_ms: int
+    epoch: int
+    leader: bytes
+
+
+class ElectionLog:
+    """leaderships: the most recent ones, the oldest first."""
+
+    def __init__(self, membership: Membership) -> None:
+        self.leaderships: deque[Leadership] = deque(maxlen=_LEADERSHIPS_MAX)
+        self._membership = membership
+        self._leader = b""  # the one that the election knew last
+        self._why = "this node has started, and has heard from no leader"
+
+    def elected(self, epoch: int, leader: bytes) -> None:
+        """The election has learned of a leader, which may be this node."""
+        self._leader = leader
+        if not self.leaderships or self.leaderships[-1][1:] != (epoch, leader):
+            now_ms = self._membership.replication.node.env.wall_ms()
+            self.leaderships.append(Leadership(now_ms, epoch, leader))
+
+    def lost_leader(self, cause: Cause) -> None:
+        """The election knows no leader any more."""
+        self._why = self._in_words(cause)
+        is_own = self._leader == self._membership.node_id
+        _logger.warning("%s: %s", "leads no longer" if is_own else "lost its leader", self._why)
+
+    def campaigns(self, epoch: int) -> None:
+        """This node has voted for itself."""
+        _logger.info("begins an election for epoch %d: %s", epoch, self._why)
+
+    def _in_words(self, cause: Cause) -> str:
+        membership = self._membership
+        if isinstance(cause, str):
+            return cause
+        if cause is None:
+            timeout_ms = membership.replication.node.settings.replication.election_timeout_ms
+            if self._leader == membership.node_id:
+                return f"no majority has answered its heartbeats for {timeout_ms} ms"
+            return f"{membership.name_of(self._leader)} has sent no heartbeat for {timeout_ms} ms"
+        name, message = membership.name_of(cause[0]), cause[1]
+        if isinstance(message, TimeoutNow):
+            return f"{name} hands over to this node"
+        if isinstance(message, RequestVote):
+            how = "takes over" if message.is_transfer else "campaigns"
+            return f"{name} {how} in epoch {message.epoch}"
+        return f"{name} is in the newer epoch {message.epoch}"

@@ -1,0 +1,775 @@
+"""A node as a member of its shard: the shell that carries out the election's effects.
+
+Membership passes messages and ticks to the Election. It persists the votes in the file `member`,
+and calls Replication (role.py) to lead, follow or step down. It also reads the membership row from
+the log, and sets the heartbeat that reads wait for. docs/internals/raft.md maps all this to Raft's
+paper.
+
+* Effects are carried out in order, and StepDown at once: the link is closed, writes are refused and
+  `committed` stops advancing before a vote for another node is persisted (rule step-down-first).
+* Some steps take time: raising the epoch, or finishing the old link's last job. When they end, only
+  the election's newest Lead or Follow is carried out.
+* A node that has won sends no heartbeat until its store has raised the epoch and leads, because
+  members begin to follow the sender of a heartbeat at once.
+* A member treats as committed only what a leader has reported, or it has committed as the leader,
+  since it started. The store's own `committed` may cover batches that are on this disk only.
+
+Rule removed-node-stays-out: once a node knows that it was removed, it takes no part under that node
+id, whatever options it is started with. It serves no data, and does not vote, lead, found or join.
+The file `member` records this durably. The node learns it from the membership row in its own log,
+or from any member that it reaches. Until then it cannot be elected: in each majority of the voters
+that it knows of, one has a newer log.
+
+Not here: the election's rules (replication/election.py); what leading and following do to the store
+(role.py); the connections (mesh.py); redirecting clients (routing.py); changing the members
+(reconfiguration.py).
+Threading: the thread that owns the node. Background threads (Work) persist votes and raise epochs.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.cluster.replication.acks import AckRules
+from marram.cluster.replication.election import (
+    UNKNOWN_VOTE,
+    Effect,
+    Election,
+    ElectionMessage,
+    ElectionOptions,
+    Follow,
+    Lead,
+    LeaderHeartbeat,
+    PersistVote,
+    RequestVote,
+    Role,
+    SendMessage,
+    StepDown,
+)
+from marram.cluster.replication.member_messages import (
+    NO_SHARD,
+    Introduction,
+    Reception,
+    Removed,
+)
+from marram.cluster.replication.members import MEMBERS_KEY, Members, Roster, decode
+from marram.cluster.replication.primary import Phase
+from marram.commands.spec import CommandError
+from marram.errors import Error, InvalidArgument, StoreFull
+from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, put
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.server.node.deferred import Deferred
+from marram.server.node.work import Work
+from marram.server.replication import figures
+from marram.server.replication.address import split_address
+from marram.server.replication.descriptions import GroupMember, ShardMembers, Standing
+from marram.server.replication.record import Ballot, copied_from, why_removed, write_ballot
+from marram.server.shard.address_book import AddressBook
+from marram.server.shard.broadcast import Broadcast
+from marram.server.shard.election_log import Cause, ElectionLog
+from marram.server.shard.health import HealthReports
+from marram.server.shard.mesh import Mesh
+from marram.server.shard.peers import Peer
+from marram.server.shard.reconfiguration import Reconfiguration
+from marram.server.shard.routing import refusal, uses_foreign_key
+from marram.server.shard.shard import Shard
+
+if TYPE_CHECKING:
+    from marram.server.node.loop import Timer
+    from marram.server.node.rows import Row
+    from marram.server.node.session import Session
+    from marram.server.replication.replica_connection import ReplicaConnection
+    from marram.server.replication.role import Replication
+
+_logger = logging.getLogger("marram.server.node")
+
+NEW: Final = "new"
+"""The value of `contact` that means: create a new shard, rather than join one."""
+_MS_NS: Final = 1_000_000
+_AWAIT_LEADER_NS: Final = 2_000 * _MS_NS  # how long commands wait for a leader
+_SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
+_HAND_OVER_S: Final = 1.0
+_STILL_LEADS: Final = ErrorReply("ERR no other node took over in time: this server still leads")
+_POLL_S: Final = 0.002  # how often a resigning leader checks whether a voter has its whole log
+
+
+def _log_failure(outcome: Any) -> None:
+    if isinstance(outcome, Exception):
+        _logger.error("the file `member` could not be written: %s", outcome)
+
+
+class Membership:
+    """This node's membership of its shard."""
+
+    def __init__(
+        self, replication: Replication, ballot: Ballot | None, contact: str, other_shard: str = ""
+    ) -> None:
+        """ballot: the content of the file `member`; None if this node is not a member yet.
+
+        contact: "host:port" of a member of the shard to join; NEW to found one; or "".
+        other_shard: for a new shard of an existing cluster, "host:port" of a node of that cluster.
+        """
+        self.replication = replication
+        self.contact = contact
+        node, env = replication.node, replication.node.env
+        self.is_new: bool = ballot is None
+        if ballot is None:
+            ballot = Ballot(env.random_bytes(16))
+        self.node_id: bytes = ballot.node_id
+        self.roster: Roster = Roster(NO_SHARD, Members())
+        self.trouble: str = ""
+        """Why this node has withdrawn, for the operator; "" if it has not."""
+        self.elections: int = 0
+        self.election_log: ElectionLog = ElectionLog(self)
+        self.heard_ns: dict[bytes, int] = {}  # when each member's last election message arrived
+        self._unlinked_at: dict[bytes, int] = {}  # each member's position when its link ended
+        self._ballot = ballot
+        self._store = replication.node.store
+        self._now = env.monotonic_ns
+        settings = node.settings.replication
+        epoch, vote = ballot.epoch, ballot.vote
+        if self._store.epoch > epoch:
+            epoch, vote = self._store.epoch, UNKNOWN_VOTE
+        options = ElectionOptions(
+            settings.election_timeout_ms * _MS_NS, settings.read_lease_ms * _MS_NS
+        )
+
+        def random() -> float:
+            return int.from_bytes(env.random_bytes(4), "little") / (1 << 32)
+
+        self.election: Election = Election(self.node_id, epoch, vote, options, random, self._now())
+        self.mesh: Mesh = Mesh(self, "" if contact == NEW else contact)
+        self._row: bytes | None = None
+        self.row_at: int = 0
+        """The position of the last membership row that this leader wrote, or of its first batch."""
+        self._row_tip = (0, 0)  # the newest batch when the present row was first seen here
+        self._known = 0  # known to be committed, as of the last step-down
+        self._next_role: Lead | Follow | None = None  # asked for by the election, and not yet done
+        self._running_steps = 0  # steps of a change of role that have not finished
+        self._is_leader = False
+        self._is_serving = False  # it leads, and its first batch is committed
+        self._was_leading = False  # the connected clients may still take this node for the leader
+        self._leaderless_since_ns = self._now()  # since when no leader is known
+        self._has_withdrawn = False
+        self._timer: Timer | None = None
+        self._is_heartbeat_wanted = False
+        self._votes = Work(env, node.loop, "marram-vote")
+        self.shard: Shard = Shard(self, other_shard)
+        self.addresses: AddressBook = AddressBook(self)
+        self.broadcast: Broadcast = Broadcast(self)
+        self._reconfiguration = Reconfiguration(self)
+        self.health: HealthReports = HealthReports(self)
+
+    # -- starting and stopping ---------------------------------------------------------------------
+
+    def open(self) -> None:
+        """Rejoin, join or found this node's shard. It blocks: call it before serving clients.
+
+        Raises InvalidArgument, Error, OSError.
+        """
+        store, env = self._store, self._store.env
+        if store.options.durability != "sync":
+            raise InvalidArgument("a node of a cluster votes by what its disk has: it needs "
+                                  "durability sync")  # fmt: skip
+        self._load_rows()
+        if self.is_removed:
+            self._stop_serving()
+        is_member = not self.is_new and self.node_id in self.roster.members.all_nodes
+        is_founder = self.contact == NEW and not is_member and not self.is_removed
+        if is_founder:
+            self._found()
+        elif not is_member and not self.contact and not self.is_removed:
+            raise InvalidArgument(
+                f"{store.directory} is a copy of a node's, or was one: use --cluster new to "
+                "begin a cluster with what it holds, or --cluster HOST:PORT to join one"
+            )
+        if self.is_new or is_founder:
+            write_ballot(env, store.directory, self._ballot)
+        self.replication.node.rows.use_cluster_handlers()
+        self.replication.node.channels.tell_others = self.broadcast.publish
+        self.replication.node.shard_channels.tell_others = self.broadcast.publish_here
+        self._step_down()
+        self._load_rows()
+        if not self.is_removed:
+            self._step(self.election.tick(self._tip, self._now()))
+
+    def _found(self) -> None:
+        """Found a shard with this node as its only member, and with the store's data."""
+        store, before = self._store, self.roster
+        original = copied_from(store.env, store.directory)
+        if original and before.members.all_nodes - {original}:
+            # A founder usually keeps `--cluster new`, also after its directory was moved.
+            raise InvalidArgument(
+                f"{store.directory} is a copy of a node's, whose cluster has other nodes: start "
+                "it with --cluster HOST:PORT of one of them to join it as a new node. To begin a "
+                "cluster of its own with what it holds, delete the file `member` in it"
+            )
+        if self.shard.is_new and any(len(space) for space in store.engine.spaces[:DATABASES]):
+            raise InvalidArgument(f"{store.directory} holds keys: a shard that joins others begins "
+                                  "empty, and takes its share from them")  # fmt: skip
+        store.lead()
+        ids = (*before.before, before.shard_id) if before.shard_id != NO_SHARD else ()
+        shard_id = self.replication.node.env.random_bytes(16)
+        members = Members(frozenset([self.node_id]))
+        roster = Roster(shard_id, members, {self.node_id: self.replication.address}, ids)
+        self.write(roster)
+        self.shard.found()
+        store.wait_durable(store.last)
+        self._ballot = replace(self._ballot, has_joined=True)
+        _logger.info("founded shard %s", shard_id.hex())
+
+    def close(self) -> None:
+        """The server is stopping: close the connections to all other nodes."""
+        self._has_withdrawn = True
+        if self._timer is not None:
+            self._timer.cancel()
+        self.mesh.close_all("the server stops")
+
+    def resign(self, then: Callable[[], None], to: bytes = b"") -> None:
+        """Transfer leadership, if this node leads and another voter is connected; then call then().
+
+        to: the only voter that may take over; b"" for the best one.
+        If no other node takes over within _HAND_OVER_S, this one goes on leading and serving.
+        """
+        deadline_ns = self._now() + int(_HAND_OVER_S * 1e9)
+        loop, asked = self.replication.node.loop, False
+
+        def poll() -> None:
+            nonlocal asked
+            successors = self._successors(to)
+            if not self.leads or not successors or self._now() >= deadline_ns:
+                if self.leads:
+                    self.replication.node.clients.await_leader(False)
+                then()
+                return
+            if not asked and successors[0][0] >= self._store.last:
+                asked = True
+                self._step(self.election.transfer_leadership(successors[0][1]))
+            loop.call_later(_POLL_S, poll)
+
+        if self.leads and self._successors(to):
+            self._await_leader()  # hold back new writes, so that a successor can catch up
+        poll()
+
+    def _successors(self, only: bytes = b"") -> list[tuple[int, bytes]]:
+        """(position on disk, node id) of the other voters that are connected.
+
+        The best comes first: voters with room for writes precede the others, then the longest log.
+        """
+        voting = self.roster.members.voting - {self.node_id}
+        links = [
+            link.feed
+            for link in self.replication.replica_connections
+            if link.feed.node_id in voting and only in (b"", link.feed.node_id)
+        ]
+        best = sorted((self.health.has_room(f.node_id), f.durable, f.node_id) for f in links)
+        return [(durable, node_id) for _, durable, node_id in reversed(best)]
+
+    # -- queries -----------------------------------------------------------------------------------
+
+    @property
+    def epoch(self) -> int:
+        """The newest epoch known here."""
+        return self.election.epoch
+
+    @property
+    def shard_id(self) -> bytes:
+        """The shard's id; NO_SHARD while it joins, even if its store still has another shard's."""
+        return NO_SHARD if self.is_joining else self.roster.shard_id
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether this node asks to become a member."""
+        is_member = self.node_id in self.roster.members.all_nodes
+        return bool(self.contact) and not is_member and not self.is_removed
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether this node knows that it was removed (rule removed-node-stays-out)."""
+        return bool(self._ballot.removed_by)
+
+    @property
+    def removed_from(self) -> bytes:
+        """The id of the shard that removed this node; b"" if none did."""
+        return self._ballot.removed_by
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node is the leader, and has committed a batch of its own epoch."""
+        return self._is_leader and self.replication.levels.rules.is_known
+
+    @property
+    def leader(self) -> bytes:
+        """The leader's node id; b"" if none is known."""
+        return self.election.leader
+
+    @property
+    def is_seeking(self) -> bool:
+        """Whether commands are being held back until there is a leader."""
+        return bool(self.replication.node.clients.is_leaderless)
+
+    def is_connected(self, member: bytes, now_ns: int) -> bool:
+        """Whether a member is connected. A leader also requires that it answers heartbeats."""
+        if member == self.node_id:
+            return True
+        return self.mesh.has(member) and (
+            self.node_id != self.leader or now_ns - self.heard_ns.get(member, now_ns) < _SILENT_NS
+        )
+
+    def link_to(self, member: bytes) -> ReplicaConnection | None:
+        """The link on which a member replicates this node; None if there is none."""
+        links = self.replication.replica_connections
+        return next((link for link in links if link.feed.node_id == member), None)
+
+    def is_followed_by(self, member: bytes) -> bool:
+        """Whether a member receives this node's log: it has a link, and needs no full copy."""
+        link = self.link_to(member)
+        return link is not None and link.feed.phase is Phase.TAIL
+
+    def position_of(self, member: bytes) -> int:
+        """At the leader: the newest batch that a member is known to have on disk.
+
+        One that has not followed this leader lacks at least all batches of this leadership.
+        """
+        link = self.link_to(member)
+        if link is not None and link.feed.phase is Phase.TAIL:
+            return link.feed.durable
+        return self._unlinked_at.get(member, self.replication.levels.rules.since - 1)
+
+    def name_of(self, member: bytes) -> str:
+        """A member in messages: by its id, and the address at which it serves clients."""
+        known = self.address_of(member)  # empty while this node joins
+        dialled = [peer.address for peer in self.mesh.peers if peer.node_id == member]
+        address = known.get("resp") or known.get("frame") or max(dialled, default="")
+        return f"node {member.hex()[:8]}" + (f" at {address}" if address else "")
+
+    def name_of_leader(self) -> str:
+        """The leader in messages, with its epoch."""
+        return f"{self.name_of(self.leader)} in epoch {self.epoch}"
+
+    def describe(self) -> str:
+        """How many members this one has a connection to, for messages."""
+        others = self.roster.members.all_nodes - {self.node_id}
+        met = {peer.node_id for peer in self.mesh.peers} & others
+        return f"{len(met) + 1} of {len(others) + 1} nodes are connected"
+
+    def refusal(self, session: Session, row: Row, args: list[bytes]) -> str:
+        """Why this node does not run a command; "" if it may. See routing.py."""
+        return refusal(self, session, row, args)
+
+    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
+        """Whether a command in a script uses a key of another shard; see routing.py."""
+        return uses_foreign_key(self, row, args)
+
+    def address_of(self, member: bytes) -> dict[str, str]:
+        """Where a member is reached, by protocol."""
+        return self.addresses.of(member)
+
+    def rules(self, since: int) -> AckRules:
+        """The rules that commit writes, for a leadership whose first batch is `since`."""
+        return AckRules(since=since, me=self.node_id, voters=self.roster.members.sets)
+
+    # -- events ------------------------------------------------------------------------------------
+
+    def tick(self, now_ns: int) -> None:
+        """Called every 100 ms, and at the election's deadline."""
+        if self._has_withdrawn:
+            return
+        if self._store.failure is not None:
+            self._withdraw(f"the store failed: {self._store.failure}")
+            self.mesh.close_all("the store failed")  # so that the others elect a leader at once
+            return
+        self._load_rows()
+        self.mesh.dial(now_ns)
+        self._step(self.election.tick(self._tip, now_ns))
+        self.shard.tick(now_ns)
+        if not self._ballot.has_joined and self._is_committed_member():
+            self._record(has_joined=True)
+        if self.leads:
+            with suppress(StoreFull):  # health.py reports it
+                self._reconfiguration.advance(now_ns)
+        elif self.is_seeking and now_ns - self._leaderless_since_ns > _AWAIT_LEADER_NS:
+            self.replication.node.clients.await_leader(False)  # the commands get CLUSTERDOWN
+
+    def acked(self) -> None:
+        """A member has more on disk, so this leader's first batch may be committed now."""
+        if self._is_leader and not self._is_serving and self.leads:
+            self._begin_serving()
+
+    def unlinked(self, link: ReplicaConnection) -> None:
+        """A member's link has ended: remember how far it got, so that its lag stays known."""
+        if self._is_leader and link.feed.durable:
+            self._unlinked_at[link.feed.node_id] = link.feed.durable
+
+    def ask(self) -> None:
+        """A read waits for confirmation: make sure that a heartbeat is sent after it.
+
+        See rule confirm-reads-by-heartbeat. If one is in flight, the next is sent on its reply.
+        """
+        if self.election.role is not Role.LEADER:
+            return
+        if self.election.confirmed < self.election.last_heartbeat:
+            self._is_heartbeat_wanted = True  # all reads until then share it
+        else:
+            self._step(self.election.send_heartbeat(self._now()))
+
+    def observe_epoch(self, epoch: int) -> None:
+        """A replication link has reported a higher epoch."""
+        effects = self.election.observe_epoch(epoch, self._now())
+        self._step(effects, f"another node is in the newer epoch {epoch}")
+
+    def _withdraw(self, trouble: str) -> None:
+        """Take no part any more: this node no longer votes, leads or follows."""
+        self._has_withdrawn = True
+        self.trouble = trouble
+        _logger.error("%s", trouble)
+        if self.leader == self.node_id:  # otherwise keep redirecting clients to the known leader
+            self.election.retire()
+        self._step_down()
+
+    # -- the election's effects --------------------------------------------------------------------
+
+    def _step(self, todo: list[Effect], cause: Cause = None) -> None:
+        for effect in todo:
+            if isinstance(effect, SendMessage):
+                if self._is_leader or not isinstance(effect.message, LeaderHeartbeat):
+                    self.mesh.send(effect.member, effect.message)
+            elif isinstance(effect, PersistVote):
+                self._persist_vote(effect)
+            elif isinstance(effect, StepDown):
+                self.election_log.lost_leader(cause)
+                self._step_down()
+            else:
+                leader = effect.leader if isinstance(effect, Follow) else self.node_id
+                self.election_log.elected(effect.epoch, leader)
+                self._next_role = effect
+                self._take_next_role()
+        self._update_gate()
+        self._arm()
+
+    def _persist_vote(self, persist: PersistVote) -> None:
+        def persisted(outcome: Any) -> None:
+            if has_failed := isinstance(outcome, Exception):
+                _logger.error("a vote could not be written to disk: %s", outcome)
+            if not self._has_withdrawn:
+                then = self.election.not_persisted if has_failed else self.election.persisted
+                self._step(then(persist, self._now()))
+
+        if persist.vote == self.node_id:
+            self.election_log.campaigns(persist.epoch)
+        self._record(persisted, epoch=persist.epoch, vote=persist.vote)
+
+    def _record(self, then: Callable[[Any], None] = _log_failure, **changes: Any) -> None:
+        """Change fields of the file `member`, on a worker; then call then(None, or the error)."""
+        ballot = self._ballot = replace(self._ballot, **changes)
+        store = self._store
+        self._votes.do(lambda: write_ballot(store.env, store.directory, ballot), then)
+
+    def _step_down(self) -> None:
+        """Stop leading or following at once, and hold commands back until there is a leader."""
+        replication = self.replication
+        self.shard.reset()
+        self._known = self._known_committed()
+        self._next_role = None
+        was_leader, self._is_leader = self._is_leader, False
+        self._is_serving = False
+        self._update_gate()
+        self._was_leading = self._was_leading or was_leader
+        self._await_leader()
+        self._running_steps += 1
+
+        def over() -> None:
+            self._running_steps -= 1
+            self._take_next_role()
+
+        replication.step_down(over)
+
+    def _await_leader(self) -> None:
+        """Hold commands for a leader, for _AWAIT_LEADER_NS at most; not if this node withdrew."""
+        self._leaderless_since_ns = self._now()
+        self.replication.node.clients.await_leader(not self._has_withdrawn)
+
+    def _known_committed(self) -> int:
+        """Up to where the log is known to be committed, from a leader or by leading."""
+        replication = self.replication
+        if replication.upstream_connection is not None:
+            return replication.upstream_connection.follower.committed
+        return replication.upstream_status().committed if self.leads else self._known
+
+    def _take_next_role(self) -> None:
+        """Lead or follow as the election last asked, unless an earlier step is still running."""
+        role = self._next_role
+        if self._running_steps or role is None:
+            return
+        if isinstance(role, Follow):
+            self._next_role = None
+            self._follow(role)
+            return
+        self._running_steps += 1
+
+        def raised(outcome: Any) -> None:
+            self._running_steps -= 1
+            if self._next_role is not role:
+                self._take_next_role()
+            elif isinstance(outcome, Exception):
+                self._cannot_lead(role, outcome)
+            else:
+                self._next_role = None
+                self._lead(role)
+
+        self.replication.prepare_to_lead(role.epoch, lambda: None, raised)
+
+    def _cannot_lead(self, role: Lead, error: Exception) -> None:
+        effects = self.election.observe_epoch(self.epoch + 1, self._now())
+        self._step(effects, f"it cannot write the first batch of epoch {role.epoch}: {error}")
+
+    def _follow(self, role: Follow) -> None:
+        address = self.address_of(role.leader).get("frame")
+        for peer in self.mesh.peers:
+            if peer.node_id == role.leader and peer.address:
+                address = peer.address  # it is known to work
+        if address is None:
+            _logger.error("%s leads, but its address is not known", self.name_of(role.leader))
+            return
+        host, port = split_address(address)
+        self.replication.begin_following(host, port, self._known)
+        self.replication.node.clients.await_leader(False)
+        if self._was_leading:
+            # Clients of Redis Sentinel ask for the leader again only when their connection closes.
+            self._was_leading = False
+            self.replication.hooks.dismiss()
+
+    def _lead(self, role: Lead) -> None:
+        self._is_leader = True
+        self.elections += 1
+        self._unlinked_at.clear()
+        try:
+            self.replication.lead()
+        except Error as error:
+            self._cannot_lead(role, error)
+            return
+        _logger.warning("leads in epoch %d, from position %d on", role.epoch, self._store.last)
+        self.row_at = self._store.last
+        self._step(self.election.send_heartbeat(self._now()))
+        if self.leads:
+            self._begin_serving()
+
+    def _begin_serving(self) -> None:
+        """This leader's first batch is committed, and so is all before it: answer clients."""
+        self.shard.reset()
+        self._is_serving = True
+        self._was_leading = False
+        self.replication.node.clients.await_leader(False)
+        self.replication.node.roles_changed()
+
+    def _update_gate(self) -> None:
+        """Set the heartbeat that reads must wait for, and release those that are confirmed."""
+        election, gate = self.election, self.replication.hooks.gate
+        is_alone = not self.replication.levels.rules.is_bounded
+        gate.next_heartbeat = 0 if is_alone or not self._is_leader else election.last_heartbeat + 1
+        gate.leased_until_ns = election.leased_until_ns
+        if gate.confirmed != election.confirmed:
+            gate.confirmed = election.confirmed
+            self.replication.hooks.committed()
+
+    def _arm(self) -> None:
+        """Set the timer to the election's next deadline."""
+        due_ns = self.election.deadline_ns
+        if due_ns is None or self._has_withdrawn:
+            return
+        left_ns = due_ns - self._now()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self.replication.node.loop.call_later(
+            max(left_ns / 1e9, 0.001), lambda: self.tick(self._now())
+        )
+
+    # -- messages from other members ---------------------------------------------------------------
+
+    def introduced(self, peer: Peer, message: Introduction) -> tuple[bool, str]:
+        """A node has connected; admit it if it asks to join.
+
+        Returns whether that node was removed from this shard, and the address to ask next: the
+        leader's frame address, another member's if this node was removed, or "" if none is known.
+        """
+        roster = self.roster
+        is_removed = message.shard_id in roster.replaced or message.node_id in roster.removed
+        if message.is_joining and self.leads and not is_removed:
+            with suppress(StoreFull):  # it asks again
+                self._reconfiguration.admit(message)
+        at = self.leader
+        if self.is_removed:  # a joining node may still contact this one: refer it to a member
+            at = min(roster.members.all_nodes - {self.node_id}, default=b"")
+        return is_removed, self.address_of(at).get("frame", "")
+
+    def received(self, peer: Peer, message: Reception) -> None:
+        """This node has connected to another, which answers with `message`."""
+        if message.is_removed:
+            self.removed_by(peer)
+        elif self.is_joining and message.leader and message.leader != peer.address:
+            self.mesh.meet(message.leader, self._now())
+
+    def removed_by(self, peer: Peer) -> None:
+        """That member reports that this node was removed from its shard."""
+        if not self._has_withdrawn:
+            self._be_removed(peer.shard_id)
+
+    def _be_removed(self, by: bytes) -> None:
+        """Record the removal durably, and stop serving (rule removed-node-stays-out)."""
+        self._record(removed_by=by)
+        self._stop_serving()
+        self.replication.hooks.dismiss()  # disconnect the clients, so that they try other nodes
+        self.mesh.close_all("this node was removed")
+
+    def _stop_serving(self) -> None:
+        self._withdraw(why_removed(self._ballot.removed_by))
+
+    def heard(self, peer: Peer, message: ElectionMessage) -> None:
+        """Pass a member's message to the election."""
+        if self._has_withdrawn or self.mesh.is_foreign(peer):
+            return
+        now_ns = self._now()
+        self.heard_ns[peer.node_id] = now_ns
+        self._load_rows()
+        if isinstance(message, RequestVote) and self._has_removed(peer.node_id, message.tip):
+            peer.send(Removed())
+            return
+        effects = self.election.receive(peer.node_id, message, self._tip, now_ns)
+        self._step(effects, (peer.node_id, message))
+        if self._is_heartbeat_wanted and self.election.confirmed == self.election.last_heartbeat:
+            self._is_heartbeat_wanted = False
+            self._step(self.election.send_heartbeat(now_ns))
+
+    def left(self, peer: Peer, why: str) -> None:
+        """A connection has ended."""
+        self.mesh.remove(peer, why)
+        _logger.debug("node %s: %s", peer.address or peer.node_id.hex(), why)
+        self.shard.connections.left(peer)
+        self.shard.requests.left(peer)
+        if self._has_withdrawn or not peer.node_id:
+            return
+        if not self.mesh.has(peer.node_id):
+            self.health.left(peer.node_id)
+            effects = self.election.lost(peer.node_id, self._now())
+            self._step(effects, f"{self.name_of(peer.node_id)} has disconnected: {why}")
+
+    # -- the membership row ------------------------------------------------------------------------
+
+    @property
+    def _tip(self) -> tuple[int, int]:
+        positions = self._store.positions
+        return (positions.newest_epoch, positions.last) if positions.last else (0, 0)
+
+    def _load_rows(self) -> None:
+        """Read the membership row, committed or not (rule members-from-log), and the slot rows."""
+        stored = self._store.engine.spaces[OWN_KEYSPACE].get(MEMBERS_KEY)
+        value = None if stored is None else entry_of(stored).value
+        if value == self._row:
+            self.shard.load()
+            return
+        self._row, self._row_tip = value, self._tip
+        self.roster = Roster(NO_SHARD, Members()) if value is None else decode(value)
+        self.election.set_members(self.roster.members)
+        is_member = self.node_id in self.roster.members.all_nodes
+        if (
+            value is not None
+            and not is_member
+            and self._ballot.has_joined
+            and not self._has_withdrawn
+        ):
+            self._be_removed(self.roster.shard_id)
+        self.shard.load()
+        if self._is_leader:
+            self.replication.levels.change_voters(self.roster.members.sets)
+        self._update_gate()
+
+    def _has_removed(self, member: bytes, tip: tuple[int, int]) -> bool:
+        """Whether it is committed that `member`, whose newest batch is `tip`, was removed."""
+        all_nodes, (_, row_at) = self.roster.members.all_nodes, self._row_tip
+        is_known = self.node_id in all_nodes and self._known_committed() >= row_at
+        return is_known and member not in all_nodes and tip <= self._row_tip
+
+    def _is_committed_member(self) -> bool:
+        """Whether it is committed that this node is a member, so that it can't be rolled back."""
+        is_member = self.node_id in self.roster.members.all_nodes
+        return is_member and self._known_committed() >= self._row_tip[1]
+
+    def write(self, roster: Roster) -> None:
+        """As the leader, write a new membership row. Raises StoreFull, StoreFailed."""
+        row = put(OWN_KEYSPACE, MEMBERS_KEY, roster.encode())
+        self.row_at = self._store.write(Batch(None, [row]))
+        self._load_rows()
+        self.replication.hooks.appended()
+
+    def transfer_if_possible(self) -> None:
+        """Transfer leadership to the best successor, if that has the whole log."""
+        successors = self._successors()
+        if successors and successors[0][0] >= self._store.last:
+            self._step(self.election.transfer_leadership(successors[0][1]))
+
+    # -- for commands ------------------------------------------------------------------------------
+
+    def members(self) -> list[GroupMember]:
+        """The members of this shard, the leader first."""
+        return figures.members_of(self)
+
+    def status(self) -> dict[str, Any]:
+        """The cluster as plain values, with what is wrong and what to do about it."""
+        return figures.status(self)
+
+    def shards(self) -> list[ShardMembers]:
+        """All shards of the cluster, this one first."""
+        return figures.shards(self)
+
+    def share(self) -> bytes:
+        """The slots of this shard, as text; b"" unless this node leads."""
+        return str(self.shard.own).encode() if self.leads else b""
+
+    def standing(self) -> Standing | None:
+        """The position of this shard's change feed, and its sources; None on a follower."""
+        return figures.standing(self) if self.leads else None
+
+    def remove(self, node: str) -> None:
+        """Remove a member, or a whole shard. node: a prefix of its id. Raises CommandError."""
+        self._check_leads()
+        if self.shard.forget(node):
+            return
+        self._reconfiguration.remove(node)
+        self.replication.node.depend_on(self.row_at)
+
+    def replace(self, old: str, new: str) -> None:
+        """Give a voter's vote to a learner, and remove it; as for remove(). Raises CommandError."""
+        self._check_leads()
+        self._reconfiguration.replace(old, new)
+        self.replication.node.depend_on(self.row_at)
+
+    def hand_over(self, node: str = "") -> Any:
+        """Transfer leadership. node: a prefix of the successor's id, or "". Raises CommandError."""
+        self._check_leads()
+        to = self._reconfiguration.find(node) if node else b""
+        if to == self.node_id:
+            return OK
+        if to and (why := self._why_unfit(to)):
+            raise CommandError(f"ERR cannot hand over: {self.name_of(to)} {why}")
+        if not self._successors():
+            raise CommandError("ERR no other voter is connected")
+        deferred, settle = Deferred(), self.replication.node.settle
+        self.resign(lambda: settle(deferred, _STILL_LEADS if self.leads else OK), to)
+        return deferred
+
+    def _why_unfit(self, member: bytes) -> str:
+        if member not in self.roster.members.voters:
+            return "is a learner, and only a voter can lead"
+        return self.health.trouble_of(member) or (
+            "" if self.is_followed_by(member) else "does not follow this leader"
+        )
+
+    def _check_leads(self) -> None:
+        if not self.leads:
+            at = self.address_of(self.leader).get("resp", "an address that is not known")
+            raise CommandError(f"ERR the leader does that: it is at {at}")

@@ -1,0 +1,144 @@
+"""A node's connections to the other nodes of its cluster: opening them, and finding the right one.
+
+Every member dials every other member of its shard, so two members usually have two connections.
+Either carries messages in both directions. The connections to other shards are kept here too, but
+shard_connections.py chooses them.
+
+Connections outlive a change of the password. So a node whose password has changed opens a probe to
+each of the others, until that one has the new password too. A rotation that missed a node then
+shows as a problem at once, and not only at the next failover.
+
+Not here: the handshake (peers.py); what the messages do (membership.py); which addresses a member
+has (address_book.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from marram.cluster.replication.election import ElectionMessage
+from marram.cluster.replication.member_messages import NO_SHARD
+from marram.server.replication.address import split_address
+from marram.server.shard.peers import Mismatch, Peer
+
+if TYPE_CHECKING:
+    from marram.server.shard.membership import Membership
+
+_MS_NS: Final = 1_000_000
+_DIAL_NS: Final = 300 * _MS_NS  # between two tries to reach a member
+_ASK_AGAIN_NS: Final = 500 * _MS_NS  # after so long, a node repeats its request to join
+
+
+class Failure(NamedTuple):
+    """Why the last attempt to connect to an address failed."""
+
+    why: str
+    mismatch: Mismatch | None
+
+
+class Mesh:
+    """All Peers of a node. contact: "host:port" of the member to join by, or ""."""
+
+    def __init__(self, membership: Membership, contact: str) -> None:
+        self.peers: list[Peer] = []
+        """The connections to nodes of any shard, also unfinished ones; the newest one last."""
+        self.failures: dict[str, Failure] = {}
+        """By address, for those whose last attempt failed."""
+        self._membership = membership
+        self._contact = contact
+        self._dialled_ns: dict[str, int] = {}  # by address: when it was last dialled
+
+    # -- opening and closing -----------------------------------------------------------------------
+
+    def dial(self, now_ns: int) -> None:
+        """Connect to each member without an outgoing connection; to the contact if none leads."""
+        membership = self._membership
+        connected = {peer.node_id for peer in self.peers if peer.address}
+        for member in membership.roster.members.all_nodes - connected - {membership.node_id}:
+            for address in membership.addresses.to_try(member):
+                self.meet(address, now_ns)
+        password = membership.replication.node.settings.replication.password
+        for peer in [each for each in self.peers if each.address and each.password != password]:
+            if peer.node_id in membership.roster.members.all_nodes:
+                self.meet(peer.address, now_ns, is_probe=True)
+        if not self._contact or membership.leader:
+            return
+        for peer in [each for each in self.peers if each.node_id and each.address]:
+            if membership.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
+                peer.close("this node was not admitted, and asks again")
+        self.meet(self._contact, now_ns)  # even as a member: all the others may have moved
+
+    def meet(self, address: str, now_ns: int, *, is_probe: bool = False) -> None:
+        """Connect to a node's frame port, unless it is connected or was tried a moment ago.
+
+        A probe is opened beside an existing connection, but not beside another probe.
+        """
+        peers = [peer for peer in self.peers if peer.is_probe] if is_probe else self.peers
+        is_known = any(peer.address == address for peer in peers)
+        if is_known or now_ns - self._dialled_ns.get(address, -_DIAL_NS) < _DIAL_NS:
+            return
+        self._dialled_ns[address] = now_ns
+        peer = Peer(self._membership, address, is_probe=is_probe)
+        self.peers.append(peer)
+        self._membership.replication.hooks.meet(*split_address(address), peer)
+
+    def accept(self, host: str) -> Peer:
+        """Register a connection that another node opened from `host`."""
+        peer = Peer(self._membership, host=host)
+        self.peers.append(peer)
+        return peer
+
+    def met(self, peer: Peer) -> None:
+        """A connection that this node opened has completed its handshake."""
+        self.failures.pop(peer.address, None)
+        others = [each for each in self.peers if each.address == peer.address and each is not peer]
+        if others:  # it was a probe
+            others[0].password = peer.password
+            peer.close("the password is right")
+        peer.is_probe = False
+
+    def remove(self, peer: Peer, why: str) -> None:
+        """Forget a connection that has ended."""
+        if peer in self.peers:
+            self.peers.remove(peer)
+        if peer.address and not peer.node_id:
+            self.failures[peer.address] = Failure(why, peer.mismatch)
+
+    def close_all(self, why: str) -> None:
+        """Close every connection."""
+        for peer in list(self.peers):
+            peer.close(why)
+
+    # -- using them --------------------------------------------------------------------------------
+
+    def has(self, node_id: bytes) -> bool:
+        """Whether there is a connection to that node."""
+        return any(peer.node_id == node_id for peer in self.peers)
+
+    def failure_of(self, member: bytes) -> Failure | None:
+        """Why the last attempt to connect to a member failed; None if it did not."""
+        if not self.failures:
+            return None
+        connected = [peer.address for peer in self.peers if peer.node_id == member and peer.address]
+        addresses = connected or sorted(self._membership.addresses.to_try(member))
+        return next((self.failures[at] for at in addresses if at in self.failures), None)
+
+    def is_foreign(self, peer: Peer) -> bool:
+        """Whether the other node is of another shard. One without a shard yet may join this one."""
+        return len({peer.shard_id, self._membership.shard_id} - {NO_SHARD}) > 1
+
+    def reached(self) -> Collection[Peer]:
+        """One connection to each connected member of this shard."""
+        return {
+            peer.node_id: peer for peer in self.peers
+            if peer.is_open and peer.node_id in self._membership.roster.members.all_nodes
+        }.values()  # fmt: skip
+
+    def send(self, member: bytes, message: ElectionMessage) -> None:
+        """Send a message to a member. It is dropped if there is no connection."""
+        for peer in self.peers:
+            if peer.node_id == member and peer.is_open:
+                peer.send(message)
+                return

@@ -1,0 +1,274 @@
+"""One connection between two nodes of a cluster: its handshake, and the dispatch of its messages.
+
+In the handshake (replication/credentials.py) both ends prove that they know the password, and
+exchange node and shard ids. The Hello is a request of the framed protocol, with op 7.
+
+Until the other end has proved the password, nothing that it says is believed, and no message of the
+shard is sent to it. A connection whose handshake takes longer than MEET_S is closed.
+
+Not here: what the messages do (membership.py, mesh.py); the socket (sockets.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.cluster.replication.codec import Decoder, decode_hello, encode_hello, encode_message
+from marram.cluster.replication.credentials import Handshake
+from marram.cluster.replication.election import (
+    HeartbeatReply,
+    LeaderHeartbeat,
+    RequestVote,
+    TimeoutNow,
+    VoteReply,
+)
+from marram.cluster.replication.member_messages import (
+    MEMBERS_VERSION,
+    NO_SHARD,
+    Health,
+    Introduction,
+    Located,
+    Published,
+    Reception,
+    Removed,
+    Request,
+    Response,
+)
+from marram.cluster.replication.messages import (
+    GREETING_FRAME_BYTES,
+    MAX_FRAME_BYTES,
+    VERSION,
+    Challenge,
+)
+from marram.errors import ProtocolError
+from marram.foundation.protocol.frames import (
+    FrameReplyParser,
+    Op,
+    Status,
+    encode_ok,
+    encode_request,
+)
+from marram.server.replication.hooks import LinkTransport
+
+if TYPE_CHECKING:
+    from marram.server.shard.membership import Membership
+
+MEET_S: Final = 10.0
+_OTHER_PASSWORD: Final = "does not have the same password as this node"
+
+
+class Mismatch(Enum):
+    """Why two nodes that both run cannot complete a handshake."""
+
+    PASSWORD = auto()
+    TLS = auto()
+
+
+class Peer:
+    """One connection to another node.
+
+    address: the "host:port" that this node dialled; "" if the other node connected.
+    host: the other node's host, in that case.
+    is_probe: it only tests whether the other node has this one's present password (mesh.py).
+    """
+
+    def __init__(
+        self, membership: Membership, address: str = "", host: str = "", *, is_probe: bool = False
+    ) -> None:
+        self.address = address
+        self.is_probe = is_probe
+        self.host: str = address.rpartition(":")[0] or host
+        self.node_id: bytes = b""
+        """The other node's id, once it is authenticated."""
+        self.shard_id: bytes = NO_SHARD
+        """Its shard, as of the handshake."""
+        self.announced: str = ""
+        """Its addresses, as it announced them. Only the node that connects announces any."""
+        self.version: int = VERSION
+        """The newest version of the protocol that both ends speak."""
+        self.is_open: bool = True
+        self.password: bytes = membership.replication.node.settings.replication.password
+        """This node's password when the connection began."""
+        self.mismatch: Mismatch | None = None
+        """Why the handshake has failed, if the other node is known to run."""
+        self._membership = membership
+        self._replication = membership.replication
+        self._env = membership.replication.node.env
+        self._transport: LinkTransport | None = None
+        self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
+        self._decoder = Decoder(GREETING_FRAME_BYTES)
+        self._handshake = Handshake(membership.replication.run_id)
+        self._parameters = b""  # from which this node derived the handshake's secret
+        self._is_introduced = False  # this node has connected, and sent its proof
+        membership.replication.node.loop.call_later(MEET_S, self._give_up)
+
+    # -- the connection ----------------------------------------------------------------------------
+
+    def connected(self, transport: LinkTransport) -> None:
+        """This node has connected: send the hello."""
+        self._transport = transport
+        if not self.is_open:
+            transport.close()
+            return
+        hello = self._handshake.hello(self._env.random_bytes(16), MEMBERS_VERSION)
+        transport.write(encode_request(Op.MEET, b"", encode_hello(hello)))
+
+    def accepted(self, transport: LinkTransport, value: bytes) -> None:
+        """The other node has connected; value: of its request. Raises ProtocolError."""
+        hello = decode_hello(value)
+        self._transport = transport
+        nonce, password = self._env.random_bytes(16), self._replication.node.settings.password
+        secret = None if password is None else password.secret
+        self.version = min(max(hello.newest, VERSION), MEMBERS_VERSION)
+        challenge = self._handshake.challenge(hello, nonce, secret, self.version)
+        transport.write(encode_ok(encode_message(challenge)))
+
+    def lost(self, why: str, mismatch: Mismatch | None = None) -> None:
+        """Connecting failed, or the other node has closed the connection."""
+        if self._parameters and not self.node_id:  # that is its answer to a wrong proof
+            why, mismatch = _OTHER_PASSWORD, Mismatch.PASSWORD
+        self._end(why, mismatch)
+
+    def close(self, why: str, mismatch: Mismatch | None = None) -> None:
+        """Close the connection from this side."""
+        if self._transport is not None:
+            self._transport.close()
+        self._end(why, mismatch)
+
+    def send(self, message: Any) -> None:
+        """Send a message."""
+        self.write(encode_message(message))
+
+    def write(self, data: bytes) -> None:
+        """Send a message that is encoded already."""
+        if self._transport is not None and self.is_open:
+            self._transport.write(data)
+
+    def unsent_bytes(self) -> int:
+        """How many bytes are waiting to be sent."""
+        return 0 if self._transport is None else self._transport.unsent_bytes()
+
+    def received(self, data: bytes) -> None:
+        """Handle bytes from the other node."""
+        if self._parser is not None:
+            data = self._answer(self._parser, data)
+        for message in self._decoder.feed(data):
+            if not self.is_open:
+                return
+            self._take(message)
+        if self._decoder.error is not None:
+            self.close(self._decoder.error)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _end(self, why: str, mismatch: Mismatch | None) -> None:
+        if self.is_open:
+            self.is_open, self.mismatch = False, mismatch
+            self._membership.left(self, why)
+
+    def _answer(self, parser: FrameReplyParser, data: bytes) -> bytes:
+        """Unwrap the Challenge from its reply of the framed protocol; b"" while incomplete."""
+        try:
+            replies = parser.feed(data)
+        except ProtocolError as error:
+            self.close(f"{self.address} is no frame port of a marram server: {error}")
+            return b""
+        if not replies:
+            return b""
+        self._parser = None
+        if replies[0].status is Status.OK:
+            return replies[0].payload
+        self.close(f"{self.address} answered: {replies[0].message}")
+        return b""
+
+    def _take(self, message: Any) -> None:
+        membership, is_challenged = self._membership, self._handshake.is_challenged
+        match message:
+            case Challenge() if self.address and not is_challenged:
+                self._challenged(message)
+            case Introduction() if not self.address and not self.node_id:
+                self._introduced(message)
+            case Reception() if self._is_introduced and not self.node_id:
+                self._received(message)
+            case _ if not self.node_id:
+                self.close(f"{type(message).__name__} out of place")
+            case RequestVote() | VoteReply() | LeaderHeartbeat() | HeartbeatReply() | TimeoutNow():
+                membership.heard(self, message)
+            case Published():
+                membership.broadcast.deliver(message)
+            case Located():
+                membership.addresses.hear(self, message)
+            case Health():
+                membership.health.heard(self.node_id, message)
+            case Removed():
+                membership.removed_by(self)
+            case Request():
+                membership.shard.requests.run(self, message)
+            case Response():
+                membership.shard.connections.answered(message)
+            case _:
+                self.close(f"{type(message).__name__} out of place")
+
+    def _challenged(self, challenge: Challenge) -> None:
+        self.version = min(challenge.version, MEMBERS_VERSION)
+        self._handshake.challenged(challenge)
+        if challenge.run_id == self._replication.run_id:
+            self.close(f"{self.address} is this node's own address")
+        elif bool(challenge.parameters) != bool(self.password):
+            self.close(_OTHER_PASSWORD, Mismatch.PASSWORD)
+        elif challenge.parameters:
+            secrets = self._replication.secrets
+            find = secrets.derive if self.is_probe else secrets.find
+            find(challenge.parameters, partial(self._derived, challenge.parameters))
+        else:
+            self._introduce()
+
+    def _derived(self, parameters: bytes, digest: bytes | Exception) -> None:
+        if isinstance(digest, Exception):
+            self.close(str(digest))
+        elif self.is_open:
+            self._parameters, self._handshake.digest = parameters, digest
+            self._introduce()
+
+    def _introduce(self) -> None:
+        membership, self._is_introduced = self._membership, True
+        self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # large messages may follow the Reception
+        self.send(
+            Introduction(
+                self._handshake.proof(), membership.shard_id, membership.node_id,
+                membership.is_joining, self._replication.address,
+            )
+        )  # fmt: skip
+
+    def _introduced(self, message: Introduction) -> None:
+        if not self._handshake.accepts(message.proof):
+            self.close("wrong password")
+            return
+        self._decoder.max_frame_bytes = MAX_FRAME_BYTES
+        self.node_id, self.shard_id = message.node_id, message.shard_id
+        self.announced = message.address
+        is_removed, leader = self._membership.introduced(self, message)
+        membership, proof = self._membership, self._handshake.proof()
+        self.send(Reception(proof, membership.shard_id, membership.node_id, is_removed, leader))
+        membership.addresses.spread(self)
+
+    def _received(self, message: Reception) -> None:
+        if not self._handshake.accepts(message.proof):
+            self.close(_OTHER_PASSWORD, Mismatch.PASSWORD)
+            return
+        self.node_id, self.shard_id = message.node_id, message.shard_id
+        if self._parameters:
+            self._replication.secrets.accepted(self._parameters, self._handshake.digest)
+        self._membership.mesh.met(self)
+        if not self.is_open:
+            return
+        self._membership.received(self, message)
+        self._membership.addresses.spread(self)
+
+    def _give_up(self) -> None:
+        """Close the connection if the handshake has not finished."""
+        if self.is_open and not self.node_id:
+            self.close("it did not introduce itself in time")

@@ -1,0 +1,152 @@
+"""How a leader changes the members of its shard: nodes join, are promoted, replaced or removed.
+
+Each step is one new membership row. The leader's own steps wait until the row before is committed.
+
+* A new node joins as a learner. Learners that have caught up become voters together, so that the
+  number of voters is odd. That takes two rows: one enters the joint consensus, one leaves it.
+* A node that is to be removed, voter or not, is first marked as leaving. Only when that is
+  committed is it left out of the row (rule removed-for-good).
+
+Not here: the sets and their rules (replication/members.py); what a removed node does
+(membership.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from marram.cluster.replication.member_messages import Introduction
+from marram.cluster.replication.members import Kind, Members, due_changes
+from marram.cluster.replication.primary import Phase
+from marram.commands.spec import CommandError
+
+if TYPE_CHECKING:
+    from marram.server.shard.membership import Membership
+
+_logger = logging.getLogger("marram.server.node")
+
+_LOST_NS: Final = 10 * 10**9  # a voter that is silent for so long may be replaced
+_CAUGHT_UP: Final = 1000  # batches; a learner that lacks no more is fit to vote
+
+
+class Reconfiguration:
+    """Changes the membership row. Only a leader uses it."""
+
+    def __init__(self, membership: Membership) -> None:
+        self._membership = membership
+        self._store = membership.replication.node.store
+
+    def advance(self, now_ns: int) -> None:
+        """Take the next step that is due, if the last one is committed. Raises StoreFull."""
+        membership = self._membership
+        members = membership.roster.members
+        if self._store.committed < membership.row_at:
+            return
+        self._note_addresses()
+        leaving = members.leaving - {membership.node_id}  # the next leader removes this one
+        if members.old:
+            self._change(members.leave())
+        elif leaving:
+            self._remove(min(leaving))
+        elif membership.node_id not in members.voters:
+            membership.transfer_if_possible()
+        else:
+            changes = due_changes(members, self._ready(), self._lost(now_ns))
+            if changes:
+                self._change(members.enter(changes))
+
+    def admit(self, message: Introduction) -> None:
+        """Add a node that asks to join, as a learner."""
+        roster = self._membership.roster
+        if message.node_id in roster.members.all_nodes or roster.members.old:
+            return  # it asks again
+        members = roster.members.change([(Kind.LEARNER, message.node_id)])
+        addresses = {**roster.addresses, message.node_id: message.address}
+        _logger.info("node %s joins, at %s", message.node_id.hex()[:8], message.address)
+        self._membership.write(replace(roster, members=members, addresses=addresses))
+
+    def find(self, node: str) -> bytes:
+        """The member whose id, in hex, begins with `node`. Raises CommandError."""
+        all_nodes = self._membership.roster.members.all_nodes
+        found = [each for each in all_nodes if each.hex().startswith(node)]
+        if len(found) != 1:
+            raise CommandError(f"ERR {len(found)} nodes have an id that begins with {node!r}")
+        return found[0]
+
+    def remove(self, node: str) -> None:
+        """Begin to remove a member. node: as for find(). Raises CommandError."""
+        member = self.find(node)
+        if member not in self._stable_members().leaving:  # otherwise advance() takes the next step
+            self._remove(member)
+
+    def replace(self, old: str, new: str) -> None:
+        """Begin to remove a member, and give its vote to a learner in the same joint consensus.
+
+        So the shard never has fewer voters. Raises CommandError; with TRYAGAIN if waiting helps.
+        """
+        leaving, joining = self.find(old), self.find(new)
+        members, name = self._stable_members(), self._membership.name_of(joining)
+        if leaving == joining or joining in members.leaving:
+            raise CommandError(f"ERR {name} is being removed, and can replace no node")
+        if leaving not in members.voters:  # it was silent for so long that it lost its vote
+            self.remove(old)
+        elif joining in members.voters:
+            raise CommandError(f"ERR {name} votes already: use `marram cluster remove {old}`")
+        elif joining not in self._ready():
+            raise CommandError(f"TRYAGAIN {name} has not caught up yet")
+        else:
+            self._change(members.enter([(Kind.LEAVING, leaving), (Kind.VOTER, joining)]))
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _stable_members(self) -> Members:
+        """The members, unless the voters are being changed. Raises CommandError otherwise."""
+        members = self._membership.roster.members
+        if members.old:
+            raise CommandError("TRYAGAIN the voters are being changed: try again in a moment")
+        return members
+
+    def _remove(self, member: bytes) -> None:
+        """Take the next step of a removal."""
+        membership = self._membership
+        members = membership.roster.members
+        if member in members.voting:
+            # First make it a learner: until that change is committed, its vote may be needed.
+            self._change(members.enter([(Kind.LEAVING, member)]))
+        elif member not in members.leaving:
+            self._change(members.change([(Kind.LEAVING, member)]))
+        elif member != membership.node_id:  # a leader that is leaving is about to hand over
+            _logger.info("%s is removed", membership.name_of(member))
+            membership.write(membership.roster.without(member))
+
+    def _change(self, members: Members) -> None:
+        names = [member.hex()[:8] for member in sorted(members.voters)]
+        _logger.info("voters %s: %s", "change to" if members.old else "are", ", ".join(names))
+        self._membership.write(replace(self._membership.roster, members=members))
+
+    def _ready(self) -> list[bytes]:
+        """Learners that have caught up."""
+        last = self._store.last
+        return [
+            link.feed.node_id
+            for link in self._membership.replication.replica_connections
+            if link.feed.phase is Phase.TAIL and last - link.feed.durable <= _CAUGHT_UP
+        ]
+
+    def _lost(self, now_ns: int) -> list[bytes]:
+        """The voters that have been silent for _LOST_NS."""
+        membership = self._membership
+        return [
+            member
+            for member in membership.roster.members.voters - {membership.node_id}
+            if now_ns - membership.heard_ns.setdefault(member, now_ns) > _LOST_NS
+        ]
+
+    def _note_addresses(self) -> None:
+        roster, announced = self._membership.roster, self._membership.addresses.announced()
+        addresses = {each: announced[each] for each in roster.members.all_nodes & announced.keys()}
+        if addresses != roster.addresses:
+            self._membership.write(replace(roster, addresses=addresses))

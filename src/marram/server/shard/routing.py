@@ -1,0 +1,139 @@
+"""Decides whether this node may run a command, and builds the redirect if it may not.
+
+The errors are those of Redis Cluster (MOVED, CROSSSLOT, ...), so its clients follow them. As those
+clients expect, all keys of a command must be in one slot. marram's own client may combine any keys
+that one shard owns.
+
+Not here: which node is the leader (membership.py), and which slots this shard owns (shard.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from marram.foundation.coding.slots import slot_of
+
+if TYPE_CHECKING:
+    from marram.server.node.rows import Row
+    from marram.server.node.session import Session
+    from marram.server.shard.membership import Membership
+
+OWN_CLIENT: Final = b"marram"
+"""The library name by which marram's own clients introduce themselves."""
+CROSSSLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
+REDIRECTS: Final = ("MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "TRYAGAIN ")
+"""The codes of the errors that a cluster client acts on. EXEC passes them on unchanged."""
+READ_ONLY: Final = "READONLY You can't write against a read only replica."
+NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
+_TAGGED: Final = re.compile(rb"[^{]*\{[^}]+\}")
+SLOT_IN_TRANSIT: Final = "TRYAGAIN the slot is being moved to another shard"
+
+
+def refusal(membership: Membership, session: Session, row: Row, args: list[bytes]) -> str:
+    """Return the error that rejects or redirects a command; "" if it runs here, or has to wait."""
+    channels = row.command.channels
+    if channels is not None and channels.is_sharded and channels.is_checked:
+        return _refused_channel(membership, channels.named_in(args))
+    slots, writes = _slots_of(session, row, args)
+    if slots is None:
+        return ""
+    if len(slots) > 1 and session.lib_name != OWN_CLIENT:
+        return CROSSSLOT
+    served = membership.shard.served
+    if served is not None:
+        elsewhere = [slot for slot in sorted(slots) if not served[slot]]
+        if elsewhere:
+            return CROSSSLOT if len(elsewhere) < len(slots) else _moved(membership, elsewhere[0])
+        option = _cross_slot_option(row, args)
+        if option:
+            return f"ERR {option} option of SORT denied in Cluster mode."
+    if membership.leads or membership.is_seeking or (session.is_readonly and not writes):
+        return ""
+    address = membership.address_of(membership.leader).get("resp")
+    if membership.leader == membership.node_id:
+        return "CLUSTERDOWN this node was elected, but no majority of the voters follows it yet"
+    if address is None:
+        return f"CLUSTERDOWN {membership.trouble or f'no leader: {membership.describe()}'}"
+    if writes and not slots:
+        return READ_ONLY
+    return redirect(slots.pop() if slots else 0, address)
+
+
+def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> bool:
+    """Whether a command in a script uses an undeclared key that another shard owns."""
+    served = membership.shard.served
+    if served is None:
+        return False
+    return not all(served[slot_of(key)] for key in _keys(row, args)) or bool(
+        _cross_slot_option(row, args)
+    )
+
+
+def is_moving(membership: Membership, session: Session, row: Row, args: list[bytes]) -> bool:
+    """Whether a command has to wait, because one of its slots is being handed to another shard."""
+    if not membership.leads:
+        return False
+    slots, _ = _slots_of(session, row, args)
+    return any(membership.shard.is_leaving(slot) for slot in slots or ())
+
+
+def _moved(membership: Membership, slot: int) -> str:
+    shard = membership.shard
+    if slot in shard.moves.unconfirmed and membership.leads:
+        return "" if shard.is_leaving(slot) else SLOT_IN_TRANSIT
+    address = shard.address_of(slot, "resp")
+    return redirect(slot, address) if address else NOT_SERVED
+
+
+def redirect(slot: int, address: str) -> str:
+    """The MOVED error. As in Redis, an IPv6 address has no brackets in it.
+
+    >>> redirect(7, "[::1]:7379")
+    'MOVED 7 ::1:7379'
+    """
+    host, _, port = address.rpartition(":")
+    return f"MOVED {slot} {host.strip('[]')}:{port}"
+
+
+def _slots_of(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | None, bool]:
+    """The slots of a command's keys (None if any node may run it), and whether it writes."""
+    if row.name == "exec" and session.queue is not None:
+        keys = [key for queued, words in session.queue for key in _keys(queued, words)]
+        writes = any(queued.writes for queued, _ in session.queue)
+        return ({slot_of(key) for key in keys} or None), writes
+    if not row.command.routed_by_keys:
+        return set(), row.writes
+    if row.reveals or row.writes:
+        return {slot_of(key) for key in _keys(row, args)}, row.writes
+    return None, False
+
+
+def _cross_slot_option(row: Row, args: list[bytes]) -> str:
+    """SORT's option BY or GET, if its pattern may name keys in another slot; "" if neither does."""
+    find_patterns = row.command.find_patterns
+    if find_patterns is None:
+        return ""
+    for option, pattern in find_patterns(args):
+        start, star, _ = pattern.partition(b"*")
+        is_here = _TAGGED.match(start) and slot_of(start) == slot_of(args[1])
+        if star and not is_here:
+            return option
+    return ""
+
+
+def _refused_channel(membership: Membership, names: Sequence[bytes]) -> str:
+    """refusal() for sharded channels. Any node of the shard that owns their slot may serve them."""
+    slots = {slot_of(name) for name in names}
+    if len(slots) > 1:
+        return CROSSSLOT
+    slot = slots.pop()
+    return "" if slot in membership.shard.own else _moved(membership, slot)
+
+
+def _keys(row: Row, args: list[bytes]) -> list[bytes]:
+    if not row.has_keys:
+        return []
+    return [args[index] for index in row.command.key_indexes(args)]

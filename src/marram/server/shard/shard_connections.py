@@ -1,0 +1,221 @@
+"""Requests between shards: one shard has the leader of another run a command.
+
+ShardConnections is the client. It keeps a connection to one member of each known shard, and moves
+to the leader when that member answers NOTLEADER. ShardRequests is the server, which runs the
+commands like a client's.
+
+* Each request is answered once: with the reply, or with None if it timed out or the shard's leader
+  could not be reached. After None, the command may or may not have run.
+* A node that is at a shard's address but not of that shard is sent nothing: it may belong to
+  another cluster.
+
+Not here: the connections themselves (peers.py); the commands (control/cluster.py, changes.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.cluster.replication.member_messages import NO_SHARD, Request, Response
+from marram.errors import ProtocolError
+from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.resp import RequestParser, encode
+from marram.foundation.protocol.resp_client import ReplyParser, encode_command
+from marram.server.node.deferred import Deferred
+from marram.server.replication.address import read_addresses
+from marram.server.shard.outbox import Outbox
+
+if TYPE_CHECKING:
+    from marram.server.node.session import Session
+    from marram.server.replication.role import Replication
+    from marram.server.shard.membership import Membership
+    from marram.server.shard.peers import Peer
+
+NOT_LEADER: Final = "NOTLEADER"
+"""The error code by which a follower refuses a request. The leader's address follows it."""
+_TIMEOUT_NS: Final = 10 * 10**9
+
+Answered = Callable[[Any], None]
+
+
+class ShardConnections:
+    """Sends commands to other shards. contact: "host:port" of a node of another shard, or ""."""
+
+    def __init__(self, membership: Membership, contact: str) -> None:
+        self._membership = membership
+        self._contact = contact
+        self._numbers = count(1)
+        self._waiting: dict[int, tuple[int, bytes, Answered]] = {}  # (deadline, shard, callback)
+        self._chosen: dict[bytes, str] = {}  # by shard: the address to connect to
+
+    # -- requests ----------------------------------------------------------------------------------
+
+    def ask(self, shard_id: bytes, args: Sequence[bytes], then: Answered) -> None:
+        """Have a shard's leader run a command; call then() with the reply, or with None."""
+        peer = self._peer_of(shard_id)
+        if peer is None:
+            then(None)
+            return
+        number = next(self._numbers)
+        self._waiting[number] = (self._now() + _TIMEOUT_NS, shard_id, then)
+        peer.send(Request(number, encode_command(args)))
+
+    def answered(self, response: Response) -> None:
+        """Handle a reply. Its request may have timed out already."""
+        _, shard_id, then = self._waiting.pop(response.number, (0, b"", _ignore_reply))
+        try:
+            (reply,) = ReplyParser().feed(response.reply)
+        except (ProtocolError, ValueError):
+            then(None)
+            return
+        if isinstance(reply, ErrorReply) and reply.code == NOT_LEADER:
+            self._choose(shard_id, reply.text.partition(" ")[2])
+            reply = None
+        then(reply)
+
+    # -- connections -------------------------------------------------------------------------------
+
+    def shard_ids(self) -> list[bytes]:
+        """The ids of all shards that requests can be sent to."""
+        known = self._membership.shard.slot_map
+        return sorted({*known.present, *(self._chosen.keys() - known.groups.keys())})
+
+    def reached(self) -> list[Peer]:
+        """One connection to each known shard that is connected."""
+        known = self._membership.shard.slot_map.present  # others may be of another cluster
+        peers = filter(self._is_of_other_shard, self._membership.mesh.peers)
+        return list({peer.shard_id: peer for peer in peers if peer.shard_id in known}.values())
+
+    def tick(self, now_ns: int) -> None:
+        """Connect to the shards that are not connected, and time out requests."""
+        membership = self._membership
+        # Built once for all shards: there may be hundreds of them, and of connections.
+        met = {peer.address: peer for peer in membership.mesh.peers if peer.address}
+        if self._contact and not self.reached():  # none is known yet, or all have moved
+            membership.mesh.meet(self._contact, now_ns)
+            peer = met.get(self._contact)
+            if peer is not None and self._is_of_other_shard(peer):
+                self._chosen.setdefault(peer.shard_id, peer.address)
+        for shard_id in self.shard_ids():
+            peer = met.get(self._chosen.get(shard_id, ""))
+            is_other = peer is not None and peer.shard_id not in (shard_id, NO_SHARD)
+            if is_other or shard_id not in self._chosen:
+                self._choose(shard_id)
+            if shard_id in self._chosen and (peer is None or peer.shard_id != shard_id):
+                membership.mesh.meet(self._chosen[shard_id], now_ns)
+        for number, (until_ns, shard_id, then) in list(self._waiting.items()):
+            if now_ns > until_ns:
+                del self._waiting[number]
+                self._choose(shard_id)
+                then(None)
+
+    def left(self, peer: Peer) -> None:
+        """A connection has ended: fail its requests, and choose another member of that shard."""
+        shard_id = next((g for g, address in self._chosen.items() if address == peer.address), None)
+        if shard_id is None or not peer.address:
+            return
+        self._choose(shard_id)
+        for number, (_, asked, then) in list(self._waiting.items()):
+            if asked == shard_id:
+                del self._waiting[number]
+                then(None)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _is_of_other_shard(self, peer: Peer) -> bool:
+        """Whether the other end is connected, authenticated, and of another shard."""
+        return peer.is_open and bool(peer.node_id) and self._membership.mesh.is_foreign(peer)
+
+    def _peer_of(self, shard_id: bytes) -> Peer | None:
+        """The connection to the member that was chosen."""
+        address = self._chosen.get(shard_id)
+        found = (peer for peer in self._membership.mesh.peers if peer.address == address)
+        return next(
+            (p for p in found if self._is_of_other_shard(p) and p.shard_id == shard_id), None
+        )
+
+    def _choose(self, shard_id: bytes, address: str = "") -> None:
+        """Use this address for a shard, or by default that of its next member, if any is known."""
+        address = address or self._next_of(shard_id)
+        if address:
+            self._chosen[shard_id] = address
+        else:
+            self._chosen.pop(shard_id, None)
+
+    def _next_of(self, shard_id: bytes) -> str:
+        """The address of the member after the one that was chosen; of the leader at first."""
+        info = self._membership.shard.slot_map.groups.get(shard_id)
+        members = () if info is None else info.members
+        gossiped = [read_addresses(at).get("frame", "") for _, at in members]
+        heard = self._membership.addresses.heard_of(bytes.fromhex(node) for node, _ in members)
+        addresses = list(dict.fromkeys([*gossiped, *heard]))
+        before = self._chosen.get(shard_id)
+        at = addresses.index(before) + 1 if before in addresses else 0
+        return addresses[at % len(addresses)] if addresses else ""
+
+    def _now(self) -> int:
+        return self._membership.replication.node.env.monotonic_ns()
+
+
+def _ignore_reply(reply: Any) -> None:
+    """Ignore the reply to a request that has been given up."""
+
+
+class ShardRequests:
+    """Runs the commands that other shards send, in one session for each connection.
+
+    The sender has proved that it knows the password which all members share. If there is none, all
+    clients may do everything anyway (node/access/users.py).
+    """
+
+    def __init__(self, replication: Replication) -> None:
+        self._replication = replication
+        self._outbox = Outbox(replication)
+        self._sessions: dict[Peer, Session] = {}
+
+    def run(self, peer: Peer, request: Request) -> None:
+        """Run a command, and send its reply once what it reveals is committed."""
+        node = self._replication.node
+        parser = RequestParser(authenticated=True)
+        for args in parser.feed(request.command):
+            session = self._sessions.get(peer) or self._open(peer)
+            node.begin_turn()
+            reply = node.execute(session, args)
+            if isinstance(reply, Deferred):
+                reply.on_done(partial(self._came_later, peer, request.number, reply))
+            else:
+                self._answer(peer, request.number, reply, node.reply_position)
+
+    def left(self, peer: Peer) -> None:
+        """A connection has ended: close its session."""
+        session = self._sessions.pop(peer, None)
+        if session is not None:
+            self._replication.node.close_session(session)
+
+    def _open(self, peer: Peer) -> Session:
+        node = self._replication.node
+        session = node.open_session(
+            f"{peer.host or 'member'}:0",
+            "",
+            _ignore_push,
+            lambda: peer.close("its session was ended"),
+        )
+        session.name = b"group-" + peer.shard_id.hex()[:8].encode()
+        session.log_in(node.users.member)
+        self._sessions[peer] = session
+        return session
+
+    def _came_later(self, peer: Peer, number: int, deferred: Deferred, reply: Any) -> None:
+        self._answer(peer, number, reply, deferred.reply_position)
+
+    def _answer(self, peer: Peer, number: int, reply: Any, position: int) -> None:
+        response = Response(number, encode(reply, 2))
+        self._outbox.put(position, lambda: peer.send(response))
+
+
+def _ignore_push(message: Any, position: int) -> None:
+    """Ignore a push message: shards subscribe to nothing."""

@@ -1,0 +1,319 @@
+"""Slot migration: importing slots from another shard while both serve, and deleting what is left.
+
+The leader of the *target* shard drives it (SlotImporter). The *source* shard only answers CHANGES,
+TIME and CLUSTER GIVE (shard.py).
+
+    copy      the source's change feed begins with all keys of the slots, as of one position
+    follow    later changes at the source are applied here, in the same order
+    ask       the source logs that it gives the slots away, and returns a position after that
+    take      once all changes up to there are here, one batch makes the slots this shard's
+
+When gossip shows the source that the target has the slots, it deletes their keys (OrphanSweeper).
+
+Why nothing is lost:
+
+* Only changes that are committed at the source arrive, because a change feed has no others.
+* The target asks only once all that it has imported is committed. The source keeps its keys until
+  it learns that the slots were taken. So whatever fails, one of the two has all keys.
+* Each batch of imported keys also records the feed's position, and a later leader continues there.
+  If it finds the first copy unfinished, it sweeps the keys away and restarts the import.
+* A range deletion names no slot. If one arrives from the source, or is about to be made here, the
+  import restarts.
+* A source refuses to be copied while it is still importing those slots itself, even if they were
+  given to it already: its feed would not report the keys that are still to come. If slots left the
+  source and came back during the copy, its feed ends, and the import restarts.
+* If this shard once gave the same slots away, their import begins only after the receiver has
+  confirmed that, and their old keys are deleted. Otherwise the sweeper would delete new keys too.
+* An import cannot be cancelled once the source may have given the slots away: no shard would serve
+  them. A new leader assumes this of the running import, because its predecessor may have asked.
+
+Imported keys are invisible, and don't expire, until the slots are taken. They keep their time to
+live even if one of the two wall clocks is wrong: the changes carry the source's times, so each
+request for changes is sent together with one for the source's time.
+
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.cluster.replication.flow import Throttle
+from marram.cluster.sharding import slot_map
+from marram.cluster.sharding.moves import Arrival
+from marram.errors import Error
+from marram.foundation.coding.batch import delete
+from marram.foundation.coding.event import Event, change_of, from_fields, read_feed_position
+from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of
+from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import ErrorReply
+from marram.storage.store.clock import APART_MS
+
+if TYPE_CHECKING:
+    from marram.server.shard.shard import Shard
+
+_logger = logging.getLogger("marram.server.node")
+
+_COUNT: Final = knob("cluster.slot_migration.count", 1000)  # changes in one reply
+_WAIT_MS: Final = 50  # how long the source waits for a change, if it has sent all
+_RETRY_S: Final = 0.2
+_SLICE_KEYS: Final = knob("cluster.slot_migration.slice_keys", 500)
+_PAUSE_S: Final = 0.002
+
+
+class SlotImporter:
+    """On a leader, imports slots: one Arrival at a time, and one request for changes at a time."""
+
+    def __init__(self, shard: Shard) -> None:
+        self.rows: int = 0
+        """How many changes the present import has applied, including the keys of its copy."""
+        self._failed_at = 0  # `rows` at the last failure; a copy past it clears `trouble`
+        self._shard = shard
+        self._arrival: Arrival | None = None  # the running import; callbacks of others are stale
+        self._after = b""  # where the source's feed continues
+        self._given: tuple[str, slot_map.SlotMap] | None = None  # the reply to CLUSTER GIVE
+        self._ahead_ms = 0  # how far the store's clock is ahead of the source's wall clock
+        self._throttle = Throttle(0, 0)
+        self._seen: tuple[Any, Any] = (None, None)  # the import and map that _has_all() last passed
+        # The number of an import that this leader began, until it asks the source; otherwise 0.
+        self._unasked = 0
+
+    @property
+    def may_cancel(self) -> bool:
+        """Whether the present import can be cancelled: the source has surely not been asked."""
+        return self._arrival is not None and self._arrival.number == self._unasked
+
+    def advance(self) -> None:
+        """Begin the next wanted import, or resume the one that is recorded in the log."""
+        shard = self._shard
+        arrival = shard.moves.arrival
+        if arrival is None:
+            self._choose()
+        elif not self._has_all(arrival):
+            self.restart()  # the source has given some of the slots to another shard
+        elif arrival != self._arrival:
+            number, _, position = shard.moved.partition(b" ")
+            if number != b"%d" % arrival.number:
+                position = b""
+            elif not position:
+                self.restart()  # the first copy was interrupted, and cannot be resumed
+                return
+            self._arrival, self._after, self._given, self.rows = arrival, position, None, 0
+            now_ns = shard.now_ns()
+            self._throttle = Throttle(shard.sync_rate, now_ns)
+            _logger.info("imports %d slots from shard %s", len(arrival.slots), arrival.source.hex())
+            self._fetch(arrival)
+
+    def _has_all(self, arrival: Arrival) -> bool:
+        """Whether the source still has all of the slots, as far as is known here."""
+        known = self._shard.slot_map
+        if self._seen[0] is not arrival or self._seen[1] is not known:
+            if not arrival.slots <= known.slots_of(arrival.source):
+                return False
+            self._seen = arrival, known
+        return True
+
+    def restart(self) -> None:
+        """Abandon the present import: its keys become orphans, and its slots are wanted again."""
+        moves = self._shard.moves
+        self._arrival = None
+        if moves.arrival is not None:
+            slots = moves.arrival.slots
+            promised = NO_SLOTS if moves.arrival.number == self._unasked else slots
+            self._shard.write(
+                moves=replace(
+                    moves, arrival=None, wanted=moves.wanted | slots,
+                    orphaned=moves.orphaned | slots, promised=moves.promised | promised,
+                )
+            )  # fmt: skip
+
+    def reset(self) -> None:
+        """This node has begun or ceased to lead: drop the state that is not in the log."""
+        self._arrival, self._unasked = None, 0
+
+    # -- the steps ---------------------------------------------------------------------------------
+
+    def _choose(self) -> None:
+        """Choose the next wanted slots of one source, and record their import in the log."""
+        shard, moves = self._shard, self._shard.moves
+        wanted = moves.wanted - shard.own
+        if wanted & (moves.orphaned | moves.unconfirmed) or not wanted:  # old keys are swept first
+            if wanted != moves.wanted:
+                shard.write(moves=replace(moves, wanted=wanted, promised=moves.promised & wanted))
+            return
+        source = shard.slot_map.claim(wanted.runs[0][0]).group
+        slots = wanted & shard.slot_map.slots_of(source)
+        if not source:
+            return  # every slot has an owner, but gossip has not brought this one's yet
+        arrival = Arrival(slots, source, shard.store.last + 1, shard.store.now_ms())
+        shard.write(moves=replace(moves, wanted=wanted - slots, arrival=arrival))
+        self._unasked = 0 if slots & moves.promised else arrival.number
+
+    def _fetch(self, arrival: Arrival) -> None:
+        """Ask for the next changes."""
+        if arrival is not self._arrival:
+            return
+        wait_s = (self._throttle.open_at_ns(self._shard.now_ns()) - self._shard.now_ns()) / 1e9
+        if wait_s > 0:
+            self._shard.later(wait_s, lambda: self._fetch(arrival))
+            return
+        args = [
+            b"CHANGES", self._after, b"SLOTS", str(arrival.slots).encode(), b"SNAPSHOT",
+            b"COUNT", b"%d" % _COUNT, b"BLOCK", b"%d" % (1 if self._given else _WAIT_MS),
+        ]  # fmt: skip
+        ask = self._shard.connections.ask
+        ask(arrival.source, [b"TIME"], self._time_fetched)
+        ask(arrival.source, args, lambda reply: self._fetched(arrival, reply))
+
+    def _time_fetched(self, reply: Any) -> None:
+        """Note the offset of the source's wall clock. If TIME failed, so will CHANGES."""
+        if isinstance(reply, list):
+            seconds, microseconds = map(int, reply)
+            store = self._shard.store
+            self._ahead_ms = store.now_ms() - seconds * 1000 - microseconds // 1000
+            if abs(self._ahead_ms - store.clock.ahead_ms) <= APART_MS:
+                self._ahead_ms = store.clock.ahead_ms
+
+    def _fetched(self, arrival: Arrival, reply: Any) -> None:
+        if arrival is not self._arrival:
+            return
+        try:
+            if reply is None or isinstance(reply, ErrorReply):
+                raise Error("its leader does not answer" if reply is None else reply.text)
+            onward, fields = reply
+            events = from_fields(fields)
+            self._apply(arrival, onward, events)
+        except (Error, ValueError) as error:
+            self._retry_later(arrival, str(error))
+            return
+        if arrival is self._arrival:
+            self._next(arrival, is_caught_up=len(events) < _COUNT)
+
+    def _apply(self, arrival: Arrival, onward: bytes, events: list[Event]) -> None:
+        """Apply the changes that have arrived. Raises Error, ValueError."""
+        shard = self._shard
+        if not self._after and events and events[0].kind == "delete_range":
+            del events[0]  # every copy begins with one, and there is nothing to delete yet
+        if any(event.kind == "delete_range" for event in events):
+            self.restart()  # a range deletion names no slot
+            return
+        position = b"" if onward.startswith(b"copy") else onward
+        if events:
+            changes = [change_of(event, 0, self._ahead_ms) for event in events]
+            shard.write_moved(changes, b"%d %b" % (arrival.number, position))
+        self.rows += len(events)
+        size = sum(len(event.key) + len(event.value or b"") for event in events)
+        self._throttle.spend(size, shard.now_ns())
+        self._after = onward
+        if position or self.rows > self._failed_at:
+            shard.trouble = ""
+
+    def _next(self, arrival: Arrival, *, is_caught_up: bool) -> None:
+        """After each reply: fetch more, or, once caught up, ask for the slots or take them."""
+        shard = self._shard
+        if self._after.startswith(b"copy") or not is_caught_up:
+            self._fetch(arrival)
+        elif self._given is not None:
+            position, theirs = self._given
+            if (
+                read_feed_position(self._after.decode()).sequence
+                >= read_feed_position(position).sequence
+            ):
+                self._take(arrival, position, theirs)
+            else:
+                self._fetch(arrival)
+        elif shard.store.committed < shard.store.last:  # ask only once our copy is committed
+            shard.after(shard.store.last, lambda: self._ask(arrival))
+        else:
+            self._ask(arrival)
+
+    def _ask(self, arrival: Arrival) -> None:
+        """Ask the source to give the slots away."""
+        if arrival is not self._arrival:
+            return
+        shard, self._unasked = self._shard, 0
+        slots = str(arrival.slots).encode()
+        args = [b"CLUSTER", b"GIVE", slots, shard.shard_id.hex().encode()]
+        shard.connections.ask(arrival.source, args, lambda reply: self._was_given(arrival, reply))
+
+    def _was_given(self, arrival: Arrival, reply: Any) -> None:
+        if arrival is not self._arrival:
+            return
+        try:
+            if reply is None or isinstance(reply, ErrorReply):
+                raise ValueError("its leader does not answer" if reply is None else reply.text)
+            position, text = reply
+            self._given = str(read_feed_position(position.decode())), slot_map.decode(text)
+        except ValueError as error:
+            self._retry_later(arrival, str(error))
+        else:
+            self._fetch(arrival)
+
+    def _take(self, arrival: Arrival, position: str, theirs: slot_map.SlotMap) -> None:
+        """All changes up to the source's `position` are here: begin to serve the slots."""
+        shard = self._shard
+        if not arrival.slots <= theirs.slots_of(shard.shard_id):
+            self._retry_later(arrival, "the source gave them to another shard")
+            return
+        self._arrival = None
+        try:
+            known, moves = shard.slot_map.taken(arrival.slots, theirs), shard.moves
+            moves = replace(moves, arrival=None, promised=moves.promised - arrival.slots)
+            shard.write_taken(known, moves, arrival, position)
+        except Error as error:
+            self._retry_later(arrival, str(error))
+            return
+        _logger.info("imported %d slots, with %d changes", len(arrival.slots), self.rows)
+        shard.gossip_to_all()
+
+    def _retry_later(self, arrival: Arrival, why: str) -> None:
+        """A step failed: a little later, resume from what is recorded in the log."""
+        _logger.info("slots from shard %s: %s", arrival.source.hex()[:8], why)
+        self._shard.trouble, self._failed_at = why, self.rows
+        self._shard.later(_RETRY_S, lambda: self._retry(arrival))
+
+    def _retry(self, arrival: Arrival) -> None:
+        if self._arrival in (arrival, None):
+            self._arrival = None
+            self._shard.advance()
+
+
+class OrphanSweeper:
+    """On a leader, deletes the keys of slots that are not served here, a slice at a time.
+
+    A slot stays orphaned until a whole pass over the keys has covered it, so none of its keys is
+    left. The change feed skips these deletions, because the keys still exist in another shard.
+    """
+
+    def __init__(self, shard: Shard) -> None:
+        self._shard = shard
+        self._slots: Slots = NO_SLOTS  # of the running pass
+
+    def advance(self) -> None:
+        """Begin a pass if there are orphaned slots, and none is running."""
+        if not self._slots and self._shard.moves.orphaned:
+            self._slots = self._shard.moves.orphaned
+            self._slice(b"")
+
+    def reset(self) -> None:
+        """This node has begun or ceased to lead: drop the running pass."""
+        self._slots = NO_SLOTS
+
+    def _slice(self, start: bytes) -> None:
+        """Delete the orphans in the slice of keys from `start` on, and schedule the next slice."""
+        shard, store = self._shard, self._shard.store
+        keys = store.engine.spaces[0].keys(start, None, _SLICE_KEYS, False)
+        deletes = [delete(0, key) for key in keys if slot_of(key) in self._slots]
+        try:
+            if deletes:
+                shard.write_moved(deletes)
+            if len(keys) < _SLICE_KEYS:
+                swept, self._slots = self._slots, NO_SLOTS
+                shard.write(moves=replace(shard.moves, orphaned=shard.moves.orphaned - swept))
+                return
+        except Error:  # such as a full disk; the next tick begins another pass
+            self._slots = NO_SLOTS
+            return
+        shard.later(_PAUSE_S, lambda: self._slice(keys[-1] + b"\0"))

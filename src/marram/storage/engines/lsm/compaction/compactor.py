@@ -1,0 +1,509 @@
+"""Background compaction: picks a job, has it run, installs the result, and repeats.
+
+One job runs at a time, beside readers and writers, and in a helper process if the env has any. Its
+inputs are removed only after the edit that replaces them is durable.
+
+A job that fails leaves its inputs as they are. If the disk was full, it is tried again later.
+Corruption stops compactions until the store is reopened, and shows in the statistics. If an edit
+can't be made durable, the store becomes read-only (P4).
+
+Jobs are picked and run as if the time were LsmEngine.purge_before_ms(), so they remove no expired
+row that a replay needs (rule keep-rows-for-replay). If a write comes to depend on such a row while
+the job runs, the job is cancelled.
+
+When nothing is due and the store is idle (idle.py), a memtable that is not small is flushed and
+level 0 is compacted early. A burst of writes cancels that job.
+
+Not here: choosing a job (picker.py), the merge (merge.py), the helper process (worker.py).
+Threading: poke() and the statistics from any thread. Jobs run in one background task; compact()
+runs them in its caller's thread, taking turns with that task.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
+from weakref import ref
+
+from marram.errors import (
+    Closed,
+    Corruption,
+    Interrupted,
+    StoreFailed,
+    StoreFull,
+    UnsupportedFormat,
+)
+from marram.foundation.env.api import Task
+from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
+from marram.storage.engines.lsm.compaction.idle import IdleDetector
+from marram.storage.engines.lsm.compaction.job import MERGE, Job
+from marram.storage.engines.lsm.compaction.levels import Pressure, pressure
+from marram.storage.engines.lsm.compaction.merge import (
+    Cancelled,
+    MergeResult,
+    MergeTask,
+    numbers_needed,
+)
+from marram.storage.engines.lsm.compaction.options import LevelOptions
+from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range, pick_when_idle
+from marram.storage.engines.lsm.compaction.worker import PROGRESS_MS, MergeRunner
+from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.write.new_files import remove_tables, table_options
+
+if TYPE_CHECKING:
+    from marram.storage.engines.lsm.engine import LsmEngine
+
+_logger = logging.getLogger("marram.lsm")
+
+_HELD_WAIT_S = 0.01  # how often compact() checks whether a stopped() block has ended
+_RETRY_NS = 10 * 10**9  # the delay after a job failed, for example on a full disk
+_TIDY_NS = PROGRESS_MS * 10**6 // 2  # how long to tidy between two of the helper's messages
+_FLUSHED_SHARE = 8  # an idle store flushes a memtable that has this fraction of its budget
+_CATCH_UP_BYTES = 256 << 20  # what catch_up() lets compactions read: a few seconds' worth
+
+# In a store with a limit, writers wait for compactions while the tables and blobs take this many
+# times the limit. The rest of three times is for the outputs of a job, a flush, and the logs.
+_STOP_FACTOR = 1.6
+_LIMITED_BLOB_GARBAGE = 1 / 3  # LevelOptions.blob_garbage_ratio there
+
+
+@dataclass(slots=True)
+class CompactionTotals:
+    """What compactions did since the store was opened. Bytes and rows are those of tables."""
+
+    merges: int = 0
+    moves: int = 0
+    drops: int = 0
+    read_bytes: int = 0
+    written_bytes: int = 0
+    rows_read: int = 0
+    rows_written: int = 0
+    expired_rows: int = 0
+    failures: int = 0
+
+
+class Compactor:
+    """Runs the compactions of one engine; a contract.BackgroundWork."""
+
+    def __init__(
+        self, engine: LsmEngine, context: EngineContext, fail: Callable[[BaseException], None]
+    ) -> None:
+        self.totals: CompactionTotals = CompactionTotals()
+        self.error: str = ""  # why compactions have stopped, or wait for a retry
+        self.running: Job | None = None
+        self.paused: bool = False
+        self.options: LevelOptions = LevelOptions.for_memtable(engine.budget.memtable_bytes)
+        self._engine = engine
+        self._context = context
+        self._fail = fail
+        self._runner = MergeRunner(context.env)
+        self._idle = IdleDetector(context, self.poke)
+        self._job_lock = threading.Lock()  # held while a job is picked and run
+        self._state_lock = threading.RLock()  # reentrant: a finalizer may poke() during a poke()
+        self._task: Task | None = None  # guarded by _state_lock
+        self._pending = False  # guarded by _state_lock
+        self._busy = False  # guarded by _state_lock
+        self._holds = 0  # guarded by _state_lock
+        self._closing = False
+        self._broken = False
+        self._retry_at_ns = 0
+        self._pressure: tuple[ref[Version], Pressure] | None = None
+
+    @property
+    def silent_s(self) -> int:
+        """For how many seconds the helper process has reported nothing about its job."""
+        return self._runner.silent_s
+
+    # -- asking for work ---------------------------------------------------------------------------
+
+    def poke(self) -> None:
+        """Check in the background whether there is a job. Never blocks for long."""
+        with self._state_lock:
+            self._pending = True
+            if self._busy or self._closing:
+                return
+            self._busy = True
+            try:
+                self._task = self._context.env.start("marram-compaction", self._in_background)
+            except BaseException as error:
+                self._busy = False  # so that the next poke() tries again
+                if not isinstance(error, RuntimeError):  # a signal handler raised it
+                    raise
+                _logger.error("compaction could not be started: %s", error)
+
+    def follow_budget(self) -> None:
+        """Size the next jobs by the engine's budget, which has changed."""
+        budget = self._engine.budget
+        options = LevelOptions.for_memtable(budget.memtable_bytes)
+        if budget.limit_bytes:
+            options = replace(options, blob_garbage_ratio=_LIMITED_BLOB_GARBAGE)
+        self.options, self._pressure = options, None
+
+    def catch_up(self) -> None:
+        """Wait for the jobs that are due, unless they take long and level 0 is not too deep."""
+        most_bytes = 0 if self._engine.options.compaction_rate else _CATCH_UP_BYTES
+        self.poke()
+        while self._busy:
+            job = self.running
+            is_long = job is not None and self.totals.read_bytes + job.input_bytes > most_bytes
+            if is_long and self.pressure().level0_depth < self.options.level0_soft:
+                return
+            self.wait(_HELD_WAIT_S)
+
+    def poke_when_idle(self) -> None:
+        """poke() once the store is idle."""
+        self._idle.watch()
+
+    def retry(self) -> None:
+        """poke() without waiting for the retry delay: a flush may have freed disk space."""
+        self._retry_at_ns = 0
+        self.poke()
+
+    def try_again(self) -> None:
+        """poke() if the last job failed and the retry delay has passed."""
+        if self.error and self._context.env.monotonic_ns() >= self._retry_at_ns:
+            self.poke()
+
+    def pause(self) -> None:
+        """Start no further job, and cancel the running one; until resume()."""
+        self.paused = True
+
+    def resume(self) -> None:
+        """End a pause."""
+        self.paused = False
+        self.poke()
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Run no job during a `with` block. A running job is cancelled."""
+        with self._state_lock:
+            self._holds += 1
+        try:
+            with self._job_lock:
+                yield
+        finally:
+            with self._state_lock:
+                self._holds -= 1
+            self.poke()
+
+    def wait(self, timeout_s: float) -> None:
+        """Wait until background work has ended, for timeout_s seconds at most."""
+        task = self._task
+        if task is not None:
+            task.join(timeout_s)
+
+    def begin_close(self) -> None:
+        """Cancel what runs, without waiting for the helper's next message; start nothing more."""
+        with self._state_lock:
+            self._closing = True
+        self._runner.close()
+
+    def close(self) -> None:
+        """Cancel what runs, and start nothing more; idempotent."""
+        self._idle.close()
+        with self._state_lock:
+            self._closing = True
+            task = self._task
+        if task is not None:
+            task.join()
+        with self._job_lock:
+            self._runner.close()
+
+    def drop_engine(self, absent: Any) -> None:
+        """After close(), replace the reference to the engine, so that it can be freed at once."""
+        self._engine = absent
+
+    def compact(self, start: bytes, stop: bytes | None, progress: Progress | None = None) -> None:
+        """Compact the rows of stored keys [start, stop) as deep as they go, without garbage.
+
+        It ends even if writes go on. progress: gets about how many bytes were read. Raises
+        Interrupted if compactions are paused; StoreFull, StoreFailed, Corruption, OSError, Closed.
+        """
+        engine = self._engine
+        upto = max(
+            (t.max_sequence for n in engine.tree.version.levels for t in n.tables), default=0
+        )
+        blobs_below = engine.editor.next_table
+        total = sum(
+            table.size_bytes
+            for level in engine.tree.version.levels
+            for table in level.overlapping(start, stop)
+        )
+        done = 0
+        while True:
+            while self._holds and not self._closing:  # a stopped() block goes first
+                self._context.env.wait(_HELD_WAIT_S)
+            with self._job_lock:
+                self._check()
+                expired_ms = self._expired_ms()
+                job = pick_in_range(
+                    engine.tree.version, self.options, start, stop,
+                    now_ms=expired_ms, upto_sequence=upto, blobs_below=blobs_below,
+                    kept_after=engine.kept_after(),
+                )  # fmt: skip
+                if job is None:
+                    break
+                if self.paused:
+                    raise Interrupted("compactions are paused")
+                before = done
+
+                def report(read: int, written: int, before: int = before) -> None:
+                    if progress is not None:
+                        progress(before + read, max(total, before + read))
+
+                try:
+                    self._run_with_room(job, expired_ms, report)
+                    done += job.input_bytes
+                except Cancelled:  # by stopped(), or because a replay needs a row: pick again
+                    continue
+                except OSError as error:
+                    if error.errno not in SPACE_ERRORS:
+                        raise
+                    raise StoreFull(f"no room for a compaction: {error}") from error
+                finally:
+                    engine.tables.collect()
+        if progress is not None:
+            progress(max(done, total), max(done, total))
+
+    def pressure(self) -> Pressure:
+        """Return how far compactions have fallen behind; cached for each version."""
+        version, cached = self._engine.tree.version, self._pressure
+        if cached is None or cached[0]() is not version:
+            # Weakly, or the cache would keep obsolete files (rule files-outlive-versions).
+            expired_ms = self._engine.purge_before_ms(self._now_ms())
+            cached = self._pressure = (ref(version), pressure(version, self.options, expired_ms))
+        return cached[1]
+
+    def throttle(self) -> float:
+        """Return how much to slow writers down so that compactions can catch up, 0.0 to 1.0.
+
+        It is 0.0 if waiting would not help: compactions are paused, or the last one failed.
+        """
+        if self.error or self._is_stopped():
+            return 0.0
+        try:
+            return 1.0 if self._busy and self._is_oversized() else self.pressure().throttle
+        except Closed:  # just now; the caller's batch may be applied, and must not seem to fail
+            return 0.0
+
+    # -- in the background -------------------------------------------------------------------------
+
+    def _in_background(self) -> None:
+        try:
+            while True:
+                with self._state_lock:
+                    self._pending = False
+                self._work()
+                self._tidy(lambda: self._pending)
+                with self._state_lock:
+                    if not self._pending or self._closing:
+                        self._busy = False
+                        return
+        except BaseException:
+            self._busy = False
+            raise
+
+    def _tidy(self, is_over: Callable[[], bool]) -> None:
+        """Remove obsolete files, and load new tables into the cache until is_over()."""
+        tables = self._engine.tables
+        tables.collect()
+        tables.warm(self._engine.tree.version, lambda: self._is_stopped() or is_over())
+        tables.collect()  # warm() held a version, which may have become obsolete meanwhile
+
+    def _tidy_a_while(self) -> None:
+        """Like _tidy(), but briefly: it runs beside a merge, whose result must not wait for it."""
+        until_ns = self._context.env.monotonic_ns() + _TIDY_NS
+
+        def is_over() -> bool:
+            return self._is_stopped() or self._context.env.monotonic_ns() >= until_ns
+
+        self._engine.tables.collect(is_over)
+        self._engine.tables.warm(self._engine.tree.version, is_over)
+
+    def _work(self) -> None:
+        while not (self._is_stopped() or self._broken):
+            if self.error and self._context.env.monotonic_ns() < self._retry_at_ns:
+                return
+            job: Job | None = None
+            try:
+                with self._job_lock:
+                    expired_ms = self._expired_ms()
+                    job = self._pick(expired_ms) or self._pick_when_idle(expired_ms)
+                    if job is None or self._is_stopped():
+                        return
+                    self._run_with_room(job, expired_ms, None)
+                    if job.reason == "rest":
+                        self._idle.note_done()
+                if self._runner.pid is None:  # without a helper, nothing is tidied during merges
+                    self._engine.tables.collect()
+                self._context.env.pause()  # compact() may wait for its turn
+            except (Cancelled, Closed):
+                if job is not None and job.reason == "rest":
+                    self._idle.note_cancelled()
+                return
+            except Exception as error:  # a bug too: without the delay it would recur in a loop
+                self._note_failure(error)
+                return
+
+    def _pick(self, expired_ms: int) -> Job | None:
+        version = self._engine.tree.version
+        deletions = [
+            deletion
+            for level in version.levels
+            if level.range_deletions
+            for table in level.tables
+            if table.range_deletions
+            for deletion in self._engine.tables.get(table).ranges
+        ]
+        return pick(
+            version, self.options, now_ms=expired_ms, deletions=deletions,
+            kept_after=self._engine.kept_after(),
+        )  # fmt: skip
+
+    def _pick_when_idle(self, expired_ms: int) -> Job | None:
+        """Return a job that is not due yet, if the store is idle; else have that watched for."""
+        engine = self._engine
+        active_bytes = engine.tree.active.memory_bytes()
+        is_flush = active_bytes >= max(1, engine.budget.memtable_bytes // _FLUSHED_SHARE)
+        job = pick_when_idle(
+            engine.tree.version, self.options, now_ms=expired_ms, kept_after=engine.kept_after()
+        )
+        if job is None and not is_flush:
+            return None
+        if not self._idle.is_idle():
+            self._idle.watch()
+            return None
+        if is_flush and self._context.flush():
+            return None  # the flush calls poke() when it ends
+        return job
+
+    def _run_with_room(
+        self, job: Job, expired_ms: int, progress: Callable[[int, int], None] | None
+    ) -> None:
+        """_run(), with the disk's reserve. On a full disk the inputs are removed without delay."""
+        with self._context.room(job.input_bytes) as is_tight:
+            if is_tight:
+                self._engine.tables.collect()  # those that a reader had kept
+            self._run(job, expired_ms, progress)
+            if is_tight:
+                self._engine.tables.collect()
+
+    def _run(self, job: Job, expired_ms: int, progress: Callable[[int, int], None] | None) -> None:
+        """Run a job and install it. Raises OSError, Error, Cancelled; the inputs then stay."""
+        engine, context = self._engine, self._context
+        self.running = job
+        try:
+            if job.kind != MERGE:
+                with engine.editor.editing():
+                    self._install(job.edit(), (), expired_ms)
+            else:
+                task = self._task_of(job, expired_ms)
+                result = self._merge(task, progress)
+                added = tuple(self._with_covered_bytes(job, table) for table in result.tables)
+                try:
+                    with engine.editor.editing():
+                        self._install(job.edit(added), result.expired_keys, expired_ms)
+                except (Cancelled, StoreFull, Corruption, UnsupportedFormat, OSError):
+                    # The manifest is unchanged. If that were uncertain, it would be StoreFailed.
+                    remove_tables(context.env, context.directory, task.outputs)
+                    raise
+                self._count(result)
+            self.totals.merges += job.kind == "merge"
+            self.totals.moves += job.kind == "move"
+            self.totals.drops += job.kind == "drop"
+            self.error = ""
+        finally:
+            self.running = None
+
+    def _task_of(self, job: Job, expired_ms: int) -> MergeTask:
+        engine, count = self._engine, numbers_needed(job)
+        with engine.editor.editing():
+            first = engine.editor.allocate(count)
+        return MergeTask(
+            self._context.directory, engine.store_id, job, first, count, expired_ms,
+            table_options(engine.options), engine.options.compaction_rate,
+        )  # fmt: skip
+
+    def _merge(self, task: MergeTask, progress: Callable[[int, int], None] | None) -> MergeResult:
+        if self._is_stopped():
+            raise Cancelled  # now, because cancelling it in the helper would kill the helper
+
+        def is_cancelled() -> bool:
+            return self._is_stopped() or (task.job.reason == "rest" and not self._idle.is_idle())
+
+        return self._runner.run(task, progress, is_cancelled, self._tidy_a_while)
+
+    def save_counts(self) -> None:
+        """Write the tables' counts to the manifest, if possible. Call it within editing()."""
+        if not self._closing:
+            with contextlib.suppress(StoreFull, StoreFailed):  # then they are counted again
+                self._install(VersionEdit(), (), 0)
+
+    def _install(self, edit: VersionEdit, expired_keys: tuple[bytes, ...], expired_ms: int) -> None:
+        newest = self._engine.editor.counted_keys(edit, expired_keys)
+        if newest:
+            # A writer that read the clock before the job did, but took the lock after it, may have
+            # come to depend on an expired row. This assumes that no writer is so late that it
+            # arrives after the whole merge, while the edit is being written.
+            with self._context.lock:
+                if self._engine.purge_before_ms(expired_ms) < expired_ms:
+                    raise Cancelled
+        try:
+            self._engine.editor.install_compaction(edit, newest, self._context.lock)
+        except OSError as error:
+            # The edit may or may not survive a crash: no file may be removed, and no edit follow.
+            self._fail(error)
+            raise StoreFailed(f"the manifest could not be written: {error}") from error
+
+    def _with_covered_bytes(self, job: Job, table: TableMeta) -> TableMeta:
+        """Return the table with covered_bytes: how much its range deletions hide below."""
+        if not table.range_deletions:
+            return table
+        covered = self._engine.tree.version.enclosed_bytes(
+            job.output_level, table.start, table.stop
+        )
+        return replace(table, covered_bytes=covered)
+
+    def _count(self, result: MergeResult) -> None:
+        totals = self.totals
+        totals.read_bytes += result.bytes_read
+        totals.written_bytes += result.bytes_written
+        totals.rows_read += result.rows_read
+        totals.rows_written += result.rows_written
+        totals.expired_rows += len(result.expired_keys)
+
+    def _note_failure(self, error: Exception) -> None:
+        self.totals.failures += 1
+        self.error = str(error) or type(error).__name__
+        self._retry_at_ns = self._context.env.monotonic_ns() + _RETRY_NS
+        self._broken = isinstance(error, Corruption | UnsupportedFormat | StoreFailed)
+        _logger.error("compaction failed: %s", error)
+
+    def _is_oversized(self) -> bool:
+        """Whether the store has a limit, and its files leave just room for a compaction."""
+        limit_bytes, version = self._engine.budget.limit_bytes, self._engine.tree.version
+        return limit_bytes > 0 and (
+            version.size_bytes + version.blob_bytes > _STOP_FACTOR * limit_bytes
+        )
+
+    def _is_stopped(self) -> bool:
+        return self._closing or self.paused or self._holds > 0
+
+    def _check(self) -> None:
+        if self._closing:
+            raise Closed("the store is closing")
+        if self._broken:
+            raise StoreFailed(f"compactions have stopped: {self.error}")
+
+    def _expired_ms(self) -> int:
+        """Return the deadline up to which rows may be removed now (rule keep-rows-for-replay)."""
+        # Under the lock: a writer that holds it has judged its key's deadline by an earlier clock.
+        with self._context.lock:
+            return self._engine.purge_before_ms(self._now_ms())
+
+    def _now_ms(self) -> int:
+        return self._context.now_ms()

@@ -1,0 +1,452 @@
+"""The memtable, which has the writes since the last flush, and the Tree that stacks memtables.
+
+A memtable has a map for each physical keyspace (keyspace.py), and a set of range deletions. For one
+key it gives one of three answers:
+
+    a value    the map has one
+    DELETED    the map has this tombstone; or it lacks the key, and a range deletion covers it
+    None       the memtable knows nothing of the key: ask the older memtables and the tables
+
+A range deletion hides only older memtables and tables. The keys of its range that were in the map
+were removed from the map when it came, so whatever the map has is newer.
+
+A frozen memtable doesn't change, except that old values are dropped when no snapshot needs them.
+Its dicts never change, because a flush reads them in place (sstable/frozen.py).
+
+Not here: applying batches (engine.py), the tables, and the log.
+
+Threading: changes under the store's lock; get() needs none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.coding.entry import (
+    NEVER_MS,
+    Entry,
+    Pause,
+    Stored,
+    deadline_of,
+    entry_of,
+    flat_values,
+)
+from marram.foundation.knobs import knob
+from marram.storage.engines.contract import SLICE_KEYS, Lock
+from marram.storage.engines.lsm.compaction.coverage import Coverage
+from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
+from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges
+from marram.storage.engines.lsm.versions.version import Version
+from marram.storage.engines.lsm.write.window import RowWindow
+from marram.storage.engines.memory.pins import Pins
+from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
+from marram.storage.engines.sstable.ranges import RangeDeletion
+
+DELETED = Entry(b"", 0, TOMBSTONE)
+"""The tombstone: the entry of a deleted key in a memtable."""
+
+KEY_OVERHEAD = 200
+"""The estimated bytes that a key costs beyond its own. A slot in the dict, a place in the index and
+the objects take 150 to 175. If keys are counted, there is also a slot in the tally's set."""
+
+MAX_RANGES = knob("lsm.memtable.max_ranges", 1024)
+"""A memtable with more range deletions than this is flushed, because each one slows lookups."""
+
+_BYTES = {bytes}
+
+# A short scan that needs more keys than it read at first reads this fraction of that number, but at
+# least _MORE_MIN keys. From then on the number doubles.
+_MORE_SHARE = 4
+_MORE_MIN = 8
+
+# Up to this many range deletions are searched linearly.
+_FEW_RANGES = 4
+
+
+class RangeSet:
+    """Range deletions of one memtable; immutable."""
+
+    __slots__ = ("_coverage", "deletions")
+
+    def __init__(self, deletions: tuple[RangeDeletion, ...] = ()) -> None:
+        self.deletions: tuple[RangeDeletion, ...] = deletions
+        self._coverage: Coverage | None = None
+
+    def __bool__(self) -> bool:
+        """Whether there is any."""
+        return bool(self.deletions)
+
+    @property
+    def coverage(self) -> Coverage:
+        """These range deletions as disjoint segments; built on first use."""
+        if self._coverage is None:
+            self._coverage = Coverage(self.deletions)
+        return self._coverage
+
+    def cover(self, keyspace: int, key: bytes) -> bool:
+        """Whether any covers a key."""
+        if len(self.deletions) > _FEW_RANGES:
+            return self.coverage.newest(stored_key(keyspace, key)) > 0
+        return any(
+            place == keyspace and start <= key and (stop is None or key < stop)
+            for place, start, stop, _ in self.deletions
+        )
+
+    def within(self, keyspace: int, start: bytes, stop: bytes | None) -> Sequence[RangeDeletion]:
+        """Range deletions that cover the same keys of [start, stop) as these do."""
+        if len(self.deletions) <= _FEW_RANGES:
+            return self.deletions
+        parts = self.coverage.over(keyspace, start, stop)
+        return [RangeDeletion(keyspace, *part) for part in parts]
+
+    def cover_since(self, keyspace: int, start: bytes, stop: bytes | None, position: int) -> bool:
+        """Whether any that came after `position` overlaps [start, stop)."""
+        return any(
+            sequence > position
+            and place == keyspace
+            and (stop is None or first < stop)
+            and (end is None or start < end)
+            for place, first, end, sequence in self.deletions
+        )
+
+    def with_range(self, added: RangeDeletion) -> RangeSet:
+        """Return a set with one more range deletion, and without those that it contains."""
+        kept = [
+            deletion
+            for deletion in self.deletions
+            if deletion.keyspace != added.keyspace
+            or deletion.start < added.start
+            or (added.stop is not None and (deletion.stop is None or deletion.stop > added.stop))
+        ]
+        return RangeSet((*kept, added))
+
+
+class Tally:
+    """How a memtable changes the key counts of one physical keyspace (counts.py).
+
+    keys, volatile: what to add to the older data's count of keys, and of keys with a deadline.
+    cleared: the keyspace was cleared, so the older data counts for nothing.
+    vague: what to add is unknown, because a range deletion hides an unknown number of older keys.
+    tombstones, tombstone_bytes: how many keys of the map are DELETED, and the size of those keys.
+    hidden_keys, hidden_bytes: in a frozen memtable, how many of its values newer memtables have
+        overwritten or deleted, and their size with their keys.
+
+    A key that was counted as new without a lookup in the older data is *unsure*. Usually all keys
+    are, so the tally records the others, in `_sure`. A new key then costs no extra memory.
+    """
+
+    __slots__ = (
+        "_map",
+        "_sure",
+        "cleared",
+        "hidden_bytes",
+        "hidden_keys",
+        "is_unknown",
+        "keys",
+        "tombstone_bytes",
+        "tombstones",
+        "volatile",
+    )  # fmt: skip
+
+    def __init__(self, entries: dict[bytes, Stored], *, cleared: bool = False) -> None:
+        """entries: the keyspace's map. It is changed before note() or forget() is called."""
+        self.keys: int = 0
+        self.volatile: int = 0
+        self.tombstones: int = 0
+        self.tombstone_bytes: int = 0
+        self.hidden_keys: int = 0
+        self.hidden_bytes: int = 0
+        self.cleared: bool = cleared
+        self.is_unknown: bool = False
+        self._map = entries
+        self._sure: set[bytes] = set()  # keys of the map; empty if cleared, when all are sure
+
+    @property
+    def unsure_count(self) -> int:
+        """How many keys are unsure."""
+        return 0 if self.cleared else len(self._map) - len(self._sure)
+
+    def unsure(self) -> list[bytes]:
+        """Return the unsure keys, newest first. It walks the map back to the oldest of them."""
+        found: list[bytes] = []
+        missing = self.unsure_count
+        if not missing:
+            return found
+        # From the end: if the count is asked for often, only the newest keys are unsure.
+        for key in reversed(self._map):
+            if key not in self._sure:
+                found.append(key)
+                if len(found) == missing:
+                    break
+        return found
+
+    def is_unsure(self, key: bytes) -> bool:
+        """Whether a key is unsure."""
+        return not self.cleared and key in self._map and key not in self._sure
+
+    def make_sure(self, key: bytes) -> None:
+        """Note that the key was looked up in the older data, or is counted in another way."""
+        if key in self._map:
+            if not self.cleared:
+                self._sure.add(key)
+        else:
+            self._sure.discard(key)
+
+    def make_all_sure(self) -> None:
+        """make_sure() of every key."""
+        if not self.cleared:
+            self._sure.update(self._map)
+
+    def note(self, key: bytes, before: Stored | None, after: Stored) -> None:
+        """Count a change of a key's entry; `before` is None if the memtable had none."""
+        if before is DELETED:
+            self.tombstones -= 1
+            self.tombstone_bytes -= len(key)
+        elif before is not None:
+            self.keys -= 1
+            self.volatile -= deadline_of(before) != 0
+        if type(after) is bytes:
+            self.keys += 1
+        elif after is DELETED:
+            self.tombstones += 1
+            self.tombstone_bytes += len(key)
+        else:
+            self.keys += 1
+            self.volatile += deadline_of(after) != 0
+
+    def forget(self, key: bytes, before: Stored) -> None:
+        """Count that a range deletion has removed a key's entry from the map."""
+        self._sure.discard(key)
+        if before is DELETED:
+            self.tombstones -= 1
+            self.tombstone_bytes -= len(key)
+        else:
+            self.keys -= 1
+            self.volatile -= deadline_of(before) != 0
+
+
+class Memtable:
+    """One memtable.
+
+    spaces, tallies: by physical keyspace.
+    base_sequence: the last batch before it. last: its last batch, once it is frozen.
+    needed_until_ms: the earliest deadline of the older rows that its changes depend on.
+    carried_bytes: the size of the largest collection that it took over from older data.
+    emptied: ranges in which neither it nor the older data has a key (emptied.py).
+    """
+
+    __slots__ = (
+        "base_sequence", "carried_bytes", "emptied", "last", "needed_until_ms", "pins", "ranges",
+        "spaces", "tallies",
+    )  # fmt: skip
+
+    def __init__(self, base_sequence: int, emptied: KeyRanges = NO_KEYS) -> None:
+        self.emptied: KeyRanges = emptied
+        self.base_sequence: int = base_sequence
+        self.last: int = base_sequence
+        self.needed_until_ms: int = NEVER_MS
+        self.carried_bytes: int = 0
+        self.spaces: list[MemtableSpace] = [MemtableSpace() for _ in range(KEYSPACES)]
+        self.ranges: RangeSet = RangeSet()
+        self.tallies: list[Tally] = [Tally(space.map) for space in self.spaces]
+        self.pins: Pins = Pins()
+
+    def __bool__(self) -> bool:
+        """Whether anything is in it."""
+        return bool(self.ranges) or any(space.map for space in self.spaces)
+
+    def get(self, keyspace: int, key: bytes) -> Stored | None:
+        """Return a key's entry: a value, DELETED, or None if the memtable knows nothing of it."""
+        entry = self.spaces[keyspace].map.get(key)
+        if entry is None and self.ranges and self.ranges.cover(keyspace, key):
+            return DELETED
+        return entry
+
+    def depend_on(self, entry: Stored) -> None:
+        """Note that a change of this memtable took its value from an older row.
+
+        The change is logged without the value. A replay needs that row, so compactions must keep it
+        even after it has expired (rule keep-rows-for-replay).
+        """
+        deadline_ms = deadline_of(entry)
+        if deadline_ms:
+            self.needed_until_ms = min(self.needed_until_ms, deadline_ms)
+
+    def shared_until(self) -> int:
+        """A live collection that was created up to this batch must not be changed in place.
+
+        A snapshot may read it, or it is also in a frozen memtable, which a flush is writing.
+        """
+        return max(self.pins.newest, self.base_sequence)
+
+    def cleared(self) -> set[int]:
+        """Return the physical keyspaces that it has cleared."""
+        return {keyspace for keyspace, tally in enumerate(self.tallies) if tally.cleared}
+
+    def memory_bytes(self) -> int:
+        """Estimate the memory that it takes."""
+        return sum(space.data_bytes + KEY_OVERHEAD * len(space.map) for space in self.spaces)
+
+    def filled_bytes(self) -> int:
+        """memory_bytes() without `carried_bytes`: what decides whether it is full.
+
+        Otherwise one change of a collection that is larger than a memtable would fill the next one.
+        """
+        return self.memory_bytes() - self.carried_bytes
+
+    def columns(self, lock: Lock) -> Iterator[tuple[int, list[bytes], list[Stored]]]:
+        """All rows of a frozen memtable in table order, as (keyspace, keys, entries)."""
+        for keyspace, space in enumerate(self.spaces):
+            for keys, entries in SpaceColumns(space, b"", None, None, lock, False):
+                yield keyspace, keys, entries
+
+
+class Tree:
+    """All that there is to read, newest first. Of one key, each part is newer than the next.
+
+    active: the memtable that takes writes. frozen: those that wait for their flush, newest first.
+    version: the tables. A Tree is never changed, only replaced; it unpacks like a tuple.
+    """
+
+    __slots__ = ("active", "frozen", "version")
+
+    def __init__(self, active: Memtable, frozen: tuple[Memtable, ...], version: Version) -> None:
+        self.active: Memtable = active
+        self.frozen: tuple[Memtable, ...] = frozen
+        self.version: Version = version
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter((self.active, self.frozen, self.version))
+
+    @property
+    def memtables(self) -> tuple[Memtable, ...]:
+        """All memtables, newest first."""
+        return (self.active, *self.frozen)
+
+    def note_hidden(self, keyspace: int, key: bytes) -> None:
+        """Before the active memtable changes a key, count the frozen value that this will hide."""
+        for memtable in self.frozen:
+            entry = memtable.get(keyspace, key)
+            if entry is not None:
+                if entry is not DELETED and self.active.get(keyspace, key) is None:
+                    tally = memtable.tallies[keyspace]
+                    tally.hidden_keys += 1
+                    tally.hidden_bytes += len(key) + len(entry_of(entry).value)
+                return
+
+    def note_hidden_range(self, keyspace: int, start: bytes, stop: bytes | None) -> None:
+        """note_hidden() for all keys of [start, stop), before that range is deleted."""
+        keys: set[bytes] = set()
+        for memtable in self.frozen:
+            order = memtable.spaces[keyspace].order
+            keys.update(order.chunk(start, stop, len(order)))
+        for key in keys:
+            self.note_hidden(keyspace, key)
+
+
+class SpaceColumns:
+    """An iterator over [start, stop) of a memtable's keyspace at a position; None: the newest.
+
+    It yields columns: (keys, entries). A column always ascends; in reverse, the columns with the
+    higher keys come first. lock: taken for each column. first: how many keys to read for the first
+    column. A number other than SLICE_KEYS is what the reader probably needs in all, so the second
+    column is shorter.
+    """
+
+    __slots__ = (
+        "_following", "_limit", "_lock", "_position", "_reverse", "_space", "_start", "_stop",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        space: MemtableSpace,
+        start: bytes,
+        stop: bytes | None,
+        position: int | None,
+        lock: Lock,
+        reverse: bool,
+        first: int = SLICE_KEYS,
+    ) -> None:
+        self._space = space
+        self._start, self._stop = start, stop
+        self._position = position
+        self._lock = lock
+        self._reverse = reverse
+        self._limit = first  # 0 at the end
+        self._following = first
+        if first != SLICE_KEYS:
+            self._following = max(first // _MORE_SHARE, _MORE_MIN)
+
+    def __iter__(self) -> SpaceColumns:
+        return self
+
+    def __next__(self) -> tuple[list[bytes], list[Stored]]:
+        column = self._next()
+        if column is None:
+            raise StopIteration
+        return column
+
+    def _next(self) -> tuple[list[bytes], list[Stored]] | None:
+        space = self._space
+        while self._limit:
+            with self._lock:
+                keys = space.order.chunk(self._start, self._stop, self._limit, self._reverse)
+                column = space.columns(keys, self._position)
+            if len(keys) < self._limit:
+                self._limit = 0
+            else:
+                if self._reverse:
+                    self._stop = keys[-1]
+                else:
+                    self._start = keys[-1] + b"\0"
+                self._limit = min(self._following, SLICE_KEYS)
+                self._following = 2 * self._limit  # from the capped limit, or it would overflow
+            if column[0]:
+                return (column[0][::-1], column[1][::-1]) if self._reverse else column
+        return None
+
+
+def stored_of(row: VersionRow) -> Stored:
+    """Convert a table's row to a memtable's entry: a value, or DELETED."""
+    if row[4] == TOMBSTONE:
+        return DELETED
+    if row[3] or row[4]:
+        return Entry(row[2], row[3], row[4])
+    return row[2]
+
+
+def window_of(
+    keyspace: int, keys: list[bytes], entries: list[Stored], sequence: int, pause: Pause
+) -> RowWindow:
+    """Convert at least one key and entry of a memtable to a window for a flush."""
+    if {*map(type, entries)} == _BYTES:
+        return RowWindow(keyspace, keys, entries, None, None, [sequence] * len(keys))  # type: ignore[arg-type]
+    values: list[bytes] = []
+    deadlines: list[int] = []
+    types: list[int] = []
+    for value in entries:
+        if isinstance(value, bytes):
+            values.append(value)
+            deadlines.append(0)
+            types.append(0)
+        else:
+            values.append(value.value)
+            deadlines.append(value.deadline_ms)
+            types.append(value.type)
+    return RowWindow(
+        keyspace,
+        keys,
+        flat_values(values, pause),
+        deadlines if any(deadlines) else None,
+        types if any(types) else None,
+        [sequence] * len(keys),
+    )
+
+
+def is_visible(entry: Stored, now_ms: int) -> bool:
+    """Whether a reader sees an entry: it is not DELETED, and has not expired at now_ms."""
+    if isinstance(entry, bytes):
+        return True
+    return entry is not DELETED and not 0 < entry.deadline_ms <= now_ms

@@ -1,0 +1,10 @@
+"""Reading tables: lookups, snapshots and scans.
+
+tables.py      lookups in a version's tables; removing obsolete files
+cache.py       the caches of blocks, rows and open tables
+kept_files.py  keeps the files of snapshots open after a hand-over
+snapshot.py    snapshots and range scans
+chain.py       the merging iterator of scans and compactions
+key_ranges.py  the ranges of keys that a scan leaves out
+emptied.py     remembers where scans found only tombstones
+"""

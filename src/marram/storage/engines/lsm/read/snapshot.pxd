@@ -1,0 +1,37 @@
+# The types of snapshot.py.
+
+cimport cython
+
+from marram.storage.engines.lsm.read.emptied cimport TombstoneRuns
+from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges, plain_range, stored_range
+from marram.storage.engines.lsm.memtable.memtable cimport Memtable, RangeSet, SpaceColumns, Tree
+from marram.storage.engines.lsm.memtable.keyspace cimport MemtableSpace
+from marram.storage.engines.lsm.read.tables cimport Tables
+from marram.storage.engines.lsm.versions.version cimport Version
+
+cdef Tree _RELEASED
+
+cdef class LsmPin:
+    cdef readonly Tree _tree  # tests look whether it was let go
+    cdef readonly RangeSet ranges
+    cdef readonly KeyRanges emptied
+    cdef Tables _tables
+    cdef readonly Memtable memtable
+    cdef readonly tuple numbers, spaces
+    cdef readonly object position, incarnation
+
+    cpdef let_go(self)
+    cpdef get(self, Py_ssize_t keyspace, bytes key)
+    @cython.locals(tree=Tree)
+    cdef _get_older(self, Py_ssize_t physical, bytes key)
+
+cdef _end_run(TombstoneRuns runs, Tables tables, memtable, physical, space, lock)
+@cython.locals(
+    physical=Py_ssize_t, start=bytes, stop=bytes, is_short=bint, memtable=Memtable, memtables=list,
+    space=MemtableSpace, ranges=RangeSet, hidden=KeyRanges, largest=Py_ssize_t, share=Py_ssize_t,
+    sources=list
+)
+cdef list _sources(
+    Tables tables, Tree tree, LsmPin pin, bytes low, bytes high, lock, Py_ssize_t wanted,
+    bint reverse
+)

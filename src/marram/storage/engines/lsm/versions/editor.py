@@ -1,0 +1,207 @@
+"""Changes which tables the engine has: installs flushes, compactions and replacements.
+
+Each change is made durable in the manifest first. Then the engine's Tree is replaced, together with
+the counts of keys, and the files that the new version lacks are marked as obsolete. A compaction
+appends an edit to the current manifest. A flush and a replacement bring a new manifest.
+
+The editor owns the open manifest and the counter of file numbers. It does the job of LevelDB's
+VersionSet.
+
+Not here: the manifest's bytes (manifest.py), and writing tables (flush.py, merge.py).
+Threading: changes need editing(), so flushes and compactions take turns. That lock is taken before
+the store's.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.env.forks import freed_lock
+from marram.storage.engines.contract import Lock
+from marram.storage.engines.lsm import counts
+from marram.storage.engines.lsm.memtable.memtable import Tree
+from marram.storage.engines.lsm.versions.manifest import Listing, LoadedManifest, Manifest, Record
+from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.write.new_files import NewFiles, remove_tables, table_options
+
+if TYPE_CHECKING:
+    from marram.storage.engines.lsm.engine import LsmEngine
+
+
+class TreeEditor:
+    """Keeps an engine's version and its manifest in step.
+
+    generation: the number of the current manifest. next_table: the next free number for a table or
+    a blob. flushed_bytes: how much flushes have written since the store was opened.
+    drifts: by physical keyspace; guarded by the engine's lock `counting`.
+    recounting: the physical keyspaces that census.count_active() is counting now.
+    """
+
+    def __init__(self, engine: LsmEngine, generation: int, loaded: LoadedManifest) -> None:
+        self.generation: int = generation
+        self.next_table: int = loaded.next_table
+        self.flushed_bytes: int = 0
+        self.drifts: list[counts.Drift] = []
+        self.forget_drifts()
+        self.recounting: set[int] = set()
+        self._engine = engine
+        self._lock = freed_lock()
+        self._loaded: LoadedManifest | None = loaded  # until resume()
+        self._manifest: Manifest | None = None  # from resume() on
+        self._origin = loaded.origin  # as the manifest lists it
+        self._spaces = loaded.spaces  # likewise
+
+    def forget_drifts(self) -> None:
+        """Note that the tables' counts have changed by an unknown number."""
+        self.drifts = [counts.Drift() for _ in range(KEYSPACES)]
+
+    def resume(self) -> None:
+        """Open the manifest for appending. Raises OSError."""
+        assert self._loaded is not None
+        engine = self._engine
+        self._manifest = Manifest.resume(
+            engine.env, engine.directory, self.generation, self._loaded
+        )
+        self._loaded = None
+
+    @contextlib.contextmanager
+    def editing(self) -> Iterator[None]:
+        """During a `with` block, let only the caller change the manifest and the version."""
+        with self._lock:
+            yield
+
+    @contextlib.contextmanager
+    def listing(self) -> Iterator[Listing]:
+        """Yield a listing of the current tables: the state at the last generation's position.
+
+        Their files stay until the `with` block ends.
+        """
+        engine = self._engine
+        with self._lock:
+            known = tuple(map(counts.plausible, engine.table_counts))
+            found = Listing(self._origin, self._spaces, engine.tree.version, self.next_table, known)
+        try:
+            yield found
+        finally:
+            del found
+            if engine.compactor is not None:
+                engine.compactor.poke()  # to remove the files that became obsolete meanwhile
+
+    def new_files(self, store_id: bytes) -> NewFiles:
+        """Return the files of a flush or a replacement, none of which is begun yet."""
+        engine = self._engine
+
+        def allocate() -> int:
+            with self._lock:
+                number = self.allocate(1)
+            # The merge process of an owner that was killed may have left a file with this number.
+            remove_tables(engine.env, engine.directory, [number])
+            return number
+
+        options = table_options(engine.options)
+        return NewFiles(engine.env, engine.directory, store_id, options, allocate)
+
+    # -- within editing() --------------------------------------------------------------------------
+
+    def allocate(self, count: int) -> int:
+        """Reserve `count` file numbers, and return the first."""
+        first = self.next_table
+        self.next_table += count
+        return first
+
+    def install_flush(
+        self, number: int, new: Manifest, listing: Listing, added: Sequence[TableMeta], lock: Lock
+    ) -> None:
+        """Go on in generation `number`, whose tables `added` replace the frozen memtables."""
+        engine, version = self._engine, listing.version
+        engine.tables.add(version, added, is_new=True)
+        self.flushed_bytes += sum(
+            table.size_bytes + sum(ref.size_bytes for ref in table.blobs) for table in added
+        )
+        with lock, engine.counting:
+            active, frozen, _ = engine.tree
+            for physical in range(KEYSPACES):
+                engine.table_counts[physical] = counts.exact_or_none(
+                    frozen, engine.table_counts, physical
+                )
+                self.drifts[physical] = self.drifts[physical].after_flush(frozen, physical)
+            engine.tree = Tree(active, (), version)
+        old = self._switch(number, new, listing)
+        if old is not None:
+            old.close()
+
+    def install_replacement(self, number: int, new: Manifest, listing: Listing) -> Manifest | None:
+        """Go on in a generation of another store's rows; return the old manifest, to be closed.
+
+        Call it within LsmEngine.hold_files(), under the store's lock. It must not raise, because
+        the file `version` has been switched already.
+        """
+        engine = self._engine
+        before = engine.tree.version
+        engine.take_over(listing)
+        old = self._switch(number, new, listing)
+        engine.tables.retire(table.number for level in before.levels for table in level.tables)
+        engine.tables.retire(before.blobs)
+        return old
+
+    def counted_keys(self, edit: VersionEdit, expired_keys: Sequence[bytes]) -> list[bytes]:
+        """Of the expired rows that a compaction removes, return those that counted as keys.
+
+        A row counted if no newer table has a row or a range deletion for its stored key.
+        Raises Corruption, OSError: a table can't be read.
+        """
+        version, inputs = self._engine.tree.version, {number for _, number in edit.removed}
+        return [row for row in expired_keys if not self._is_hidden(version, row, inputs)]
+
+    def install_compaction(self, edit: VersionEdit, counted: Sequence[bytes], lock: Lock) -> None:
+        """Make a compaction's edit durable, then visible. counted: from counted_keys().
+
+        Raises what Manifest.append() raises.
+        """
+        assert self._manifest is not None
+        engine = self._engine
+        before = engine.tree.version
+        version = before.apply(edit)
+        inputs = {number for _, number in edit.removed}
+        # Counts that this edit changes are recorded as unknown. They are worked out below, under
+        # the store's lock, and the next flush writes them to its manifest.
+        changed = {row[0] for row in counted}
+        known = tuple(
+            None if n in changed else counts.plausible(count)
+            for n, count in enumerate(engine.table_counts)
+        )
+        self._manifest.append(Record(edit, self.next_table, known))
+        added = [table for _, table in edit.added]
+        engine.tables.add(version, added, is_new=True)
+        with lock, engine.counting:
+            active, frozen, _ = engine.tree
+            for row in counted:
+                counts.take_expired(engine.tree.memtables, engine.table_counts, row)
+                self.drifts[row[0]].add(-1, -1)
+            engine.tree = Tree(active, frozen, version)
+        engine.tables.retire(inputs - {table.number for table in added})
+        engine.tables.retire(before.blobs.keys() - version.blobs.keys())
+
+    def close(self) -> None:
+        """Close the manifest; idempotent."""
+        if self._manifest is not None:
+            self._manifest.close()
+
+    def _switch(self, number: int, new: Manifest, listing: Listing) -> Manifest | None:
+        """Make a new manifest the current one, and return the old one."""
+        old, self._manifest = self._manifest, new
+        self.generation = number
+        self._origin, self._spaces = listing.origin, listing.spaces
+        return old
+
+    def _is_hidden(self, version: Version, row: bytes, inputs: set[int]) -> bool:
+        """Whether a table that is newer than a compaction's inputs has an entry for this row."""
+        for meta in version.holding(row):
+            if meta.number in inputs:
+                return False
+            if self._engine.tables.has_entry(meta, row):
+                return True
+        return False

@@ -1,0 +1,145 @@
+"""The steps of a flush: frozen memtables become tables, which a new manifest lists.
+
+The new manifest lists the current version and the new tables. From the time it is written until
+the switch of the file `version` has succeeded or failed, no compaction can install its result.
+
+If the disk has no room for the flush, the memtables stay frozen and readable. The next generation
+flushes them, together with what was written since.
+
+Not here: writing a table (flush.py), and switching `version` (store/checkpoint/generations.py).
+
+Threading: one generation at a time (store/checkpoint/generations.py); beside readers, writers,
+compactions.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from marram.errors import Corruption, UnsupportedFormat
+from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.coding.entry import Stored, entry_of
+from marram.foundation.knobs import knob
+from marram.storage.engines.contract import EngineContext, Origin, Progress
+from marram.storage.engines.lsm.memtable.memtable import Memtable
+from marram.storage.engines.lsm.recount import look_up_unsure
+from marram.storage.engines.lsm.versions.manifest import Listing, new_manifest
+from marram.storage.engines.lsm.versions.version import TableMeta, VersionEdit
+from marram.storage.engines.lsm.write.flush import flush
+from marram.storage.engines.lsm.write.new_files import NewTable
+
+if TYPE_CHECKING:
+    from marram.storage.engines.lsm.engine import LsmEngine
+
+_logger = logging.getLogger("marram.lsm")
+
+_RESOLVE_ALWAYS = knob("lsm.generation.resolve_always", 10_000)
+"""Up to this many unsure keys of a keyspace are looked up even if the count was not asked for."""
+
+
+class LsmGeneration:
+    """A contract.NewGeneration. memtables: the frozen ones, newest first."""
+
+    def __init__(
+        self,
+        engine: LsmEngine,
+        context: EngineContext,
+        number: int,
+        position: int,
+        memtables: Sequence[Memtable],
+        spaces: tuple[int, ...],
+        count_asked: bool,
+    ) -> None:
+        self.position = position
+        self._engine = engine
+        self._context = context
+        self._number = number
+        self._memtables = memtables
+        self._spaces = spaces
+        self._count_asked = count_asked
+        self._origin: Origin | None = None
+        self._files = engine.editor.new_files(engine.store_id)
+        self._tables: list[TableMeta] = []  # oldest first
+
+    def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
+        """Flush the memtables, oldest first. Raises OSError."""
+        engine, context = self._engine, self._context
+        self._origin = origin
+        total = sum(len(space.map) for memtable in self._memtables for space in memtable.spaces)
+        done = 0
+
+        def on_rows(rows: int) -> None:
+            nonlocal done
+            done += rows
+            if progress is not None:
+                progress(min(done, total), total)
+
+        for at in range(len(self._memtables) - 1, -1, -1):
+            memtable = self._memtables[at]
+            hidden = set[int]().union(*(newer.cleared() for newer in self._memtables[:at]))
+            bottom = memtable is self._memtables[-1] and not len(engine.tree.version)
+            file = NewTable(self._files, engine.options.blob_bytes)
+            table = flush(
+                memtable, file, context.lock, check, on_rows, self._keep_large,
+                bottom=bottom, hidden=hidden,
+            )  # fmt: skip
+            if table is not None:
+                self._tables.append(table)
+        try:
+            self._resolve_unsure(check)
+        except (OSError, Corruption, UnsupportedFormat) as error:
+            # Only the count needs the other tables. The flush goes on, and the count is unknown.
+            _logger.warning("keys are not counted: %s", error)
+
+    @contextlib.contextmanager
+    def switching(self) -> Iterator[None]:
+        """Write the new manifest, and use it if the caller's switch of `version` succeeds."""
+        engine, context = self._engine, self._context
+        assert self._origin is not None
+        with engine.editor.editing():
+            version = engine.tree.version.apply(
+                VersionEdit(tuple((0, table) for table in self._tables))
+            )
+            table_counts = engine.counts_after_flush(self._memtables)
+            listing = Listing(
+                self._origin, self._spaces, version, engine.editor.next_table, table_counts
+            )
+            with new_manifest(context, self._number, listing) as new:
+                yield
+            engine.editor.install_flush(self._number, new, listing, self._tables, context.lock)
+        if engine.compactor is not None:
+            engine.compactor.retry()
+
+    def end(self, is_kept: bool) -> None:
+        """See contract.NewGeneration."""
+        if not is_kept:
+            self._files.remove()
+
+    def _keep_large(self, keyspace: int, key: bytes, entry: Stored, pointer: bytes) -> None:
+        """Keep a flushed collection in memory, unless the key has been written again."""
+        engine = self._engine
+        with self._context.lock:
+            for memtable in engine.tree.memtables:
+                newest = memtable.get(keyspace, key)
+                if newest is entry:
+                    engine.tables.large.put(pointer, entry_of(entry).value)
+                if newest is not None:
+                    return
+
+    def _resolve_unsure(self, check: Callable[[], None]) -> None:
+        """Look up the unsure keys, if they are few or the count is in use (counts.py)."""
+        engine = self._engine
+        is_in_use = self._count_asked or engine.count_asked
+
+        def pause() -> None:
+            check()
+            self._context.env.pause()
+
+        for keyspace in range(KEYSPACES):
+            unsure = sum(memtable.tallies[keyspace].unsure_count for memtable in self._memtables)
+            if is_in_use or unsure <= _RESOLVE_ALWAYS:
+                for memtable in self._memtables:
+                    look_up_unsure(engine, memtable, keyspace, self._context.lock, pause)

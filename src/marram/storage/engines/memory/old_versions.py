@@ -1,0 +1,135 @@
+"""The old versions of changed keys, which snapshots read (multi-version concurrency control).
+
+Keyspace is the base class of the memory engine's Space (space.py) and of a memtable's keyspace
+(lsm/memtable/keyspace.py). They have the newest values. While a snapshot is live, `history` has
+what each changed key was before, as a chain of links from new to old:
+
+    history[key] = (sequence, the value before that batch, the next older link or None)
+
+A reader at position P follows the chain while sequence > P, and takes the last such link's value.
+If there is none, it takes the newest value. For example, a key was set to "a" by batch 3, to "b" by
+7 and to "c" by 9. With the chain (9, "b", (7, "a", None)), a snapshot at 5 reads "a", one at 8 "b".
+
+All keys that were created since the newest snapshot share one link, (its position + 1, None, None).
+No reader can tell that from their true sequence numbers, and it saves memory when a bulk load runs
+during a checkpoint. No link's sequence is above `kept_at`, so a reader at that position or later
+can ignore `history`.
+
+Threading: changes are made under the store's lock. get_at() needs no lock, because a change enters
+`history` before the map, and a reader looks in the map before `history`. So it finds either the old
+value or the link that leads to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from marram.foundation.coding.entry import Stored
+
+Link = tuple[int, Stored | None, "Link | None"]
+
+
+class Keyspace:
+    """A keyspace's old versions.
+
+    ghosts: deleted keys that keep their place in the key order, because a snapshot may see them.
+    """
+
+    __slots__ = ("_new_key_link", "_new_key_sequence", "ghosts", "history", "kept_at")
+
+    def __init__(self) -> None:
+        self.history: dict[bytes, Link] = {}
+        self.ghosts: set[bytes] = set()
+        self.kept_at = 0
+        # The link that all new keys share, and its sequence number.
+        self._new_key_link: Link = (0, None, None)
+        self._new_key_sequence = 0
+
+    # -- for subclasses, which have the map ------------------------------------------------------
+
+    def get(self, key: bytes) -> Stored | None:
+        """The newest value, expired or not."""
+        return None
+
+    def _vanish(self, ghost: bytes) -> None:
+        """Remove a ghost from the key order: no snapshot sees it any more."""
+
+    # -- older versions --------------------------------------------------------------------------
+
+    def get_at(self, key: bytes, position: int) -> Stored | None:
+        """The value as of `position`, which a live snapshot pins."""
+        stored = self.get(key)
+        link = self.history.get(key)
+        return stored if link is None else stored_at(link, stored, position)
+
+    def changed_since(self, key: bytes, position: int) -> bool:
+        """Whether the key was written after `position`, which a live snapshot pins."""
+        link = self.history.get(key)
+        return link is not None and link[0] > position
+
+    def changed_keys(self, start: bytes, stop: bytes | None, position: int) -> Iterator[bytes]:
+        """Yield the keys in [start, stop) written after the pinned `position`, in any order."""
+        if position < self.kept_at:
+            for key, link in self.history.items():
+                if link[0] > position and key >= start and (stop is None or key < stop):
+                    yield key
+
+    def forget_history(self) -> dict[bytes, Link]:
+        """Drop all old versions, once no snapshot is live. Returns them, to be freed later."""
+        for key in self.ghosts:
+            self._vanish(key)
+        self.ghosts = set()
+        retired, self.history = self.history, {}
+        return retired
+
+    def trim_history(self, oldest: int) -> None:
+        """Drop the links that no snapshot at `oldest` or later can reach."""
+        kept: dict[bytes, Link] = {}
+        for key, link in self.history.items():
+            short = _trimmed(link, oldest)
+            if short is not None:
+                kept[key] = short
+            elif key in self.ghosts:
+                self.ghosts.discard(key)
+                self._vanish(key)
+        self.history = kept
+
+    def _remember(self, key: bytes, sequence: int, pinned: int) -> None:
+        """Save a key's current value before it changes, if a snapshot may need it.
+
+        sequence: the number of the batch; pinned: the newest live snapshot's position, >= 0.
+        """
+        self.kept_at = sequence
+        link = self.history.get(key)
+        if link is not None and link[0] > pinned:
+            return  # no snapshot lies between the last change and this one
+        before = self.get(key)
+        if link is None and before is None:
+            if self._new_key_sequence != pinned + 1:
+                self._new_key_sequence = pinned + 1
+                self._new_key_link = (pinned + 1, None, None)
+            self.history[key] = self._new_key_link
+        else:
+            self.history[key] = (sequence, before, link)
+
+    def _check_history(self) -> None:
+        """Check that no link is newer than `kept_at`; for tests."""
+        assert all(link[0] <= self.kept_at for link in self.history.values()), "a link is too new"
+
+
+def stored_at(link: Link | None, stored: Any, position: int) -> Any:
+    """Return a key's value at a pinned position, given its newest link and its current value."""
+    while link is not None and link[0] > position:
+        stored = link[1]
+        link = link[2]
+    return stored
+
+
+def _trimmed(link: Link, oldest: int) -> Link | None:
+    """The chain without links at or before `oldest`."""
+    if link[0] <= oldest:
+        return None
+    if link[2] is None:
+        return link
+    return (link[0], link[1], _trimmed(link[2], oldest))

@@ -1,0 +1,209 @@
+"""Generations: how a store moves from one checkpoint to the next, while writers go on.
+
+A generation is a checkpoint and the logs after it; the file `version` names the active one. The
+next generation is made in these steps:
+
+    1. switch to a new log, which has the new generation's number (log_files.py)
+    2. the engine pins its state and writes it as a checkpoint (contract.NewGeneration)
+    3. switch `version`: this rename is the moment at which the new generation counts
+    4. remove the old checkpoint, and the logs that no replica needs (retention.py)
+
+Writers wait only during step 1. A crash leaves the old generation with both logs, or the new one,
+because nothing is removed before the `version` that no longer needs it is durable. A checkpoint
+that fails also leaves the old generation; the next one reuses the new log while that is short.
+
+Not here: when a checkpoint is made (checkpointer.py), and what it holds (engines/).
+Threading: any thread. held() serializes checkpoints, and keeps files from being removed under a
+backup or a verification. Only logs that are kept for replicas may be removed at any time, on a full
+disk.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Iterator
+from typing import Protocol, TypeVar
+
+from marram.errors import Closed
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
+from marram.foundation.env.forks import freed_lock
+from marram.foundation.knobs import knob
+from marram.storage.engines.contract import EngineContext, Origin, Progress
+from marram.storage.store.checkpoint.log_files import LogFiles
+from marram.storage.store.checkpoint.retention import Retention
+from marram.storage.store.clock import StoreClock
+from marram.storage.store.history.history import mark_of
+from marram.storage.store.recovery import Recovered
+from marram.storage.store.write.group_commit import GroupCommit
+
+_logger = logging.getLogger("marram.store")
+
+# A log up to this size may begin with batches that its checkpoint has too; recovery skips them.
+_SHORT_LOG_BYTES = knob("store.generations.short_log_bytes", 1024 * 1024)
+
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class NextState(Protocol[T_co]):
+    """What a contract.NewGeneration and a contract.Replacement have in common."""
+
+    def switching(self) -> contextlib.AbstractContextManager[T_co]:
+        """Return the context in which `version` is switched."""
+        ...
+
+    def end(self, is_kept: bool) -> None:
+        """Remove the new tables and blobs, unless `version` may need them."""
+        ...
+
+
+class Generations:
+    """The generations of one open store.
+
+    number, position: the active generation, and the last batch in its checkpoint.
+    named: the newest generation that `version` may name. It is ahead of `number` during step 3.
+    closing: set when the store closes, so a running checkpoint gives up and no other one starts.
+    """
+
+    def __init__(
+        self,
+        env: Env,
+        directory: str,
+        group_commit: GroupCommit,
+        clock: StoreClock,
+        logs: LogFiles,
+        retention: Retention,
+        recovered: Recovered,
+    ) -> None:
+        self._env = env
+        self._directory = directory
+        self.engine = recovered.engine
+        self._group_commit = group_commit
+        self._clock = clock
+        self._logs = logs
+        self._retention = retention
+        self.closing = threading.Event()
+        self._lock = freed_lock()
+        # Changed with held():
+        self.number: int = recovered.generation
+        self.named: int = recovered.generation
+        self.position: int = recovered.position
+        self.store_id: bytes = recovered.store_id
+
+    def open(self) -> None:
+        """Remove the logs that the last run left and that are not needed."""
+        try:
+            self._retention.remove_unneeded(self.number)
+        except OSError as error:  # no promise depends on it, and the next checkpoint tries again
+            _logger.warning("logs kept for replicas could not be removed: %s", error)
+
+    @contextlib.contextmanager
+    def held(self) -> Iterator[None]:
+        """Keep the generation from changing. Waits for a checkpoint that is running."""
+        with self._lock:
+            yield
+
+    def is_held(self) -> bool:
+        """Whether a checkpoint is running, or something else has held()."""
+        return self._lock.locked()
+
+    def write_next(self, context: EngineContext, progress: Progress | None) -> None:
+        """Make the next generation from the present state. The caller has held().
+
+        Raises OSError, Closed, StoreFailed. Unless the store has failed, the old one goes on.
+        """
+        log = self._group_commit.log
+        if log.number <= self.named or log.end > _SHORT_LOG_BYTES:
+            self._logs.switch(self.store_id)
+        elif self._logs.disk.is_last_resort:
+            self._logs.shrink()
+        number = self._group_commit.log.number
+        position = self._write_checkpoint(number, context, progress)
+        old_number = self.activate(number, position, self.store_id)
+        self._retention.remove_unneeded(number, layout.checkpoint_path(self._directory, old_number))
+
+    def _write_checkpoint(
+        self, number: int, context: EngineContext, progress: Progress | None
+    ) -> int:
+        """Steps 2 and 3; return the last batch in the checkpoint."""
+        group_commit = self._group_commit
+        with group_commit.lock:
+            work = self.engine.begin_generation(context, number, group_commit.positions.last)
+            not_durable = group_commit.positions.not_durable()
+            # Read with the state, so that the clock of a reopened store is not earlier than it.
+            now_ms = self._clock.now_ms()
+        try:
+            group_commit.wait(work.position, None, True)
+            mark = mark_of(not_durable, work.position)
+            del not_durable
+            origin = Origin(self.store_id, mark.epoch, mark.sequence, now_ms, mark.chain)
+            work.write(origin, self.check_going_on, progress)
+            # A log that ended before the checkpoint's position would continue after a hole.
+            self._logs.sync()
+            self.check_going_on()
+            with self.switching(number, work):
+                pass
+        except BaseException as error:
+            if self.named == number:  # the disk may have the new generation, and the engine not
+                group_commit.fail(error)
+            raise
+        finally:
+            self.end(number, work, is_kept=self.named == number)
+        return work.position
+
+    @contextlib.contextmanager
+    def switching(self, number: int, state: NextState[T_co]) -> Iterator[T_co]:
+        """Step 3. The block runs once `version` names `number`, before the engine goes on.
+
+        Raises OSError if `named` has not changed, so that the old generation goes on; StoreFailed.
+        """
+        # The last step that needs space: a full disk fails here, before anything is final.
+        layout.write_version(self._env, self._directory, number)
+        with state.switching() as result:
+            self.named = number
+            try:
+                layout.switch_version(self._env, self._directory)
+            except OSError as error:
+                # It is unknown which generation a crash would leave.
+                self._group_commit.fail(error)
+                self._group_commit.check_not_failed()
+            yield result
+
+    def end(self, number: int, state: NextState[object], *, is_kept: bool) -> None:
+        """End the making of a generation. Remove its files, unless `version` may name it."""
+        state.end(is_kept)
+        if not is_kept and number != self.named:
+            with contextlib.suppress(OSError):  # there may be none, and recovery removes it as well
+                self._env.remove(layout.checkpoint_path(self._directory, number))
+
+    def activate(self, number: int, position: int, store_id: bytes) -> int:
+        """Record the generation that `version` was switched to; return the old one's number."""
+        old_number, self.number = self.number, number
+        self.position, self.store_id = position, store_id
+        self._logs.earlier_bytes = 0
+        return old_number
+
+    def check_going_on(self) -> None:
+        """Raise Closed or StoreFailed if a running checkpoint has to give up."""
+        if self.closing.is_set():
+            raise Closed("the store is closing")
+        self._group_commit.check_not_failed()
+
+    def release_logs(self) -> None:
+        """Remove the logs that need not be kept any more; do nothing while the generation is held.
+
+        Raises StoreFailed if a file cannot be removed, which stops the store.
+        """
+        if not self._lock.acquire(blocking=False):
+            return
+        try:
+            if not self.closing.is_set():
+                self._retention.remove_unneeded(self.number)
+        except OSError as error:
+            self._group_commit.fail(error)
+            self._group_commit.check_not_failed()
+        finally:
+            self._lock.release()

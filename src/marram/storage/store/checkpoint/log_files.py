@@ -1,0 +1,289 @@
+"""The current log file of an open store: syncing it, switching to the next one, and ending it.
+
+Writers go on during a switch. Their batches gather in the open commit group, and only their wait
+for durability is longer. The steps:
+
+    1. sync the old log, beside the writers
+    2. take the log (group_commit.py); write a mark that ends it, and sync the rest
+    3. create the new log, whose header names the old one's end
+    4. give the new log to the writers
+
+If there is no room for the mark or for the new log, the old log goes on. Any other error, and any
+failed write or sync of the old log, stops the store (P4).
+
+Not here: writing batches (group_commit.py), and logs that have ended (retention.py).
+Threading: any thread. Switches are serialized by the caller, with Generations.held().
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+
+from marram.errors import InvalidArgument, StoreFull
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env, Task
+from marram.foundation.env.lock import CloseNote
+from marram.foundation.options import Options
+from marram.storage.engines.contract import SPACE_ERRORS
+from marram.storage.log.format import FRAME_HEADER_SIZE, LogHeader
+from marram.storage.log.writer import LAST_RESERVE, LogWriter
+from marram.storage.store.checkpoint.disk_reserve import DiskReserve
+from marram.storage.store.clock import StoreClock
+from marram.storage.store.history.history import History
+from marram.storage.store.recovery import Recovered
+from marram.storage.store.write.group_commit import GroupCommit
+
+_EPOCH_LIMIT = 2**63
+_WRITING_WAIT_S = 0.001
+# What the log keeps for deletions while a checkpoint takes the rest of the disk. They may use half.
+_DELETIONS_BYTES = 2 * LAST_RESERVE
+
+
+class LogFiles:
+    """The logs that one open store writes, one after the other.
+
+    earlier_bytes: the size of the logs before the current one that a recovery would replay.
+    """
+
+    def __init__(
+        self,
+        env: Env,
+        directory: str,
+        options: Options,
+        group_commit: GroupCommit,
+        clock: StoreClock,
+        history: History,
+        recovered: Recovered,
+    ) -> None:
+        self._env = env
+        self._directory = directory
+        self._options = options
+        self.engine = recovered.engine
+        self._group_commit = group_commit
+        self._positions = group_commit.positions
+        self._clock = clock
+        self._history = history
+        self.disk: DiskReserve = DiskReserve(env, directory, recovered.engine)
+        self.earlier_bytes: int = recovered.live_log_bytes
+        self._ended_bytes = 0  # of all logs that ended since the store was opened
+        self._epoch_lock = threading.Lock()  # its own, so that an election waits for no checkpoint
+        self._sync_lock = threading.Lock()  # a log is not closed while it is being synced
+        self._syncer: Task | None = None
+        self._stop_syncer = threading.Event()
+
+    def open(self) -> None:
+        """Configure the current log; with durability "interval", start the thread that syncs it."""
+        self.disk.open()
+        self.configure(self._group_commit.log)
+        if self._options.durability == "interval":
+            self._syncer = self._env.start("marram-sync", self._sync_periodically)
+
+    def configure(self, log: LogWriter) -> None:
+        """Set how a log grows, and whether it is written through mapped memory."""
+        self.disk.watch(log)
+        # With a sync after each group, mapping gains nothing: every page would fault again.
+        log.is_mapped = self._options.mapped_log and self._options.durability != "sync"
+
+    def live_bytes(self) -> int:
+        """Return how many bytes of log a recovery would replay."""
+        return self.earlier_bytes + self._group_commit.log.end
+
+    def written_bytes(self) -> int:
+        """Return a running count of the log's bytes. Only its differences have a meaning."""
+        return self._ended_bytes + self._group_commit.log.end
+
+    # -- syncing ---------------------------------------------------------------------------------
+
+    def sync(self) -> None:
+        """Make what is in the log durable. Raises OSError, after it has stopped the store."""
+        log = self._group_commit.log
+        if log.synced < log.end:
+            self._sync_file(log)
+
+    def _sync_file(self, log: LogWriter) -> None:
+        with self._sync_lock:
+            if log is not self._group_commit.log:
+                return  # it was switched meanwhile, which synced it
+            began_ns = self._env.monotonic_ns()
+            try:
+                if log.synced < log.end:
+                    log.sync()
+            except OSError as error:
+                self._group_commit.fail(error)
+                raise
+            self._group_commit.note_sync(began_ns)
+
+    def _sync_periodically(self) -> None:
+        # Twice an interval: a writer that finds the last sync a whole interval old syncs by itself.
+        while not self._stop_syncer.wait(self._options.interval_ms / 2000):
+            if self._group_commit.failure is not None:
+                return
+            with contextlib.suppress(OSError):  # it has stopped the store
+                self.sync()
+
+    def raise_epoch(self, epoch: int) -> None:
+        """Write batches in a higher epoch from here on. That is durable when this returns.
+
+        Raises InvalidArgument if the epoch is not higher, StoreFull if the log has no room to
+        record it: neither changes anything. Raises StoreFailed.
+        """
+        group_commit, positions = self._group_commit, self._positions
+        with self._epoch_lock:
+            if not positions.epoch < epoch < _EPOCH_LIMIT:
+                raise InvalidArgument(f"epoch {epoch} is not above {positions.epoch}")
+            try:
+                log = group_commit.take_log()
+                try:
+                    with group_commit.lock:
+                        log.reserve(positions.open_bytes + FRAME_HEADER_SIZE, 0)
+                        positions.epoch = epoch
+                except BaseException:
+                    group_commit.give_log()
+                    raise
+            except OSError as error:
+                if error.errno not in SPACE_ERRORS:
+                    group_commit.fail(error)
+                    group_commit.check_not_failed()
+                raise StoreFull(f"no room to save an epoch: {error}") from error
+            try:
+                log.mark(positions.last_written, epoch, self._clock.now_ms())
+                self._sync_file(log)
+            except OSError as error:
+                group_commit.give_log(error=error)
+                group_commit.check_not_failed()
+            group_commit.give_log()
+
+    # -- switching -------------------------------------------------------------------------------
+
+    def switch(self, store_id: bytes) -> None:
+        """Continue in a new log. Raises OSError: the old one goes on, or the store has failed."""
+        group_commit, positions = self._group_commit, self._positions
+        group_commit.check_not_failed()
+        self.sync()
+        old = group_commit.take_log()
+        try:
+            with group_commit.lock:
+                old.reserve(positions.open_bytes, 0)  # for the mark
+        except BaseException:
+            group_commit.give_log()
+            raise
+        try:
+            # The old log must be whole on disk before the new one has anything, or recovery would
+            # find a hole.
+            old.mark(positions.last_written, positions.epoch, self._clock.now_ms())
+            self._sync_file(old)
+        except BaseException as error:
+            group_commit.give_log(error=error)
+            raise
+        header = LogHeader(
+            store_id, old.number + 1, old.end, positions.last_written, positions.epoch,
+            old.batch_epoch, self._clock.now_ms(), old.chain,
+        )  # fmt: skip
+        new: LogWriter | None = None
+        try:
+            new = self._create(header, old)
+            self.configure(new)
+            group_commit.give_log(new, switched=lambda: self._history.switched(header))
+        except BaseException as error:
+            self.abandon(header.number, new, error)
+            raise
+        self.earlier_bytes += old.end
+        self._ended_bytes += old.end
+        self.close_ended(old)
+
+    def _create(self, header: LogHeader, old: LogWriter) -> LogWriter:
+        """Create the log after `old`. Raises OSError, and may leave a file for abandon() then."""
+        open_bytes = self._positions.open_bytes
+        if not self.disk.is_last_resort:
+            return LogWriter.create(self._env, self._directory, header, open_bytes)
+        self._shrink(old, 0)
+        open_bytes += self._kept_for_deletions()
+        return LogWriter.create(self._env, self._directory, header, open_bytes, 0)
+
+    def abandon(self, number: int, new: LogWriter | None, error: BaseException) -> None:
+        """Remove a new log after `error`, and give the old one back to the writers, or fail."""
+        path = layout.log_path(self._directory, number)
+        # An interrupt may come when the writers have the new log already.
+        is_final = new is not None and new is self._group_commit.log
+        try:
+            if not is_final:
+                if new is not None:
+                    new.close()
+                if self._env.exists(path):
+                    self._env.remove(path)
+                    self._env.sync_dir(self._directory)
+        except OSError as second:
+            # The file may be back after a crash, and name an end that the old log has passed.
+            is_final, error = True, second
+        if isinstance(error, OSError) and error.errno not in SPACE_ERRORS:
+            is_final = True
+        self._group_commit.give_log(error=error if is_final else None)
+
+    def close_ended(self, log: LogWriter) -> None:
+        """Close a log that the store no longer writes. Raises OSError."""
+        with self._sync_lock:
+            log.close()
+
+    def shrink(self) -> None:
+        """Free the space reserved in the current log, but for deletions. Raises OSError."""
+        log = self._group_commit.take_log()
+        try:
+            self._shrink(log, self._kept_for_deletions())
+        except BaseException as error:
+            self._group_commit.give_log(error=error)
+            raise
+        self._group_commit.give_log()
+
+    def _kept_for_deletions(self) -> int:
+        """Nothing if the checkpoint is tiny, as after clear(): it may get no other room."""
+        return _DELETIONS_BYTES if self.engine.generation_bytes() > LAST_RESERVE // 4 else 0
+
+    def _shrink(self, log: LogWriter, kept_bytes: int) -> None:
+        """Reserve only the open group's room in a log that the caller holds, and `kept_bytes`."""
+        with self._group_commit.lock:
+            log.give_back(self._positions.open_bytes + kept_bytes)
+
+    # -- closing ---------------------------------------------------------------------------------
+
+    def stop_syncing(self) -> None:
+        """End the thread that syncs, if there is one."""
+        self._stop_syncer.set()
+        if self._syncer is not None:
+            self._syncer.join()
+
+    def is_in_place(self) -> bool:
+        """Whether the current log is still in the directory. If that is unknown, it is not."""
+        try:
+            return self._group_commit.log.file.is_in_place()
+        except OSError:
+            return False
+
+    def close(self) -> None:
+        """Close the current log, once no other thread writes or syncs it. Raises OSError."""
+        self.disk.close()
+        while self._group_commit.is_writing():  # only in a store that has failed meanwhile
+            self._env.wait(_WRITING_WAIT_S)
+        self.close_ended(self._group_commit.log)
+
+    def finish(self) -> CloseNote:
+        """Write and sync all batches for a clean close; return the end. Raises StoreFailed."""
+        group_commit, positions = self._group_commit, self._positions
+        group_commit.wait(positions.last, None, True)
+        log = group_commit.log
+        try:
+            log.sync()
+            try:
+                log.max_step = 0  # only the mark is to come
+                log.reserve(0, 0)
+            except OSError as error:
+                if error.errno not in SPACE_ERRORS:  # on a full disk it ends without the mark
+                    raise
+            else:
+                log.mark(positions.last, positions.epoch, self._clock.now_ms())
+                log.sync()
+            log.trim()
+        except OSError as error:
+            group_commit.fail(error)
+            group_commit.check_not_failed()
+        return CloseNote(log.number, log.end)

@@ -1,0 +1,80 @@
+"""Removes the logs that have ended, and cuts the unused space off those that are kept.
+
+Not here: which logs are kept for replicas (history.py), and the current log (log_files.py).
+Threading: any thread, also under the store's lock: nothing waits for that lock in here.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
+from marram.storage.engines.contract import SPACE_ERRORS
+from marram.storage.store.clock import StoreClock
+from marram.storage.store.history.history import History
+
+_logger = logging.getLogger("marram.store")
+
+
+class Retention:
+    """Does to the files of old logs what a store's History decides."""
+
+    def __init__(self, env: Env, directory: str, clock: StoreClock, history: History) -> None:
+        self._env = env
+        self._directory = directory
+        self._clock = clock
+        self._history = history
+        self._lock = threading.Lock()  # held while old logs are removed or cut
+
+    def remove_unneeded(self, first_live: int, *others: str) -> None:
+        """Remove the logs that neither recovery nor a replica needs, and the files `others`.
+
+        first_live: the log that recovery begins with. Raises OSError, except for a full disk.
+        """
+        env, directory = self._env, self._directory
+        try:
+            for path in others:
+                env.remove(path)
+            free_bytes = env.free_bytes(directory)
+            with self._lock:
+                numbers = self._history.release(first_live, self._clock.now_ms(), free_bytes)
+                for number in numbers:
+                    env.remove(layout.log_path(directory, number))
+                self._history.close_removed(numbers)
+            self.trim()
+        except OSError as error:
+            if error.errno not in SPACE_ERRORS:
+                raise
+            _logger.warning("unneeded files stay on disk until the next opening: %s", error)
+
+    def remove_for_space(self) -> bool:
+        """Remove logs that are kept for replicas, on a full disk; return whether there were any."""
+        with self._lock:
+            numbers = self._history.release_for_space()
+            for number in numbers:
+                with contextlib.suppress(OSError):  # then the next opening removes it
+                    self._env.remove(layout.log_path(self._directory, number))
+            self._history.close_removed(numbers)
+        if numbers:
+            _logger.warning("the disk is full: %d logs kept for replicas are removed", len(numbers))
+        return bool(numbers)
+
+    def trim(self) -> bool:
+        """Cut off the space reserved after the end of each old log; return whether there was any.
+
+        Raises OSError.
+        """
+        found = False
+        with self._lock:
+            for number, end in self._history.untrimmed():
+                file = self._env.open(layout.log_path(self._directory, number), write=True)
+                try:
+                    if file.size() > end:
+                        file.truncate(end)
+                        found = True
+                finally:
+                    file.close()
+        return found

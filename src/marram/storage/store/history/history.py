@@ -1,0 +1,602 @@
+"""A store's history: which batches its logs still have, their checksums, and reading them.
+
+The history is all batches of a store, in order. Two histories agree up to a position exactly if the
+epoch of that batch and the history checksum after it are equal (Mark).
+
+The kept logs follow one another without a gap, up to the current one. Only durable batches are read
+from them, and each is checked: damage raises Corruption with file and offset, and nothing after it
+is returned.
+
+Old logs are dropped, the oldest first. "Kept logs" are those that recovery does not need:
+
+    the oldest log is needed by       it is dropped
+    recovery                          never
+    a replica, a copy, or a feed      when the kept logs exceed both replica_log_bytes and the free
+                                      disk space; a slow copy would otherwise start over for ever
+    nothing                           when the kept logs exceed replica_log_bytes, or it is older
+                                      than replica_log_age_s
+
+Not here: the bytes of a log (log/), and removing the files (retention.py).
+Threading: any thread. `_lock` guards the list of logs, and is taken after the store's lock. A
+LogTail belongs to one reader.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+from weakref import WeakSet
+
+from marram.errors import Corruption, InvalidArgument, LogGone
+from marram.foundation.coding.checksum import crc32
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env, File
+from marram.foundation.env.forks import freed_lock
+from marram.foundation.knobs import knob
+from marram.foundation.options import Options
+from marram.storage.log.format import LogHeader
+from marram.storage.log.reader import FrameSource
+from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
+from marram.storage.log.writer import LogWriter
+from marram.storage.store.write.group import Point
+from marram.storage.store.write.positions import LogPositions
+
+_logger = logging.getLogger("marram.store")
+
+_NO_END = 2**62
+# Bytes of log between two offsets that are remembered for seeking.
+_NOTED_EVERY = knob("store.history.noted_every", 64 * 1024)
+_COPIED_BYTES = knob("store.history.copied_bytes", 1024 * 1024)  # at a time
+
+
+class Mark(NamedTuple):
+    """A position, and the checksum of the history up to it.
+
+    epoch: of the batch `sequence`; chain: the history checksum after it. All 0 before the first.
+    """
+
+    epoch: int
+    sequence: int
+    chain: int
+
+
+def mark_of(not_durable: tuple[Point, list[bytes], int], sequence: int) -> Mark:
+    """Return the newest batch's mark, from LogPositions.not_durable() and its position."""
+    point, pieces, epoch = not_durable
+    chain = point[-1]
+    for piece in pieces:
+        chain = crc32(piece, chain)
+    return Mark(epoch, sequence, chain)
+
+
+class KeptLog:
+    """One log file of the history."""
+
+    __slots__ = ("end", "ended_ms", "header", "is_trimmed", "places")
+
+    def __init__(self, header: LogHeader) -> None:
+        self.header: LogHeader = header
+        self.end: int | None = None  # bytes; None for the one being written
+        self.ended_ms: int = 0  # when it ended, by the store's clock
+        self.is_trimmed: bool = False  # its file is known to be no longer than `end`
+        self.places: list[LogOffset] = []  # a sparse index, filled by readers; ascending
+
+    @property
+    def base(self) -> Mark:
+        """The position that it continues from."""
+        header = self.header
+        return Mark(header.batch_epoch, header.base_sequence, header.chain)
+
+
+class History:
+    """The history of one open store."""
+
+    def __init__(
+        self,
+        env: Env,
+        directory: str,
+        options: Options,
+        positions: LogPositions,
+        headers: Sequence[LogHeader],
+    ) -> None:
+        """headers: those of all logs, ascending and without a gap; the current one is last."""
+        self._env = env
+        self._directory = directory
+        self._limit_bytes = options.replica_log_bytes
+        self._limit_ms = options.replica_log_age_s * 1000
+        self._positions = positions
+        self._lock = freed_lock()
+        self._logs: list[KeptLog] = []  # guarded by _lock, like all that follows
+        self._holds: dict[str, int] = {}
+        self._tails: WeakSet[LogTail] = WeakSet()
+        self._damaged: list[int] = []  # to be removed: damaged logs, and all before them
+        self._first_live = 0  # the log that recovery begins with
+        self._dropped = 0
+        self._dropped_needed = 0
+        for header in headers:
+            self._follow(header)
+
+    # -- what there is -----------------------------------------------------------------------------
+
+    @property
+    def oldest(self) -> int:
+        """The oldest position after which all batches can still be read."""
+        with self._lock:
+            return self._logs[0].header.base_sequence
+
+    def newest(self) -> Mark:
+        """Return the mark of the newest durable batch."""
+        _, _, sequence, epoch, chain = self._positions.point
+        return Mark(epoch, sequence, chain)
+
+    def mark(self, sequence: int) -> Mark | None:
+        """Return the mark of a batch; None if the logs don't have it.
+
+        This may read a log up to that batch. Raises Corruption, OSError.
+        """
+        if sequence == self.newest().sequence:
+            return self.newest()
+        try:
+            log, limit = self._log_of(sequence)
+        except (LogGone, InvalidArgument):
+            return None
+        if sequence == log.header.base_sequence:
+            return log.base
+        file = self._open(log)
+        if file is None:
+            return None
+        try:
+            scan, frame = self._scan_to(log, file, sequence, limit)
+        finally:
+            file.close()
+        if frame is None:
+            return Mark(scan.epoch, sequence, scan.chain)
+        try:
+            return Mark(frame.epoch, sequence, chain_within(frame, sequence, scan.chain))
+        except ValueError as error:
+            raise Corruption(str(error), file.path, scan.end) from None
+
+    def tail(self, after: int, *, merges: bool = False) -> LogTail:
+        """Read the batches after position `after`, as they become durable.
+
+        merges: return the frames of one millisecond and epoch as one.
+        Raises LogGone if they were dropped; InvalidArgument if `after` is beyond the newest batch;
+        Corruption, OSError.
+        """
+        tail = LogTail(self, *self._seek(after), after, merges)
+        with self._lock:
+            self._tails.add(tail)
+        return tail
+
+    def open_frame(self, time_ms: int) -> Frame | None:
+        """Return the open commit group as a frame of this time. Under the store's lock.
+
+        It is for a store that writes its own batches. Returns None unless the group follows the
+        durable log directly, and is one frame of complete batches.
+        """
+        positions = self._positions
+        frames = positions.open.frames
+        if positions.in_flight is not None or len(frames) != 1:
+            return None
+        pending = frames[0]
+        if len(pending.pieces) != pending.count:
+            return None
+        number, end, sequence, epoch, chain = positions.point
+        if number == self._logs[-1].header.number:  # no reader may pass here, but one may skip here
+            self._passed(self._logs[-1], end, sequence, epoch, chain)
+        payload = b"".join(pending.pieces)
+        chain = crc32(payload, chain)
+        return Frame(pending.first, pending.count, pending.epoch, time_ms, payload, chain)
+
+    def copy(self, after: int, last: int, log: LogWriter) -> None:
+        """Write the batches (after, last] to another log, with their epochs and times.
+
+        last: the end of a frame, as newest() returns it. Raises what tail() and LogTail.read()
+        raise; a full disk is an OSError, which the caller may turn into StoreFull.
+        """
+        with contextlib.closing(self.tail(after)) as tail:
+            while tail.position < last:
+                for frame in tail.read(_COPIED_BYTES, last):
+                    log.reserve(len(frame.payload))
+                    log.write(
+                        frame.payload, frame.count, frame.first_sequence, frame.epoch, frame.time_ms
+                    )
+
+    # -- readers that need the log kept ------------------------------------------------------------
+
+    def hold(self, name: str, after: int) -> None:
+        """Keep the batches after this position for a reader. Call it again as the reader moves."""
+        with self._lock:
+            self._holds[name] = after
+
+    def unhold(self, name: str) -> None:
+        """Keep nothing more for this reader."""
+        with self._lock:
+            self._holds.pop(name, None)
+
+    def stats(self) -> dict[str, Any]:
+        """Return the figures for Store.stats(). "kept" counts what recovery does not need."""
+        with self._lock:
+            older = [log for log in self._logs if log.header.number < self._first_live]
+            return {
+                "oldest_sequence": self._logs[0].header.base_sequence,
+                "kept_logs": len(older),
+                "kept_bytes": sum(log.end or 0 for log in older),
+                "limit_bytes": self._limit_bytes,
+                "limit_age_s": self._limit_ms // 1000,
+                "followers": dict(sorted(self._holds.items())),
+                "dropped_logs": self._dropped,
+                "dropped_while_needed": self._dropped_needed,
+            }
+
+    # -- when logs begin and are removed -----------------------------------------------------------
+
+    def switched(self, header: LogHeader) -> None:
+        """Add a new log. Called under the store's lock, before anything is written to it."""
+        with self._lock:
+            self._follow(header)
+
+    @contextlib.contextmanager
+    def restarting(self, header: LogHeader) -> Iterator[list[int]]:
+        """Replace the whole history by one that begins with this log, when the block ends.
+
+        Readers wait during the block. Yields the numbers of the old logs. Under the store's lock.
+        """
+        with self._lock:
+            yield [*self._damaged, *(log.header.number for log in self._logs)]
+            self._logs = []
+            self._damaged = []
+            self._first_live = header.number
+            self._follow(header)
+
+    def place_of(self, sequence: int) -> tuple[LogHeader, LogOffset, Frame | None]:
+        """Find a position: return its log, the last frame border up to it, and maybe a frame.
+
+        The frame is the one that the position lies within; None if the position is at the border.
+        Raises LogGone, Corruption, OSError.
+        """
+        log, limit = self._log_of(sequence)
+        file = self._opened(log)
+        try:
+            scan, frame = self._scan_to(log, file, sequence, limit)
+        finally:
+            file.close()
+        return log.header, scan.place, frame
+
+    def cut(self, header: LogHeader) -> list[int]:
+        """Continue in this log after a rollback, from the offset that its header names.
+
+        Returns the numbers of the logs that it replaces. Under the store's lock.
+        """
+        with self._lock:
+            gone = [log.header.number for log in self._logs if log.header.number >= header.number]
+            kept = self._logs[: len(self._logs) - len(gone)]
+            # A new object for the log that is cut, so that its readers get LogGone: they may be
+            # past the cut.
+            self._logs = [*kept[:-1], KeptLog(kept[-1].header)]
+            self._follow(header)
+        return gone
+
+    def has_excess(self, now_ms: int) -> bool:
+        """Whether release() would drop a log if the disk were full."""
+        with self._lock:
+            return self._is_excess(now_ms, 0)
+
+    def release(self, first_live: int, now_ms: int, free_bytes: int) -> list[int]:
+        """Drop the logs that need not be kept; return the numbers of the files to remove.
+
+        first_live: the log that recovery begins with. free_bytes: what the disk has left.
+        """
+        with self._lock:
+            self._first_live = first_live
+            removed, self._damaged = self._damaged, []
+            while self._is_excess(now_ms, free_bytes):
+                removed.append(self._drop_oldest())
+        return removed
+
+    def release_for_space(self) -> list[int]:
+        """Drop kept logs because the disk is full; return the numbers of the files to remove.
+
+        These are the oldest ones that no reader needs; if there are none, all.
+        """
+        with self._lock:
+            is_needed = self._has_kept() and bool(self._readers_of_oldest())
+            removed: list[int] = []
+            while self._has_kept() and (is_needed or not self._readers_of_oldest()):
+                removed.append(self._drop_oldest())
+        return removed
+
+    def close_removed(self, numbers: Sequence[int]) -> None:
+        """Close the readers' files of logs that were removed, so that their space is freed."""
+        with self._lock:
+            tails = [tail for tail in self._tails if tail._log.header.number in numbers]
+        for tail in tails:
+            with tail._lock:
+                if tail._log.header.number in numbers:
+                    tail._close_file()
+
+    def close_tails(self) -> None:
+        """Close the files of all readers, after a hand-over."""
+        with self._lock:
+            numbers = [tail._log.header.number for tail in self._tails]
+        self.close_removed(numbers)
+
+    def untrimmed(self) -> list[tuple[int, int]]:
+        """Return (number, end) of the ended logs whose files may be longer; each only once."""
+        with self._lock:
+            found = [log for log in self._logs[:-1] if not log.is_trimmed]
+            for log in found:
+                log.is_trimmed = True
+            return [(log.header.number, log.end or 0) for log in found]
+
+    # -- for LogTail -------------------------------------------------------------------------------
+
+    def _limit_of(self, log: KeptLog) -> int:
+        """Return the offset up to which a log may be read. Under _lock. Raises LogGone."""
+        if log not in self._logs:
+            raise _gone(log.header.base_sequence)
+        if log.end is not None:
+            return log.end
+        number, end, *_ = self._positions.point
+        return end if number == log.header.number else 0
+
+    def _following(self, log: KeptLog) -> tuple[int, KeptLog | None]:
+        """Return _limit_of() a log, and the next log if this one has ended. Raises LogGone."""
+        with self._lock:
+            limit = self._limit_of(log)
+            ended = log.end is not None
+            return limit, self._logs[self._logs.index(log) + 1] if ended else None
+
+    def _passed(self, log: KeptLog, offset: int, sequence: int, epoch: int, chain: int) -> None:
+        """Add a LogOffset to the log's index now and then, to make later seeks short."""
+        if offset - (log.places[-1].offset if log.places else 0) >= _NOTED_EVERY:
+            with self._lock:
+                if not log.places or log.places[-1].offset < offset:
+                    log.places.append(LogOffset(offset, sequence, epoch, chain))
+
+    def _drop_damaged(self, log: KeptLog, error: Corruption) -> None:
+        """Drop a damaged log, and all before it, because the history has no gaps."""
+        with self._lock:
+            if log not in self._logs or log.header.number >= self._first_live:
+                return  # recovery needs it: the next opening, or verify, reports the damage
+            at = self._logs.index(log) + 1
+            self._damaged += [gone.header.number for gone in self._logs[:at]]
+            del self._logs[:at]
+        _logger.error("a log that was kept for replicas is dropped: %s", error)
+
+    def _opened(self, log: KeptLog) -> File:
+        """Open a log's file. Raises LogGone if it was removed meanwhile."""
+        file = self._open(log)
+        if file is None:
+            raise _gone(log.header.base_sequence)
+        return file
+
+    def _open(self, log: KeptLog) -> File | None:
+        """Open a log's file; return None if it was removed meanwhile."""
+        try:
+            return self._env.open(layout.log_path(self._directory, log.header.number))
+        except FileNotFoundError:
+            return None
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _follow(self, header: LogHeader) -> None:
+        """Append a log to the list, which ends the one before it."""
+        if self._logs:
+            last = self._logs[-1]
+            last.end = header.previous_end
+            last.ended_ms = header.time_ms
+        self._logs.append(KeptLog(header))
+
+    def _log_of(self, sequence: int) -> tuple[KeptLog, int]:
+        """Return the log that has the batches after a position, and _limit_of() it.
+
+        Raises LogGone; InvalidArgument if the position is beyond the newest batch.
+        """
+        with self._lock:
+            if sequence > self.newest().sequence:
+                raise InvalidArgument(f"there is no batch {sequence} yet")
+            bases = [log.header.base_sequence for log in self._logs]
+            at = bisect_right(bases, sequence) - 1
+            if at < 0:
+                raise _gone(sequence)
+            return self._logs[at], self._limit_of(self._logs[at])
+
+    def _seek(self, after: int) -> tuple[KeptLog, LogScan]:
+        """Open the log that continues from a position. The scan is as LogTail() takes it."""
+        log, limit = self._log_of(after)
+        file = self._opened(log)
+        try:
+            return log, self._scan_to(log, file, after, limit)[0]
+        except BaseException:
+            file.close()
+            raise
+
+    def _scan_to(
+        self, log: KeptLog, file: File, sequence: int, limit: int
+    ) -> tuple[LogScan, Frame | None]:
+        """Return a scan that is at a position, and None.
+
+        If the position lies within a frame, return a scan that is before it, and that frame.
+        """
+        with self._lock:
+            at = bisect_right(log.places, sequence, key=lambda place: place.sequence)
+            place = log.places[at - 1] if at else None
+        number, end, newest, epoch, chain = self._positions.point
+        if number == log.header.number and newest <= sequence:  # most readers begin at the end
+            place = LogOffset(end, newest, epoch, chain)
+        scan = LogScan(file, log.header, place)
+        try:
+            while scan.sequence < sequence:
+                before = scan.place
+                frame = scan.next(limit)
+                if frame is None:
+                    raise Corruption(f"the log ends at batch {scan.sequence}", file.path, scan.end)
+                if frame.last_sequence > sequence:
+                    return LogScan(file, log.header, before), frame
+                self._passed(log, scan.end, scan.sequence, scan.epoch, scan.chain)
+        except Corruption as error:
+            self._drop_damaged(log, error)
+            raise
+        return scan, None
+
+    def _has_kept(self) -> bool:
+        """Whether the oldest log is one that recovery does not need."""
+        return self._logs[0].header.number < self._first_live
+
+    def _is_excess(self, now_ms: int, free_bytes: int) -> bool:
+        """Whether the oldest log is to be dropped, by the table at the top of this file."""
+        if not self._has_kept():
+            return False
+        kept = [log.end or 0 for log in self._logs if log.header.number < self._first_live]
+        if self._readers_of_oldest():
+            return sum(kept) > max(self._limit_bytes, free_bytes)
+        is_old = 0 < self._limit_ms <= now_ms - self._logs[0].ended_ms
+        return is_old or sum(kept) > self._limit_bytes
+
+    def _readers_of_oldest(self) -> list[str]:
+        """Return the readers whose positions lie in the oldest log, which is not the only one."""
+        start, stop = (log.header.base_sequence for log in self._logs[:2])
+        return [name for name, position in self._holds.items() if start <= position < stop]
+
+    def _drop_oldest(self) -> int:
+        """Forget the oldest log; returns its number."""
+        needed_by = self._readers_of_oldest()
+        number = self._logs.pop(0).header.number
+        self._dropped += 1
+        if needed_by:
+            self._dropped_needed += 1
+            _logger.warning(
+                "the disk has no room for logfile.%d, which is needed by %s: they will take a copy "
+                "of everything", number, ", ".join(sorted(needed_by)),
+            )  # fmt: skip
+        return number
+
+
+class LogTail:
+    """Reads the batches after a position, frame by frame, across logs. See History.tail().
+
+    It belongs to one reader, who must close() it.
+    """
+
+    def __init__(
+        self, history: History, log: KeptLog, scan: LogScan, after: int, merges: bool
+    ) -> None:
+        """scan: at `after`, or before the frame that `after` lies within."""
+        self._history = history
+        self._lock = freed_lock()  # guards all below: a log may be removed meanwhile
+        self._log = log
+        self._scan = scan
+        self._file: FrameSource | None = scan.file
+        self._after = after
+        self._merges = merges
+        self._error: Corruption | LogGone | None = None  # what the next read() raises
+
+    @property
+    def position(self) -> int:
+        """The last batch that was returned, or the one that reading began after."""
+        return max(self._after, self._scan.sequence)
+
+    def read(self, max_bytes: int, last: int = _NO_END) -> list[Frame]:
+        """Return the next frames: up to `max_bytes` in all, or a single larger one; [] at the end.
+
+        last: return no frame that goes beyond this batch. If reading began within a frame, the
+        first one is the rest of it. Raises LogGone if the next batches were dropped; Corruption if
+        they are damaged; OSError.
+        """
+        frames: list[Frame] = []
+        with self._lock:
+            if self._error is not None:
+                raise self._error
+            try:
+                self._fill(frames, max_bytes, last)
+            except (Corruption, LogGone, OSError) as error:
+                if not frames:
+                    raise
+                # The frames before the error are good. An OSError will recur by itself.
+                self._error = None if isinstance(error, OSError) else error
+        return frames
+
+    def skip_to(self, after: int) -> None:
+        """Go on after this durable batch, if it is beyond `position`. Raises as History.tail()."""
+        with self._lock:
+            if after > self.position:
+                log, scan = self._history._seek(after)
+                self._close_file()
+                self._log, self._scan, self._file, self._after = log, scan, scan.file, after
+
+    def close(self) -> None:
+        """Close the file; idempotent."""
+        with self._lock:
+            self._close_file()
+        self._history._tails.discard(self)
+
+    def _fill(self, frames: list[Frame], left: int, last: int) -> None:
+        """Add frames until `left` bytes are used, or there are no more. Under _lock."""
+        while True:
+            limit, following = self._history._following(self._log)
+            left = self._read_log(limit, left, frames, last)
+            if following is None:
+                return
+            if self._scan.end < limit:
+                self._close_file()  # an open file would keep its space if the log is removed
+                return
+            self._next_log(following)
+
+    def _read_log(self, limit: int, left: int, frames: list[Frame], last: int) -> int:
+        """Add frames of the current log, up to offset `limit`; return what remains of `left`."""
+        scan = self._scan
+        if scan.end < limit and self._file is None:
+            self._file = scan.file = self._history._opened(self._log)
+        try:
+            while scan.end < limit:
+                frame = scan.next(limit, left if frames else None, left, last)
+                if frame is None:
+                    break
+                if self._merges:
+                    frame = scan.merged(frame, limit, left, last)
+                if frame.first_sequence <= self._after:
+                    frame = self._rest(frame)
+                frames.append(frame)
+                left -= len(frame.payload)
+                self._history._passed(self._log, scan.end, scan.sequence, scan.epoch, scan.chain)
+        except Corruption as error:
+            self._history._drop_damaged(self._log, error)
+            raise
+        return left
+
+    def _rest(self, frame: Frame) -> Frame:
+        """Return the part of the first frame that was asked for. Raises Corruption."""
+        try:
+            return rest_of(frame, self._after)
+        except ValueError as error:
+            raise Corruption(str(error), self._scan.file.path, self._scan.end) from None
+
+    def _next_log(self, following: KeptLog) -> None:
+        """Move from the end of the current log to the next one. Raises Corruption, LogGone."""
+        base = following.base
+        scan = self._scan
+        if (scan.epoch, scan.sequence, scan.chain) != base:
+            error = Corruption(
+                f"the log ends at batch {scan.sequence}, and the next one does not follow it",
+                scan.file.path, scan.end,
+            )  # fmt: skip
+            self._history._drop_damaged(self._log, error)
+            raise error
+        file = self._history._opened(following)
+        self._close_file()
+        self._log = following
+        self._file = file
+        self._scan = LogScan(file, following.header)
+
+    def _close_file(self) -> None:
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+
+def _gone(position: int) -> LogGone:
+    return LogGone(f"the log does not go back to position {position} any more")

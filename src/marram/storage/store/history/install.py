@@ -1,0 +1,201 @@
+"""Installs a full copy of another store: for a replica that is too far behind, or has diverged.
+
+The rows arrive in table order, in pieces of any size. They become the files of a new generation,
+whose number is far above the current one. Until finish() the store goes on unchanged, also after
+an error, abort() or a crash. finish() creates a log that continues from the new state, switches
+`version`, and then the map. A crash at any point leaves the old state or the new one.
+
+The new log's header says that it follows no other (previous length 0). By that, recovery recognizes
+the log of an installation that never took effect, and does not replay it.
+
+Only a store without any batch takes over another store's id.
+
+Not here: writing the rows to files (the engine's contract.Replacement).
+Threading: one thread uses an Installation, while the store's readers go on. abort() from any.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import ExitStack
+
+from marram.errors import InvalidArgument, StoreFull
+from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.env import layout
+from marram.storage.engines.contract import SPACE_ERRORS, Origin
+from marram.storage.engines.sstable.block import TOMBSTONE, Row
+from marram.storage.log.writer import LogWriter
+from marram.storage.store.recovery import header_at
+from marram.storage.store.store import Store
+from marram.storage.store.write.invalidation import invalidating_all
+
+_NUMBER_LIMIT = 2**63
+
+# How many checkpoints the store may make by itself while the rows arrive.
+_ROOM = 1000
+
+
+class Installation:
+    """One installation of a copy; the store sees it as a store.Arrival."""
+
+    def __init__(
+        self, store: Store, origin: Origin, epoch: int = 0, *, is_committed: bool = True
+    ) -> None:
+        """Begin to install the state of another store, as of `origin`.
+
+        epoch: that store's, if it is higher than that of its last batch.
+        is_committed: as for GroupCommit.restart().
+        Raises InvalidArgument if another installation is running, or the origin is not acceptable;
+        OSError, StoreFailed, Closed.
+        """
+        store.check_open()
+        self._store = store
+        self._origin = origin
+        self._epoch = epoch
+        self._is_committed = is_committed
+        self._lock = threading.Lock()  # one of add(), finish(), abort() at a time
+        self._is_over = False
+        self._is_kept = False  # `version` may name the new generation
+        self._room = ExitStack()
+        with store.lock:
+            if store.installation is not None:
+                raise InvalidArgument("another installation is running")
+            _check_origin(store, origin)
+            self._number = store.group_commit.log.number + _ROOM
+            self._replacement = store.engine.begin_replacement(
+                store.checkpointer.context, self._number, origin
+            )
+            # The copy replaces all data, so it frees space as a checkpoint does.
+            self._room.enter_context(store.logs.disk.lent(store.engine.data_bytes()))
+            store.installation = self
+
+    def add(self, rows: list[Row]) -> None:
+        """Take the next rows, which come in table order: by keyspace, then by key.
+
+        Raises InvalidArgument if they are invalid or out of order; StoreFull, OSError. Each of
+        these ends the installation. Raises Closed.
+        """
+        with self._lock:
+            self._check()
+            try:
+                _check_rows(rows)
+                self._replacement.add(rows)
+            except OSError as error:
+                self._end()
+                if error.errno in SPACE_ERRORS:
+                    raise StoreFull(f"no room for a copy: {error}") from error
+                raise
+            except BaseException:
+                self._end()
+                raise
+
+    def finish(self) -> None:
+        """Make the rows the store's state, durably. This blocks.
+
+        The store is then at the origin's position; waits for later ones get OutcomeUnknown.
+        Raises StoreFull, Corruption, OSError: the old state goes on. Raises StoreFailed: it is
+        unknown which state a reopening finds. Raises Closed.
+        """
+        store, origin = self._store, self._origin
+        with self._lock:
+            self._check()
+            try:
+                self._replacement.finish()
+                with store.generations.held():
+                    self._check()
+                    if store.group_commit.log.number >= self._number:
+                        raise InvalidArgument("too many generations began meanwhile")
+                    with store.refusing("the state of another store is being taken over"):
+                        self._switch()
+                        store.taken_over(origin)
+            except OSError as error:
+                if error.errno in SPACE_ERRORS:
+                    raise StoreFull(f"no room for a copy: {error}") from error
+                raise
+            finally:
+                self._end()
+
+    def _switch(self) -> None:
+        """Make the new generation the active one. The old one is held, and writes are refused.
+
+        Raises OSError: the old generation goes on; StoreFailed.
+        """
+        store, origin, number = self._store, self._origin, self._number
+        group_commit, generations = store.group_commit, store.generations
+        group_commit.wait(store.last, None, True)
+        old = group_commit.take_log()
+        header = header_at(origin, number, max(self._epoch, origin.epoch, store.epoch))
+        new: LogWriter | None = None
+        try:
+            new = LogWriter.create(store.env, store.directory, header, 0)
+            store.logs.configure(new)
+            with (
+                generations.switching(number, self._replacement) as take_over,
+                store.lock, invalidating_all(store.writer.version_writer),
+                store.history.restarting(header) as old_logs,
+            ):  # fmt: skip
+                take_over()
+                group_commit.restart(
+                    new, origin.sequence, header.epoch, is_committed=self._is_committed
+                )
+            old_number = generations.activate(number, origin.sequence, origin.store_id)
+            store.logs.close_ended(old)
+            store.env.remove(layout.checkpoint_path(store.directory, old_number))
+            for log_number in old_logs:
+                store.env.remove(layout.log_path(store.directory, log_number))
+            store.history.close_removed(old_logs)
+        except BaseException as error:
+            if generations.named == number or group_commit.failure is not None:
+                # The new generation may be the one that counts, so none of its files is removed.
+                group_commit.give_log(error=error)
+                group_commit.check_not_failed()
+            store.logs.abandon(number, new, error)
+            raise
+        finally:
+            self._is_kept = generations.named == number  # now: a checkpoint may follow at once
+
+    def abort(self) -> None:
+        """Remove the new files, and leave the store as it is. Idempotent, also after finish()."""
+        with self._lock:
+            self._end()
+
+    def files(self) -> frozenset[str]:
+        """Return the names of the table files that were written so far."""
+        return self._replacement.files()
+
+    def _check(self) -> None:
+        self._store.check_open()
+        if self._is_over:
+            raise InvalidArgument("the installation is over")
+
+    def _end(self) -> None:
+        if not self._is_over:
+            self._is_over = True
+            with self._room:
+                self._store.generations.end(self._number, self._replacement, is_kept=self._is_kept)
+            self._store.installation = None
+
+
+def _check_origin(store: Store, origin: Origin) -> None:
+    """Raise InvalidArgument unless this store may take over a state of that origin."""
+    store_id, epoch, sequence, time_ms, chain = origin
+    if len(store_id) != 16:
+        raise InvalidArgument(f"a store id of {len(store_id)} bytes")
+    if not (
+        all(0 <= number < _NUMBER_LIMIT for number in (epoch, sequence, time_ms))
+        and 0 <= chain < 2**32
+    ):
+        raise InvalidArgument(f"the origin {tuple(origin[1:])} is out of range")
+    if store_id != store.store_id and store.last:
+        raise InvalidArgument(
+            f"the rows are of store {store_id.hex()}, and this is {store.store_id.hex()}"
+        )
+
+
+def _check_rows(rows: list[Row]) -> None:
+    """Raise InvalidArgument for what the table writer does not check; it checks the order."""
+    for keyspace, key, _, _, type_ in rows:
+        if not 0 <= keyspace < KEYSPACES:
+            raise InvalidArgument(f"keyspace {keyspace} out of range")
+        if type_ == TOMBSTONE:
+            raise InvalidArgument(f"a row without a value: {key!r}")

@@ -1,0 +1,124 @@
+"""Rolling back the end of the log: the uncommitted batches of a primary that was deposed.
+
+The batches are first saved to a file, durably (diverged.py), so nothing is destroyed. The new end
+may lie within a frame, so the log that has it is not changed. Instead:
+
+    1. a new log is written under a temporary name. Its header names the offset at which it
+       continues the old one, and it has the batches of that frame that stay
+    2. the later logs are removed, the newest first
+    3. the new log is renamed into place: this is the moment of the rollback
+    4. the map is loaded from the files, as at an opening, and replaces the present one in one step
+
+A crash before step 3 leaves the old history, or a prefix of it that is longer than was asked for.
+
+A checkpoint cannot be rolled back. To get before it, a replica needs a full copy (install.py).
+
+Not here: the decision to roll back (cluster/replication/replica.py).
+Threading: any thread. Readers go on; writes are refused meanwhile.
+"""
+
+from __future__ import annotations
+
+from marram.errors import Corruption, InvalidArgument, LogGone, StoreFull
+from marram.foundation.env import layout
+from marram.storage.engines import choice as engines
+from marram.storage.engines.contract import SPACE_ERRORS
+from marram.storage.log.format import LogHeader
+from marram.storage.log.reader import end_of
+from marram.storage.log.tail import Frame
+from marram.storage.log.writer import LogWriter
+from marram.storage.store.history.diverged import save_diverged
+from marram.storage.store.recovery import continue_log, log_headers, replay_logs
+from marram.storage.store.store import Store
+from marram.storage.store.write.invalidation import invalidating_all
+
+
+def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | None:
+    """Undo all batches after this position; return the file that has them, None if there were none.
+
+    Threads that wait for them get OutcomeUnknown. is_committed: as for GroupCommit.restart().
+    Raises LogGone if the checkpoint is past the position; InvalidArgument if there is no such
+    position; StoreFull, Corruption, OSError: nothing was changed; StoreFailed, Closed.
+    """
+    store.check_open()
+    if not 0 <= after <= store.last:
+        raise InvalidArgument(f"position {after} is not one of 0 to {store.last}")
+    generations = store.generations
+    with generations.held(), store.refusing("batches that were not committed are rolled back"):
+        store.sync()  # whatever the durability: the new log says that the old one is on disk
+        if after < generations.position:
+            raise LogGone(
+                f"the state on disk is at {generations.position} already: {after} is before it"
+            )
+        if after == store.last:
+            return None
+        path = save_diverged(store, after)
+        store.forget_note()
+        _cut_logs(store, after, is_committed)
+        store.recovered.last_sequence = min(store.recovered.last_sequence, after)
+    return path
+
+
+def _cut_logs(store: Store, after: int, is_committed: bool) -> None:
+    """Steps 1 to 4. All batches are durable."""
+    group_commit, env, directory = store.group_commit, store.env, store.directory
+    found, place, frame = store.history.place_of(after)
+    old = group_commit.take_log()
+    header = LogHeader(
+        store.generations.store_id, found.number + 1, place.offset, place.sequence, store.epoch,
+        place.epoch, store.now_ms(), place.chain,
+    )  # fmt: skip
+    is_begun = False
+    try:
+        _write_new_log(store, header, frame, after)
+        is_begun = True
+        for number in range(old.number, found.number, -1):
+            env.remove(layout.log_path(directory, number))
+            env.sync_dir(directory)  # after each, because recovery accepts no gaps
+        layout.put_in_place(env, directory, layout.NEW_LOG, f"logfile.{header.number}")
+        _reload(store, header, after, is_committed)
+    except BaseException as error:
+        group_commit.give_log(error=error if is_begun else None)
+        group_commit.check_not_failed()
+        if isinstance(error, OSError) and error.errno in SPACE_ERRORS:
+            raise StoreFull(f"no room to roll batches back: {error}") from error
+        raise
+    store.logs.close_ended(old)
+
+
+def _write_new_log(store: Store, header: LogHeader, frame: Frame | None, after: int) -> None:
+    """Step 1, durably. frame: the one that `after` lies within, if it is not between two."""
+    path = f"{store.directory}/{layout.NEW_LOG}"
+    if store.env.exists(path):  # from an earlier try
+        store.env.remove(path)
+    log = LogWriter.create_at(store.env, store.directory, path, header, 0)
+    try:
+        if frame is not None:
+            count = after - frame.first_sequence + 1
+            payload = frame.payload[: end_of(frame.payload, count)]
+            log.reserve(len(payload), 0)
+            log.write(payload, count, frame.first_sequence, frame.epoch, frame.time_ms)
+        log.trim()
+    finally:
+        log.close()
+
+
+def _reload(store: Store, header: LogHeader, after: int, is_committed: bool) -> None:
+    """Step 4. Raises OSError, Corruption."""
+    env, directory, engine = store.env, store.directory, store.engine
+    number, store_id = store.generations.number, store.generations.store_id
+    with engine.hold_files():
+        earlier, origin = engines.load(env, directory, number, store_id, store.options)
+        numbers = layout.numbered(env.list_dir(directory))["logfile"]
+        headers, _ = log_headers(env, directory, [n for n in numbers if n >= number])
+        state = replay_logs(env, directory, earlier, origin, headers, None)
+        if state.sequence != after:
+            raise Corruption(f"the logs end at batch {state.sequence}, not {after}", directory)
+        new = continue_log(env, directory, header, state)
+        store.logs.configure(new)
+        with store.lock, invalidating_all(store.writer.version_writer):
+            engine.roll_back_to(earlier)
+            store.history.cut(header)
+            store.group_commit.restart(new, after, header.epoch, is_committed=is_committed)
+        store.logs.earlier_bytes = state.earlier_log_bytes
+        earlier.close()

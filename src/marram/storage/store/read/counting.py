@@ -1,0 +1,162 @@
+"""Counting and listing keys without keeping other readers and writers waiting.
+
+The engine usually knows how many keys a keyspace has. If it doesn't, count() has it find out in
+steps, so that the next request is answered at once. A range, and a keyspace that changes too fast
+for those steps, are counted by scanning a snapshot.
+
+Not here: how the lsm engine keeps its count (engines/lsm/counts.py, recount.py).
+Threading: count() and list_keys() from any thread, without the store's lock. The others say
+what they need.
+"""
+
+from __future__ import annotations
+
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from marram.errors import InvalidArgument
+from marram.foundation.coding.entry import TYPE_STRING, Entry
+from marram.foundation.coding.live import TYPE_NUMBERS, is_gone
+from marram.foundation.coding.slots import slot_of
+from marram.storage.engines.contract import Pin, Range, Rows
+
+if TYPE_CHECKING:
+    from marram.storage.store.store import Store
+
+_STEPS: Final = 6  # the most steps that the engine gets before a snapshot is scanned instead
+_ALL: Final = 1 << 30  # as a limit on the number of fields: no limit
+
+
+class Counted(NamedTuple):
+    """Which keys to count: those of [start, stop) in a keyspace.
+
+    type: only keys of this type (coding/entry.py); None for all.
+    with_expired: also count expired keys that are not deleted yet, as Redis's DBSIZE does.
+    """
+
+    keyspace: int
+    start: bytes = b""
+    stop: bytes | None = None
+    type: int | None = None
+    with_expired: bool = False
+
+    @property
+    def where(self) -> Range:
+        """The keyspace and the range."""
+        return self.keyspace, self.start, self.stop
+
+    @property
+    def is_all(self) -> bool:
+        """Whether it is a whole keyspace, whose size the engine may know."""
+        return not self.start and self.stop is None and self.type is None
+
+    def among(self, rows: Rows, now_ms: int, served: bytes | None) -> int:
+        """Return how many rows of a scan count. served: as Store.served."""
+        if served is not None:
+            rows = [row for row in rows if served[slot_of(row[0])]]
+        others = [] if are_plain(rows) else [entry for _, entry in rows if type(entry) is Entry]
+        strings = len(rows) - len(others) if self.type in (None, TYPE_STRING) else 0
+        return strings + sum(
+            self.type in (None, entry.type) and not is_gone(entry, now_ms) for entry in others
+        )
+
+
+def are_plain(rows: Rows) -> bool:
+    """Whether all values are strings without a deadline. It is much faster than a Python loop."""
+    return {*map(type, map(itemgetter(1), rows))} <= {bytes}
+
+
+def type_number(name: str | None) -> int | None:
+    """Return the number of a type that is named as Redis names it. Raises InvalidArgument."""
+    name = "zset" if name == "sorted_set" else name  # as the handles' method is called
+    if name is not None and name not in TYPE_NUMBERS:
+        raise InvalidArgument(f"unknown type {name!r} (choose from: {', '.join(TYPE_NUMBERS)})")
+    return None if name is None else TYPE_NUMBERS[name]
+
+
+def count_at_once(store: Store, counted: Counted) -> int | None:
+    """Return the number of keys in the newest state, or None if counting them would take long.
+
+    Call it under the store's lock, or on the one thread that writes.
+    """
+    now_ms = 0 if counted.with_expired else store.now_ms()
+    engine, keyspace = store.engine, counted.keyspace
+    if not (counted.is_all and store.served is None and engine.counts_at_once(keyspace, now_ms)):
+        return None
+    space = engine.spaces[keyspace]
+    if counted.with_expired:
+        return len(space)
+    emptied = sum(due.gone > 0 and not due.fields for due in space.due_fields(now_ms, _ALL))
+    return len(space) - (space.expired_count(now_ms) if space.volatile else 0) - emptied
+
+
+def count(store: Store, counted: Counted) -> tuple[int, int]:
+    """Return the number of keys at one position, and the sequence number of that position.
+
+    The number may be shown once that is committed. Raises Closed, Corruption, OSError.
+    """
+
+    def pause() -> None:
+        store.check_open()
+        store.env.pause()
+
+    store.group_commit.check_outermost()
+    steps_left = _STEPS
+    with store.until_moved():
+        while True:
+            with store.lock:
+                store.check_open()
+                found = count_at_once(store, counted)
+                if found is not None:
+                    return found, store.last
+                engine, served = store.engine, store.served
+                now_ms = 0 if counted.with_expired else store.now_ms()
+                pin: Pin = engine.snapshot(store.last)
+                may_step = steps_left and counted.is_all and served is None
+                step = engine.counting_step(pin, counted.keyspace, now_ms) if may_step else None
+            try:
+                if step is None:
+                    found = 0
+                    for rows in engine.scan_keys(pin, counted.where, now_ms, store.lock):
+                        found += counted.among(rows, now_ms, served)
+                        pause()
+                    return found, pin.position
+                step(store.lock, pause)
+                steps_left -= 1
+            finally:
+                store.release(pin)
+
+
+def keys_among(rows: Rows, type_: int | None, now_ms: int, served: bytes | None) -> list[bytes]:
+    """Return the keys of a scan's rows that have a type; with None, those of all collections."""
+    if type_ != TYPE_STRING:
+        rows = [row for row in rows if type(row[1]) is Entry and row[1].type != TYPE_STRING]
+    return [
+        key
+        for key, entry in rows
+        if type(entry) is not Entry or (type_ in (None, entry.type) and not is_gone(entry, now_ms))
+        if served is None or served[slot_of(key)]
+    ]
+
+
+def list_keys(
+    store: Store, where: Range, type_: int | None, limit: int | None
+) -> tuple[list[bytes], int]:
+    """Return the first keys_among() a range, and the sequence number as count() does."""
+    store.group_commit.check_outermost()
+    found: list[bytes] = []
+    with store.until_moved():
+        with store.lock:
+            store.check_open()
+            engine, served, now_ms = store.engine, store.served, store.now_ms()
+            pin: Pin = engine.snapshot(store.last)
+        try:
+            for rows in engine.scan_keys(pin, where, now_ms, store.lock):
+                found += keys_among(rows, type_, now_ms, served)
+                if limit is not None and len(found) >= limit:
+                    break
+                store.check_open()
+                store.env.pause()
+            return found[:limit], pin.position
+        finally:
+            store.release(pin)

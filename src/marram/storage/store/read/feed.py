@@ -1,0 +1,235 @@
+"""The change feed: every committed change of a keyspace after a position, in order, exactly once.
+
+Changes are read from the log, and only once they are committed. If the log no longer reaches back
+to a position, or the batch there was rolled back, reading raises LogGone; or, if the reader allows
+it, the feed starts over with an initial copy.
+
+An initial copy is a deletion of the whole range, and then a put for each key of one snapshot. The
+changes continue from that snapshot's position. The first snapshot is taken when the feed is made.
+
+Between two calls a feed holds at most one piece of the log, and during a copy the snapshot.
+
+Not here: the events of a batch (coding/event.py), and waiting for more (api/embedded/watch.py,
+server/node/features/feeds.py).
+Threading: a feed belongs to one reader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from contextlib import suppress
+from typing import Final
+
+from marram.errors import Error, Forked, LogGone, Moved, StoreFailed
+from marram.foundation.coding.batch import batch_end, decode
+from marram.foundation.coding.collections import by_clock
+from marram.foundation.coding.entry import entry_of, flat
+from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of
+from marram.foundation.coding.live import TYPE_NAMES
+from marram.foundation.coding.prefix import after_prefix
+from marram.foundation.coding.slots import slot_of
+from marram.foundation.knobs import knob
+from marram.storage.engines.contract import SLICE_KEYS, Pin
+from marram.storage.log.tail import Frame
+from marram.storage.store.clock import wall_time
+from marram.storage.store.store import Store
+
+_PIECE_BYTES: Final = knob("store.feed.piece_bytes", 256 * 1024)
+_ANSWER_BYTES: Final = knob("store.feed.answer_bytes", 16 << 20)
+"""read() returns early once its values have this size in all."""
+
+
+class Feed:
+    """One reader's position in the changes of a store."""
+
+    def __init__(
+        self,
+        store: Store,
+        scope: Scope,
+        after: FeedPosition | None,
+        *,
+        may_copy: bool = False,
+        holds: bool = False,
+    ) -> None:
+        """after: where to begin. None: with an initial copy if `may_copy`, or else from now on.
+
+        holds: keep the log that was not read yet, as long as the disk has room.
+        """
+        if after is None and not may_copy:
+            after = FeedPosition(*store.position)
+        self.scope = scope
+        self._store = store
+        self._cursor = _Cursor(store, scope, after, holds=holds)
+        self._generator = self._cursor.generate(after, may_copy=may_copy)
+        next(self._generator)  # takes the snapshot now
+        self._error: Error | None = None  # the one that ended the feed
+
+    @property
+    def position(self) -> str:
+        """How far it has read; "" during an initial copy, which cannot be resumed."""
+        return self._cursor.position
+
+    @property
+    def sequence(self) -> int:
+        """The batch up to which it has read; 0 during an initial copy."""
+        return int(self.position.partition("-")[2].partition(".")[0] or 0)
+
+    def read(self, limit: int) -> list[Event]:
+        """Return up to `limit` next events; [] if there are none yet. Waits only for the disk.
+
+        Raises LogGone; StoreFailed if no more events will come; Closed, Corruption. After Moved,
+        `position` says where to continue at the store's new owner.
+        """
+        if self._store.has_moved:
+            self.close()  # an initial copy would keep the old map in memory
+        self._store.check_open()
+        if self._error is not None:
+            raise self._error
+        events: list[Event] = []
+        size = 0
+        try:
+            while len(events) < limit and size < _ANSWER_BYTES:
+                event = next(self._generator)
+                if event is None:
+                    break
+                self._cursor.position = event.position
+                events.append(event)
+                size += len(event.value or b"")
+        except Exception as error:
+            if self._store.has_moved:  # the log's files are out of reach, whatever the error
+                if events:
+                    return events
+                raise Moved from None
+            if not isinstance(error, Error):
+                raise
+            self._error = error
+            if not events:
+                raise
+        failure = self._store.failure
+        if failure is not None and not events:
+            raise StoreFailed(f"the store failed and must be reopened: {failure}") from failure
+        return events
+
+    def close(self) -> None:
+        """Release its snapshot and its hold on the log; idempotent."""
+        self._generator.close()
+
+
+Events = Generator[Event | None, None, None]
+"""Yields None while there is no event."""
+
+
+class _Cursor:
+    """Generates a Feed's events.
+
+    It does not refer to the Feed, so a feed that is dropped releases everything at once, without
+    waiting for the garbage collector.
+    """
+
+    def __init__(
+        self, store: Store, scope: Scope, after: FeedPosition | None, *, holds: bool
+    ) -> None:
+        self._holds = holds
+        self.position = "" if after is None else str(after)
+        self._store = store
+        self._scope = scope
+        self._name = f"feed-{id(self):x}"  # of its hold on the log
+        self._pinned_ms = 0
+
+    def generate(self, after: FeedPosition | None, *, may_copy: bool) -> Events:
+        """Generate all events, without end. Raises what Feed.read() raises."""
+        pin = self._pin() if after is None else None
+        try:
+            if self._holds and after is not None:  # now: a checkpoint may precede the first read
+                self._store.history.hold(self._name, after.sequence - bool(after.part))
+            yield None  # for Feed's constructor
+            while True:
+                if after is None:
+                    pin = pin or self._pin()
+                    after = yield from self._copy(pin)
+                    self._store.release(pin)
+                    pin = None
+                try:
+                    yield from self._changes(after)
+                except LogGone as error:
+                    if not may_copy:
+                        oldest = self._store.position_at(self._store.history.oldest)
+                        where = f"begin with a snapshot, or after {oldest}"
+                        raise LogGone(f"{error}: {where}") from error
+                    after = None
+        finally:
+            with suppress(Forked):  # the parent holds them
+                if pin is not None:
+                    self._store.release(pin)
+                self._store.history.unhold(self._name)
+
+    def _changes(self, after: FeedPosition) -> Events:
+        """Generate the events in the log after a position. Only LogGone ends this."""
+        store, history = self._store, self._store.history
+        epoch, sequence, part = after
+        if sequence > store.committed or epoch > store.epoch:
+            raise LogGone(f"{after} is not here, the newest position is {store.position}")
+        if self._holds:
+            history.hold(self._name, sequence - 1 if part else sequence)
+        tail = history.tail(sequence - 1 if part else sequence)
+        try:
+            # Checked after the log was opened, because the history may be replaced in between.
+            mark = history.mark(sequence)
+            if mark is None or mark.epoch > epoch:
+                raise LogGone(f"{after} belongs to a history that was discarded")
+            while True:
+                frames = tail.read(_PIECE_BYTES, store.committed)
+                if not frames:
+                    if not self._holds:  # it has caught up, so the copy's hold ends
+                        history.unhold(self._name)
+                    yield None
+                for frame in frames:
+                    yield from self._events(frame, after)
+                    self.position = f"{frame.epoch}-{frame.last_sequence}"
+                    if self._holds:
+                        history.hold(self._name, frame.last_sequence)
+        finally:
+            tail.close()
+
+    def _events(self, frame: Frame, after: FeedPosition) -> Iterator[Event]:
+        payload, at, ahead_ms = frame.payload, 0, self._store.clock.ahead_ms
+        for sequence in range(frame.first_sequence, frame.last_sequence + 1):
+            end = batch_end(payload, at, len(payload))
+            seen = after.part if sequence == after.sequence else 0
+            place = FeedPosition(frame.epoch, sequence, seen)
+            yield from events_of(decode(payload, at, end), self._scope, place, ahead_ms)
+            at = end
+
+    def _pin(self) -> Pin:
+        """Take the snapshot for a copy, and keep the log after it until that was read, too."""
+        # The time first: a key that had expired by then cannot get a later deadline afterwards.
+        self._pinned_ms = self._store.now_ms()
+        pin = self._store.snapshot()
+        self._store.history.hold(self._name, pin.position)
+        return pin
+
+    def _copy(self, pin: Pin) -> Generator[Event | None, None, FeedPosition]:
+        """Generate the initial copy; return the position at which the changes continue."""
+        store, (keyspace, prefix, slots, _) = self._store, self._scope
+        slots = slots or store.served
+        while store.committed < pin.position:
+            yield None
+        now_ms, ahead_ms = self._pinned_ms, store.clock.ahead_ms
+        stop = after_prefix(prefix)
+        before = Event("delete_range", prefix, stop, 0, "", "")
+        onward: bytes | None = prefix
+        while onward is not None:
+            with store.lock:
+                store.check_open()
+                rows, onward = pin.chunk(keyspace, onward, stop, SLICE_KEYS, now_ms)
+            for key, stored in rows:
+                if slots is not None and not slots[slot_of(key)]:
+                    continue
+                yield before
+                value, deadline_ms, type_ = flat(entry_of(stored), store.env.pause)
+                until_ms = wall_time(deadline_ms, ahead_ms)
+                value = by_clock(type_, value, -ahead_ms)
+                before = Event("put", key, value, until_ms, "", TYPE_NAMES[type_])
+        place = FeedPosition(*store.position_at(pin.position))
+        yield before._replace(position=str(place))
+        return place

@@ -1,0 +1,440 @@
+"""View: what a command handler reads. It is the newest state of one keyspace, at one time.
+
+A view hides keys and hash fields whose deadlines are at or before `now_ms`. And it records two
+things for its caller:
+
+    reads_at  the position that the reply must wait for, because the command read an uncommitted
+              value (rule read-committed)
+    expired   the expired keys, and the hashes with expired fields, that the command found. The
+              caller deletes them in the log (expiry.py), so that no clock can bring them back
+
+On an event loop, long work on a large collection is not done by the command: see Postponed.
+
+Threading: under the store's lock, or on the one thread that also writes (the server's loop).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from marram.foundation.coding.collections import HASH, Hash, first_due_of, remaining
+from marram.foundation.coding.entry import (
+    TYPE_STRING,
+    Entry,
+    Pause,
+    Stored,
+    WrongType,
+    entry_of,
+    is_expired,
+    is_large,
+)
+from marram.foundation.coding.live import decoded
+from marram.foundation.coding.slots import slot_of
+from marram.foundation.knobs import knob
+from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
+from marram.storage.engines.contract import Lock
+from marram.storage.engines.engine import Engine
+from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.engines.memory.space import Space
+from marram.storage.store.removal.key_usage import KeyUsage
+from marram.storage.store.removal.random_numbers import Random
+from marram.storage.store.write.positions import LogPositions
+from marram.storage.store.write.writer import Writer
+
+_HASH = HASH  # a C constant when compiled: no look-up by name
+# Limit of the cache of decoded collections, by their encoded size.
+_LIVE_BYTES: Final = knob("store.view.live_bytes", 16 << 20)
+
+T = TypeVar("T")
+
+
+class Postponed(Exception):
+    """A command needs long work on a large collection, which a background thread is to do.
+
+    It is raised only on an event loop that does not hold the store's lock. The command has changed
+    nothing, and is to run again after work(pause) (server/node/large_values.py).
+
+    job: names the work. entry: None if it brings a value or a count into memory. Otherwise it makes
+    the command's reply from this value, which must not change in place meanwhile.
+    """
+
+    def __init__(
+        self, job: str, keyspace: int, key: bytes, work: Callable[[Pause], Any], entry: Entry | None
+    ) -> None:
+        super().__init__(job)
+        self.job, self.keyspace, self.key, self.work, self.entry = job, keyspace, key, work, entry
+
+
+class View:
+    """One keyspace, for the duration of a command.
+
+    now_ms: the store's time, which deadlines are measured by.
+    ahead_ms: how far that is ahead of the wall clock, which clients use (clock.py).
+    served: as Store.served; ranges show only these slots' keys.
+    """
+
+    __slots__ = (
+        "_engine",
+        "_live",
+        "_live_bytes",
+        "_memory",
+        "_positions",
+        "_random",
+        "_writer",
+        "ahead_ms",
+        "expired",
+        "keyspace",
+        "now_ms",
+        "reads_at",
+        "served",
+        "thresholds",
+    )  # fmt: skip
+
+    def __init__(self, engine: Engine, writer: Writer, keyspace: int, random: Random) -> None:
+        self._engine = engine
+        self._writer = writer
+        self._positions: LogPositions = writer.positions
+        # HOT: the engine again, if it is the memory engine. Compiled, calls through this attribute
+        # are C calls.
+        self._memory: MemoryEngine | None = engine if type(engine) is MemoryEngine else None
+        self.keyspace: int = keyspace
+        self.now_ms: int = 0
+        self.ahead_ms: int = 0
+        self.reads_at: int = 0
+        self.served: bytes | None = None
+        self.thresholds: Thresholds = DEFAULT_THRESHOLDS
+        self.expired: list[tuple[int, bytes]] = []
+        self._live: dict[tuple[int, bytes], tuple[bytes, Any]] = {}  # decoded from lsm tables
+        self._live_bytes = 0
+        self._random = random
+
+    def begin(self, now_ms: int) -> None:
+        """Start a command that runs at this time, and has read nothing yet."""
+        self.now_ms = now_ms
+        self.reads_at = 0
+        if self.expired:
+            self.expired = []
+
+    # -- single keys -----------------------------------------------------------------------------
+
+    def expect(self, requests: list[list[bytes]], at: int) -> int:
+        """Prefetch the keys of requests that are about to run; see Packed.expect()."""
+        memory = self._memory
+        if memory is None:
+            return len(requests)
+        space: Space = memory.spaces[self.keyspace]
+        return space.map.expect(requests, at)
+
+    def string(self, key: bytes) -> bytes | None:
+        """Return the string at `key`, or None. Raises WrongType."""
+        memory = self._memory
+        stored: Any
+        if memory is None:
+            stored = self._lookup(key)
+        else:  # HOT: nearly always it is there, and a string
+            space: Space = memory.spaces[self.keyspace]
+            stored = space.map.text(key, self.now_ms)
+            if stored is ...:
+                stored = space.map.get(key)
+        if self._has_uncommitted():
+            self._note(key)
+        usage = self._writer.usage
+        if usage is not None and stored is not None:
+            usage.touch(key)
+        if stored is None or type(stored) is bytes:
+            return stored
+        if self._is_gone(key, stored):
+            self.expired.append((self.keyspace, key))
+            return None
+        if stored.type != TYPE_STRING:
+            raise WrongType
+        return stored.value  # type: ignore[no-any-return]
+
+    def stored(self, key: bytes) -> Stored | None:
+        """Return the value as the map has it: bytes for a string without deadline, or an Entry."""
+        usage = self._writer.usage
+        stored = self._stored(key)
+        if usage is not None and stored is not None:
+            usage.touch(key)
+        return stored
+
+    def _stored(self, key: bytes) -> Stored | None:
+        """stored(), without counting as a use of the key."""
+        stored = self._lookup(key)
+        if self._has_uncommitted():
+            self._note(key)
+        if stored is None or type(stored) is bytes:  # HOT: it has no deadline
+            return stored
+        if self._is_gone(key, stored):
+            self.expired.append((self.keyspace, key))
+            return None
+        return stored
+
+    def _is_gone(self, key: bytes, stored: Any) -> bool:
+        """Whether the key has expired, or is a hash all of whose fields have."""
+        if is_expired(stored, self.now_ms):
+            return True
+        if stored.type != _HASH or not 0 < first_due_of(stored.value, _HASH) <= self.now_ms:
+            return False
+        return not remaining(self._live_of(key, stored), self.now_ms).count()
+
+    def _live_of(self, key: bytes, stored: Entry) -> Any:
+        """Return the key's collection as an object, which must not be changed."""
+        live: Any = stored.value
+        if type(live) is not bytes:
+            return live
+        memory = self._memory
+        if memory is None or is_large(stored):
+            return self._decoded(key, stored)
+        space: Space = memory.spaces[self.keyspace]
+        live = decoded(stored, stored.type, 0)
+        space.keep_decoded(key, stored.value, live)
+        return live
+
+    def entry(self, key: bytes) -> Entry | None:
+        """Return the value, the deadline (ms since 1970, 0 for none) and the type; or None."""
+        stored = self.stored(key)
+        return None if stored is None else entry_of(stored)
+
+    def peek(self, key: bytes) -> Entry | None:
+        """entry(), without counting as a use: for commands that ask about keys, not values."""
+        stored = self._stored(key)
+        return None if stored is None else entry_of(stored)
+
+    def collection(self, key: bytes, type_: int) -> Any:
+        """Return the collection at `key`, which must not be changed; or None. Raises WrongType."""
+        memory = self._memory
+        if memory is not None:  # HOT: nearly always it is there, and decoded already
+            space: Space = memory.spaces[self.keyspace]
+            live = space.map.live(key, type_, self.now_ms)
+            if live is not None:
+                if self._has_uncommitted():
+                    self._note(key)
+                if self._writer.usage is not None:
+                    self._writer.usage.touch(key)
+                if type_ == _HASH:
+                    fields: Hash = live
+                    if fields.deadlines is not None:
+                        return self._remaining(key, fields)
+                return live
+        stored = self.stored(key)
+        if stored is None:
+            return None
+        if isinstance(stored, bytes) or stored.type != type_:
+            raise WrongType
+        live = self._live_of(key, stored)
+        return live if type_ != _HASH else self._remaining(key, live)
+
+    def _remaining(self, key: bytes, stored: Hash) -> Hash:
+        """Return a hash without its expired fields."""
+        shown = remaining(stored, self.now_ms)
+        if shown is not stored:
+            self.expired.append((self.keyspace, key))
+        return shown
+
+    def _decoded(self, key: bytes, stored: Entry) -> Any:
+        """Decode a collection. If the engine cannot keep it, the most recent ones are kept here."""
+        place, space = (self.keyspace, key), self._engine.spaces[self.keyspace]
+        value, live = self._live.pop(place, (b"", None))
+        self._live_bytes -= len(value)
+        if live is None or value != stored.value:
+            if is_large(stored) and self._may_postpone():
+                work = partial(_decode, space, self._writer.lock, key, stored)
+                raise Postponed("decode", self.keyspace, key, work, None)
+            value, live = stored.value, decoded(stored, stored.type, 0)
+            if space.keep_decoded(key, value, live):
+                return live
+        self._live[place] = value, live
+        self._live_bytes += len(value)
+        while self._live_bytes > _LIVE_BYTES and len(self._live) > 1:
+            oldest = next(iter(self._live))
+            self._live_bytes -= len(self._live.pop(oldest)[0])
+        return live
+
+    def reply_from(self, key: bytes, entry: Entry, work: Callable[[Pause | None], T]) -> T:
+        """Return work(pause): a command's reply or batch, for which it reads all of a key's value.
+
+        Raises Postponed if that is large. So `work` may run on another thread, and not use a view.
+        """
+        if is_large(entry) and self._may_postpone():
+            raise Postponed("reply", self.keyspace, key, work, entry)
+        return work(None)
+
+    def postpone(self, job: str, keyspace: int, work: Callable[[Pause], None]) -> None:
+        """Raise Postponed for work on a whole keyspace; or return, if the command can't wait."""
+        if self._may_postpone():
+            raise Postponed(job, keyspace, b"", work, None)
+
+    def _may_postpone(self) -> bool:
+        return not self._writer.may_block and not self._writer.lock.is_mine()
+
+    def usage(self) -> KeyUsage:
+        """Return the keys' usage. If no eviction policy records it, the first call starts that."""
+        usage: KeyUsage = self._writer.eviction.remember(self._writer)
+        usage.set_time(self.now_ms)
+        return usage
+
+    def exists(self, key: bytes) -> bool:
+        """Whether the key exists. This does not count as a use of it."""
+        memory = self._memory
+        if memory is None:
+            return self._stored(key) is not None
+        space: Space = memory.spaces[self.keyspace]  # HOT: this way the value is not copied
+        deadline_ms = space.map.deadline(key)
+        is_over = 0 < deadline_ms <= self.now_ms
+        if space.hashes is not None and not is_over:
+            fields = space.map.live(key, _HASH, self.now_ms)
+            is_over = fields is not None and not remaining(fields, self.now_ms).count()
+        if self._has_uncommitted():
+            self._note(key)
+        if is_over:
+            self.expired.append((self.keyspace, key))
+            return False
+        return deadline_ms >= 0
+
+    def random_below(self, count: int) -> int:
+        """Return a uniformly distributed number in [0, count)."""
+        return self._random.below(count)
+
+    # -- ranges: they depend on every write so far -------------------------------------------------
+
+    def count(self) -> int:
+        """Return the number of keys. Expired ones count until they are deleted, as in Redis."""
+        self._note_all()
+        if self.served is None:
+            return len(self._engine.spaces[self.keyspace])
+        found = 0
+        start: bytes | None = b""
+        while start is not None:  # a full scan, but only while slots move between shards
+            keys, start = self.keys(start)
+            found += len(keys)
+        return found
+
+    def is_empty(self) -> bool:
+        """Whether count() is 0. This is quick even where count() is not."""
+        self._note_all()
+        if self.served is not None:
+            return not self.count()
+        return not self._engine.spaces[self.keyspace].keys(b"", None, 1, False)
+
+    def keys(
+        self,
+        start: bytes = b"",
+        stop: bytes | None = None,
+        limit: int = 1000,
+        *,
+        reverse: bool = False,
+    ) -> tuple[list[bytes], bytes | None]:
+        """Return the keys of one slice of [start, stop), in order, and where the next one begins.
+
+        It examines `limit` keys, and returns fewer if some have expired. The second value is the
+        next `start` (in reverse: the next `stop`), or None at the end.
+        """
+        self._note_all()
+        space = self._engine.spaces[self.keyspace]
+        if not space.volatile:
+            found = space.keys(start, stop, limit, reverse)
+            onward = _onward(found[-1], reverse) if len(found) == limit else None
+            return self._shown(found), onward
+        rows = space.rows(start, stop, limit, reverse)
+        found = [key for key, stored in rows if not is_expired(stored, self.now_ms)]
+        return self._shown(found), _onward(rows[-1][0], reverse) if len(rows) == limit else None
+
+    def random_key(self, draw: int) -> bytes | None:
+        """Return a key that `draw`, any non-negative integer, picks; None if there are no keys."""
+        self._note_all()
+        space = self._engine.spaces[self.keyspace]
+        for attempt in range(100):
+            size = space.estimate_count()  # an exact count may take long
+            if size == 0:
+                return None
+            try:
+                key = space.key_at((draw + attempt) % size)
+            except IndexError:  # the estimate was too high: the last keys are deleted
+                break
+            if self._shown([key]) and not is_expired(space.get(key) or b"", self.now_ms):
+                return key
+        # No luck, as with a hundred expired keys in a row: search the keyspace for a live one.
+        start: bytes | None = b""
+        while start is not None:
+            found, start = self.keys(start)
+            if found:
+                return found[draw % len(found)]
+        return None
+
+    def at(self, keyspace: int) -> View:
+        """Return a view of another keyspace at the same time. Its reads count as this one's."""
+        return self if keyspace == self.keyspace else _Sibling(self, keyspace)
+
+    # -- private ---------------------------------------------------------------------------------
+
+    def _shown(self, keys: list[bytes]) -> list[bytes]:
+        """Return those of the keys whose slots are served here."""
+        served = self.served
+        return keys if served is None else [key for key in keys if served[slot_of(key)]]
+
+    def _lookup(self, key: bytes) -> Stored | None:
+        if self._memory is None:
+            stored = self._engine.spaces[self.keyspace].get_at_hand(key)
+            return self._read(key) if stored is ... else stored
+        space: Space = self._memory.spaces[self.keyspace]
+        return space.map.get(key)  # type: ignore[no-any-return]  # HOT: get(), without a call
+
+    def _read(self, key: bytes) -> Stored | None:
+        """Read a large collection from disk."""
+        space = self._engine.spaces[self.keyspace]
+        if self._may_postpone():
+            raise Postponed("read", self.keyspace, key, partial(_load, space, key), None)
+        return space.get(key)
+
+    def _has_uncommitted(self) -> bool:
+        return self._positions.committed != self._positions.last
+
+    def _note(self, key: bytes) -> None:
+        position = self._positions.committed_at(key)
+        if position > self.reads_at:  # noqa: PLR1730 - max() is a call
+            self.reads_at = position
+
+    def _note_all(self) -> None:
+        if self._has_uncommitted():
+            self.reads_at = self._positions.last
+
+
+def _load(space: Any, key: bytes, pause: Pause) -> None:
+    """Read a large collection, which the engine then keeps in memory."""
+    space.get(key)
+
+
+def _decode(space: Any, lock: Lock, key: bytes, stored: Entry, pause: Pause) -> None:
+    """Decode a large collection, and give it to the engine."""
+    live = decoded(stored, stored.type, 0, pause)
+    with lock:
+        space.keep_decoded(key, stored.value, live)
+
+
+def _onward(last: bytes, reverse: bool) -> bytes:
+    """Where the slice after one that ended with `last` starts (in reverse: stops)."""
+    return last if reverse else last + b"\0"
+
+
+class _Sibling(View):
+    """A view of another keyspace that reports its reads to the view it came from."""
+
+    __slots__ = ("_origin",)
+
+    def __init__(self, origin: View, keyspace: int) -> None:
+        self._origin = origin
+        view = self._origin
+        super().__init__(view._engine, view._writer, keyspace, view._random)
+        self.now_ms = origin.now_ms
+        self.ahead_ms = origin.ahead_ms
+        self.served = origin.served
+        self.expired = origin.expired
+
+    def _note(self, key: bytes) -> None:
+        self._origin._note(key)
+
+    def _note_all(self) -> None:
+        self._origin._note_all()

@@ -1,0 +1,191 @@
+"""When keys were last read or written, or how often: the scores that eviction chooses by.
+
+The scores are kept in a hash table of their own, for either engine, with 8 bytes a slot and two to
+four slots a key. Nothing of it is on disk: after a restart all keys count as used at the start.
+
+    a slot, 64 bits        score, 48 bits | 16 bits of the key's hash, never 0
+    score, by time         ms << 12 | the use's number in that ms, so no two tie. The ms count from
+                           198 days before the start, so that RESTORE can give a key an earlier use
+    score, by frequency    Redis's logarithmic counter, 8 bits | the minute of the last use
+
+A key's hash selects four slots. If other keys have all four, the one with the lowest score is
+replaced; that key was about to be evicted anyway. A key without a slot scores as if it was not used
+since the start. Two keys may share a slot, but that is rare.
+
+Not here: which key is evicted (eviction.py).
+Threading: any thread; two simultaneous uses may count as one.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from marram.storage.store.removal.random_numbers import Random
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # compiled, they are inlined
+    from marram.foundation.coding.raw import doubled, free_numbers, zeros
+
+FREQUENCY_NEW: Final = 5
+"""The counter of a new key, so that it is not evicted at once; as in Redis."""
+
+_NEW = FREQUENCY_NEW  # a C constant when compiled: no look-up by name
+_SLOTS_MIN: Final = 1 << 16
+_SLOTS_MAX: Final = 1 << 27
+_MINUTE_MS: Final = 60_000
+_SPAN_MS: Final = 1 << 35  # 398 days: half of what a score by time has room for
+_START = 1 << 34 + 12  # the score by time of a use at the start
+
+
+class KeyUsage:
+    """The scores of one store's keys.
+
+    by_frequency: LFU; otherwise LRU.
+    log_factor: how slowly the counter grows; Redis's lfu-log-factor.
+    decay_minutes: the idle time in which the counter loses 1, 0 for never; Redis's lfu-decay-time.
+    """
+
+    __slots__ = (
+        "_count",
+        "_now",
+        "_random",
+        "_slots",
+        "_start_ms",
+        "by_frequency",
+        "decay_minutes",
+        "log_factor",
+    )  # fmt: skip
+
+    def __init__(
+        self, now_ms: int, *, by_frequency: bool, log_factor: int = 10, decay_minutes: int = 1
+    ) -> None:
+        self.by_frequency: bool = by_frequency
+        self.log_factor: int = log_factor
+        self.decay_minutes: int = decay_minutes
+        self._start_ms = now_ms
+        self._now = 0 if by_frequency else _START  # the minute; the score of the last use
+        self._random = Random(now_ms)
+        self._count = _SLOTS_MIN
+        self._slots = zeros(_SLOTS_MIN)
+
+    def __dealloc__(self) -> None:
+        """Free the table. Only compiled code calls a method of this name."""
+        free_numbers(self._slots)
+
+    def fit(self, keys: int) -> None:
+        """Grow to at least two slots for each of so many keys, keeping the scores."""
+        while self._count < 2 * keys and self._count < _SLOTS_MAX:
+            self._slots = doubled(self._slots, self._count)
+            self._count *= 2
+
+    def set_time(self, now_ms: int) -> None:
+        """Set the time, by the store's clock, that the following uses are recorded with."""
+        passed_ms = max(0, now_ms - self._start_ms)
+        if not self.by_frequency and passed_ms >= _SPAN_MS:
+            self._move_start(passed_ms - _SPAN_MS // 2)
+            passed_ms = now_ms - self._start_ms
+        now = passed_ms // _MINUTE_MS if self.by_frequency else _START + (passed_ms << 12)
+        self._now = max(self._now, now)
+
+    def _move_start(self, by_ms: int) -> None:
+        """Count from a later start, before the scores overflow. Earlier uses count as made then."""
+        self._start_ms += by_ms
+        less = min(by_ms, _SPAN_MS) << 12
+        self._now = self._now - less if self._now > _START + less else _START
+        for place in range(self._count):
+            slot = self._slots[place]
+            self._slots[place] = slot - (less << 16) if slot >> 16 > _START + less else 0
+
+    # -- using -----------------------------------------------------------------------------------
+
+    def touch(self, key: bytes) -> None:
+        """Record a use of a key. HOT: every read calls this while there is an eviction policy."""
+        place = self._find(key)
+        if self.by_frequency:
+            score = self._counted(_NEW << 40 if place < 0 else self._slots[place] >> 16)
+        else:
+            self._now += 1
+            score = self._now
+        if place < 0:
+            place = ~place
+        self._slots[place] = score << 16 | _tag(key)
+
+    def write(self, key: bytes) -> None:
+        """Record a write of a key, which may be new."""
+        place = self._find(key)
+        if self.by_frequency and place < 0:
+            self._slots[~place] = (_NEW << 40 | self._now) << 16 | _tag(key)
+        else:
+            self.touch(key)
+
+    def set_idle(self, key: bytes, idle_ms: int) -> None:
+        """Date a key's last use back, as far as the scores reach. No effect by frequency."""
+        if not self.by_frequency:
+            self._set_score(key, max(0, self._now - (idle_ms << 12)))
+
+    def set_frequency(self, key: bytes, counter: int) -> None:
+        """Set a key's logarithmic counter, 0 to 255. No effect by time."""
+        if self.by_frequency:
+            self._set_score(key, counter << 40 | self._now)
+
+    # -- asking ----------------------------------------------------------------------------------
+
+    def score(self, key: bytes) -> int:
+        """Return a key's score. The key with the lowest one is evicted first."""
+        place = self._find(key)
+        if not self.by_frequency:
+            return _START if place < 0 else self._slots[place] >> 16
+        score = _NEW << 40 if place < 0 else self._slots[place] >> 16
+        return self._decayed(score) << 40 | score & 0xFFFFFFFFFF
+
+    def frequency(self, key: bytes) -> int:
+        """Return the logarithmic counter, 0 to 255, less its decay since the last use."""
+        return self.score(key) >> 40
+
+    def idle_ms(self, key: bytes) -> int:
+        """Return the time since the key's last use."""
+        return (self._now >> 12) - (self.score(key) >> 12)
+
+    # -- private ---------------------------------------------------------------------------------
+
+    def _find(self, key: bytes) -> int:
+        """Return a key's slot; if it has none, the complement (~) of the slot that it would get."""
+        slots = self._slots
+        first = (hash(key) & ((self._count >> 2) - 1)) << 2
+        tag = _tag(key)
+        least = first
+        for place in range(first, first + 4):
+            if slots[place] & 0xFFFF == tag:
+                return place
+            if slots[place] < slots[least]:
+                least = place
+        return ~least
+
+    def _set_score(self, key: bytes, score: int) -> None:
+        place = self._find(key)
+        self._slots[~place if place < 0 else place] = score << 16 | _tag(key)
+
+    def _decayed(self, score: int) -> int:
+        """Return a score's counter after its decay."""
+        counter = score >> 40
+        if self.decay_minutes:
+            lost = (self._now - (score & 0xFFFFFFFFFF)) // self.decay_minutes
+            return 0 if lost >= counter else counter - lost
+        return counter
+
+    def _counted(self, score: int) -> int:
+        """Return the score after one more use. The larger the counter, the less likely it grows."""
+        counter = self._decayed(score)
+        above = counter - _NEW if counter > _NEW else 0
+        if counter < 255 and self._random.below(above * self.log_factor + 1) == 0:
+            counter += 1
+        return counter << 40 | self._now
+
+
+def _tag(key: bytes) -> int:
+    """Return the bits of a key's hash that are kept in its slot."""
+    return hash(key) >> 44 & 0xFFFF | 1

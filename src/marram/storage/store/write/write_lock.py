@@ -1,0 +1,151 @@
+"""The write lock: while an exclusive transaction holds it, all other writers of the process wait.
+
+It is a readers-writer lock in FIFO order, whose "readers" are the ordinary writes. They take a
+ticket only if they find the lock held, so a store without such transactions pays nothing. The
+order keeps a thread that runs one transaction after another from starving the others.
+
+A write waits before it reads anything, and then runs under the store's lock. A new holder passes
+through that lock too, so it sees every write that was let through. The store's own
+deletions, of expired keys for example, never wait.
+
+The lock can follow a shared store to another process (Successor). Its holder then commits there.
+Writes that wait here go on waiting, and raise Moved when their turn comes.
+
+Not here: the same for the clients of a server (server/node/clients.py).
+Threading: any thread. The state is guarded by the store's lock.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import Protocol
+
+from marram.errors import Locked
+from marram.foundation.arguments import WRITE_LOCKED
+from marram.foundation.env.api import Env
+from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.storage.store.write.writer import Writer
+
+
+class Ticket:
+    """A place in the queue, and then the right to write. wake: called when it is granted."""
+
+    __slots__ = ("is_exclusive", "is_granted", "wake")
+
+    def __init__(self, is_exclusive: bool) -> None:
+        self.is_exclusive = is_exclusive
+        self.is_granted = False
+        self.wake: Callable[[], object] | None = None
+
+
+class Successor(Protocol):
+    """The write lock at the process to which the store was handed over."""
+
+    def commit(
+        self, keyspace: int, writes: Mapping[bytes, bytes | None], add: Mapping[bytes, int],
+        until_ms: Mapping[bytes, int],
+    ) -> None:  # fmt: skip
+        """Write one batch there, as commit_if() does. Raises Conflict if the lock was lost.
+
+        until_ms: the keys' deadlines by the wall clock.
+        """
+        ...
+
+    def release(self) -> None:
+        """End the lock there; idempotent."""
+        ...
+
+
+class WriteLock:
+    """The write lock of one store.
+
+    successor: set before a hand-over during which the lock may be held.
+    """
+
+    __slots__ = ("_env", "_granted", "_queue", "_writer", "successor")
+
+    def __init__(self, env: Env, writer: Writer) -> None:
+        """Use write_lock_of()."""
+        self._env = env
+        self._writer = writer
+        self.successor: Successor | None = None
+        self._queue: deque[Ticket] = deque()
+        self._granted: set[Ticket] = set()  # one exclusive ticket, or any number of others
+
+    @shielded_if_plain
+    def request(self, ticket: Ticket) -> bool:
+        """Queue a ticket; return whether it is granted at once. Call give_back() in any case."""
+        with self._writer.lock:
+            self._queue.append(ticket)
+            self._grant()
+        return ticket.is_granted
+
+    def acquire(self, ticket: Ticket, timeout_s: float) -> None:
+        """Queue a ticket, and block until it is granted. Raises Locked.
+
+        Call give_back() in any case.
+        """
+        if not self.request(ticket):
+            gate = threading.Lock()
+            gate.acquire()
+            ticket.wake = gate.release  # before the next test, because another thread may grant it
+            if not ticket.is_granted and not gate.acquire(True, timeout_s):
+                raise self.timed_out()
+
+    def timed_out(self) -> Locked:
+        """Return the error for a wait that took too long. Raises Moved if a move was the cause."""
+        if self.successor is None or not self._writer.is_locked:
+            self._writer.group_commit.check_open()
+        return Locked(WRITE_LOCKED)
+
+    @shielded_if_plain
+    def give_back(self, ticket: Ticket) -> None:
+        """End a ticket, whether it is granted or still waits; idempotent."""
+        with self._writer.lock:
+            if ticket in self._granted:
+                self._granted.remove(ticket)
+                if ticket.is_exclusive:
+                    self._writer.set_locked(False)
+                    if self.successor is not None and self._writer.group_commit.closed is not None:
+                        self.successor.release()
+            elif ticket in self._queue:
+                self._queue.remove(ticket)
+            self._grant()
+
+    def let_through(self, timeout_s: float) -> None:
+        """Block until one write may run. Raises Locked.
+
+        The caller has the store's lock, which is released meanwhile. If it has entered that twice,
+        the write is part of a longer section that has waited already, or is the store's own.
+        """
+        lock, ticket = self._writer.lock, Ticket(False)
+        lock.release()
+        try:
+            if not lock.is_mine():
+                self.acquire(ticket, timeout_s)
+        finally:
+            lock.acquire()
+            self.give_back(ticket)
+
+    def _grant(self) -> None:
+        queue = self._queue
+        while queue and not self._writer.is_locked:
+            if queue[0].is_exclusive and self._granted:
+                return
+            ticket = queue.popleft()
+            self._granted.add(ticket)
+            ticket.is_granted = True
+            if ticket.is_exclusive:
+                self._writer.set_locked(True)
+            if ticket.wake is not None:
+                ticket.wake()
+
+
+def write_lock_of(env: Env, writer: Writer) -> WriteLock:
+    """Return a store's write lock, creating it on first use."""
+    if writer.write_lock is None:
+        with writer.lock:
+            writer.write_lock = writer.write_lock or WriteLock(env, writer)
+    return writer.write_lock

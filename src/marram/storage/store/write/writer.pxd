@@ -1,0 +1,102 @@
+cimport cython
+from libc.stdint cimport int64_t
+
+from marram.foundation.coding.batch cimport adds_data, encoded
+from marram.foundation.coding.batch cimport Batch, Put, Single
+from marram.foundation.native.guard cimport Guard
+from marram.storage.engines.engine cimport Engine
+from marram.storage.log.writer cimport LogWriter
+from marram.storage.store.removal.eviction cimport Eviction
+from marram.storage.store.write.group cimport Group, Unit
+from marram.storage.store.write.group_commit cimport GroupCommit
+from marram.storage.store.removal.key_usage cimport KeyUsage
+from marram.storage.store.write.positions cimport LogPositions
+
+cdef long long _RESERVE
+cdef Py_ssize_t _LARGE_BYTES
+cdef long long _DEADLINES_PER_SWEEP
+cdef bint _IS_COMPILED
+cdef Batch _DELETIONS
+
+
+@cython.locals(count="long long")
+cdef long long _deadlines_in(Batch batch) except -1
+
+
+@cython.final
+cdef class Writer:
+    cdef readonly GroupCommit group_commit
+    cdef readonly LogPositions positions
+    cdef readonly Guard lock
+    cdef public bint may_block
+    cdef object _checkpoints
+    cdef object _env
+    cdef public Engine engine
+    cdef readonly object expiry
+    cdef readonly Eviction eviction
+    cdef readonly KeyUsage usage
+    cdef public object version_writer
+    cdef readonly str read_only
+    cdef public object write_lock
+    cdef readonly bint is_locked
+    cdef bint _is_limited
+    cdef bint _is_applying
+    cdef Unit _unit
+    cdef long long _new_deadlines
+    cdef LogWriter _probed_log
+    cdef long long _probed_until
+    cdef readonly list dropped
+    cdef bint _is_behind
+    cdef bint _has_log_grown
+
+    @cython.locals(data=bytes, sequence=int64_t)
+    cpdef int64_t write(self, Batch batch) except -1
+
+    cdef int _admit(self, Batch batch) except -1
+
+    cdef int _begin_change(self) except -1
+
+    @cython.locals(data=bytes)
+    cdef bytes _prepare(self, Batch batch)
+
+    @cython.locals(end="long long")
+    cdef bint _is_reserved(self, Py_ssize_t size_bytes) except -1
+
+    cdef bint _may_write_through(self, Batch batch) noexcept
+
+    cdef int _clean_up(self, Batch batch) except -1
+
+    @cython.locals(sequence=int64_t)
+    cdef int64_t _number_and_apply(self, Batch batch, bytes data) except -1
+
+    cdef _sweep(self)
+
+    @cython.locals(batches=list, batch=Batch, sequence=int64_t)
+    cpdef int64_t write_frame(self, object frame) except -1
+
+    @cython.locals(batch=Batch, sequence=int64_t)
+    cdef int64_t _number_and_apply_frame(self, object frame, list batches) except -1
+
+    cpdef begin_unit(self, long long size_bytes, bint adds=*, bint may_exceed=*)
+
+    @cython.locals(unit=Unit, sequence=int64_t)
+    cpdef int64_t end_unit(self) except -1
+
+    cpdef wait_if_locked(self, timeout_s=*)
+
+    cpdef set_locked(self, bint is_locked)
+
+    cdef bint _needs_admission(self) noexcept
+
+    cpdef check_writable(self, Batch batch)
+
+    @cython.locals(
+        log=LogWriter, unit=Unit, in_flight=Group, pending="long long", spare="long long"
+    )
+    cpdef reserve(self, Py_ssize_t size_bytes, Batch batch)
+
+    cdef _need_memory(self, long long size_bytes, Batch batch)
+
+    cpdef release_dropped(self)
+
+    cpdef look_ahead(self)
