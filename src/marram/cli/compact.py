@@ -142,7 +142,7 @@ def convert(
 ) -> None:
     """Copy the store in --dir to NEWDIR with another engine or compression.
 
-    The copy has the same keys, values, expiry times, keyspaces and position. The store in --dir
+    The copy has the same keys, values, times to live, keyspaces and position. The store in --dir
     must not be open, and is not changed. The copy gets a new identity, because the two stores may
     diverge from here on.
     """

@@ -83,7 +83,7 @@ def _expire_options(args: Args) -> frozenset[bytes]:
 
 
 def _may_expire(options: frozenset[bytes], old_ms: int, at_ms: int) -> bool:
-    """Whether the options allow replacing the old deadline. 0 is none, which counts as infinite."""
+    """Whether the options allow the new deadline. 0 means no expiry, and is later than any."""
     if b"NX" in options:
         return not old_ms
     if b"XX" in options and not old_ms:
@@ -150,17 +150,17 @@ ROWS: Final = (
     _expiring("pexpire", expire_in_ms, -3, "fast write", f"key milliseconds {_IF}",
               "Sets a key's time to live, in milliseconds.", since="2.6.0"),
     _expiring("expireat", expire_at_s, -3, "fast write", f"key unix-time-seconds {_IF}",
-              "Sets a key's expiry time, as Unix time in seconds.", since="1.2.0"),
+              "Makes a key expire at a Unix time, in seconds.", since="1.2.0"),
     _expiring("pexpireat", expire_at_ms, -3, "fast write", f"key unix-time-milliseconds {_IF}",
-              "Sets a key's expiry time, as Unix time in milliseconds.", since="2.6.0"),
+              "Makes a key expire at a Unix time, in milliseconds.", since="2.6.0"),
     _row("ttl", ttl, 2, "fast readonly", "key", "Gives a key's time to live, in seconds.",
          tips="nondeterministic_output"),
     _row("pttl", pttl, 2, "fast readonly", "key", "Gives a key's time to live, in milliseconds.",
          since="2.6.0", tips="nondeterministic_output"),
     _row("expiretime", expiretime, 2, "fast readonly", "key",
-         "Gives a key's expiry time, in seconds.", since="7.0.0"),
+         "Gives the Unix time at which a key expires, in seconds.", since="7.0.0"),
     _row("pexpiretime", pexpiretime, 2, "fast readonly", "key",
-         "Gives a key's expiry time, in milliseconds.", since="7.0.0"),
-    _row("persist", persist, 2, "write fast", "key", "Drops a key's deadline.", since="2.2.0",
+         "Gives the Unix time at which a key expires, in milliseconds.", since="7.0.0"),
+    _row("persist", persist, 2, "write fast", "key", "Removes the time to live.", since="2.2.0",
          access="RW update"),
 )  # fmt: skip

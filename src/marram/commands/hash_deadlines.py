@@ -112,7 +112,7 @@ def _expire(view: View, args: Args, unit: Unit) -> Reply:
 
 
 def _may_expire(condition: bytes, before_ms: int, at_ms: int) -> bool:
-    """Whether the condition allows replacing a deadline. 0 is none, which counts as infinite."""
+    """Whether the condition allows the new deadline. 0 means no expiry, and is later than any."""
     if condition == b"NX":
         return not before_ms
     if condition == b"LT":
@@ -264,28 +264,30 @@ ROWS: Final[tuple[Command, ...]] = (
          f"key milliseconds {_IF}", "Sets the time to live of fields, in milliseconds.",
          access="RW access update"),
     _row("hexpireat", partial(_expire, unit=_AT_S), -6, "denyoom fast write",
-         f"key unix-time-seconds {_IF}", "Sets the expiry time of fields, in seconds.",
+         f"key unix-time-seconds {_IF}", "Makes fields expire at a Unix time, in seconds.",
          access="RW access update"),
     _row("hpexpireat", partial(_expire, unit=_AT_MS), -6, "denyoom fast write",
-         f"key unix-time-milliseconds {_IF}", "Sets the expiry time of fields, in milliseconds.",
+         f"key unix-time-milliseconds {_IF}", "Makes fields expire at a Unix time, in ms.",
          access="RW access update"),
-    _row("hpersist", hpersist, -5, "fast write", f"key {_FIELDS}", "Drops fields' deadlines.",
+    _row("hpersist", hpersist, -5, "fast write", f"key {_FIELDS}",
+         "Removes the time to live of fields.",
          access="RW access update"),
     _row("httl", partial(_ttls, unit=_IN_S), -5, "fast readonly", f"key {_FIELDS}",
          "Gives the time to live of fields, in seconds."),
     _row("hpttl", partial(_ttls, unit=_IN_MS), -5, "fast readonly", f"key {_FIELDS}",
          "Gives the time to live of fields, in milliseconds."),
     _row("hexpiretime", partial(_ttls, unit=_AT_S), -5, "fast readonly", f"key {_FIELDS}",
-         "Gives the expiry time of fields, in seconds."),
+         "Gives the Unix time at which fields expire, in seconds."),
     _row("hpexpiretime", partial(_ttls, unit=_AT_MS), -5, "fast readonly", f"key {_FIELDS}",
-         "Gives the expiry time of fields, in milliseconds."),
+         "Gives the Unix time at which fields expire, in milliseconds."),
     _row("hgetdel", hgetdel, -5, "fast write", f"key {_FIELDS}",
          "Gives the values of some fields, and removes these.", since="8.0.0",
          access="RW access update"),
     _row("hgetex", hgetex, -5, "fast write", f"key [{EXPIRY}|PERSIST] {_FIELDS}",
-         "Gives the values of some fields, and may change their deadlines.", since="8.0.0",
+         "Gives the values of some fields, and may change their time to live.", since="8.0.0",
          access="RW access update"),
     _row("hsetex", hsetex, -6, "denyoom fast write",
          f"key [FNX|FXX] [{EXPIRY}|KEEPTTL] FIELDS numfields (field value)...",
-         "Sets fields of a hash, and their deadline.", since="8.0.0", access="RW access update"),
+         "Sets fields of a hash, and their time to live.", since="8.0.0",
+         access="RW access update"),
 )  # fmt: skip

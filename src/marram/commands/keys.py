@@ -341,7 +341,7 @@ ROWS: Final = (
          access="RW access delete, OW insert", events=_RENAMED),
     _row("copy", copy, -3, "write denyoom",
          "source destination [DB destination-db:integer] [REPLACE]",
-         "Copies a key with its deadline.", since="6.2.0", complexity="O(1)", keys=(1, 2, 1),
+         "Copies a key with its time to live.", since="6.2.0", complexity="O(1)", keys=(1, 2, 1),
          access="RO access, OW update", events=Events(key_added="copy_to"),
          run_in_cluster=partial(copy, in_cluster=True)),
     _row("move", move, 3, "fast write", "key db:integer",

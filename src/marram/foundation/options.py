@@ -182,7 +182,7 @@ class Options:
         "none", "which keys are evicted when a write would exceed `max_bytes`. none: the write is "
         "refused (StoreFull). lru: the least recently used. lfu: the least frequently used. "
         "random: any. ttl: those that expire next. ttl and the volatile- policies never evict a "
-        "key that has no expiry time", choices=EVICTIONS, redis="maxmemory-policy", changeable=True,
+        "key without a time to live", choices=EVICTIONS, redis="maxmemory-policy", changeable=True,
     )
     eviction_samples: int = option(
         5, "how many keys are sampled for each eviction; more give a better choice. Above about a "

@@ -100,7 +100,7 @@ class Metrics:
                      float(store.failure is not None))  # fmt: skip
         keys = GaugeMetricFamily("marram_keys", "Estimated number of keys.", labels=["keyspace"])
         volatile = GaugeMetricFamily(
-            "marram_volatile_keys", "Keys with an expiry time.", labels=["keyspace"]
+            "marram_volatile_keys", "Keys with a time to live.", labels=["keyspace"]
         )
         data = GaugeMetricFamily(
             "marram_data_bytes", "Size of keys and values, without overhead.", labels=["keyspace"]

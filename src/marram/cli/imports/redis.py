@@ -124,7 +124,7 @@ def import_(
     as_json: bool,
     **tls: Any,
 ) -> None:
-    """Copy keys and their TTLs from a running Redis or an RDB file.
+    """Copy keys and their times to live from a running Redis or an RDB file.
 
     URL is redis://[[user]:password@]host[:port][/database], rediss://... (TLS), or
     unix:///path/of/the/socket?db=N; or the path of an RDB file, or - for standard input. Keys of

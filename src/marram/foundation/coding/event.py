@@ -73,7 +73,7 @@ class Event(NamedTuple):
 
     kind: "put": the key now holds `value`, until `deadline_ms`;
           "delete": the key was deleted; number is 1 if it expired;
-          "expire": the key has a new deadline;
+          "expire": the key has a new time to live;
           "patch": `value` overwrote part of the string, from byte `number` on, as APPEND and SETBIT
           do; a gap before it is zeros, and a missing key counts as an empty string;
           "edit": the steps in `value` changed a collection's elements; number is 1 if they only
