@@ -55,7 +55,7 @@ def test_each_benchmark_of_its_own_starts_as_its_first_lines_say():
         (["replication", "--replicas", "0"], "1 to 8 replicas"),
     ],
 )
-def test_bad_usage_is_told(cli, words, message):
+def test_bad_usage_is_reported(cli, words, message):
     done = cli(*words)
     assert done.code == 2
     assert message in done.err.decode()
@@ -206,7 +206,7 @@ def test_results_are_drawn_again(cli, tmp_path):
     assert "only loads" in cli("plot", first, second, "--plot", both).error
 
 
-def test_what_is_no_result_is_told(cli, tmp_path):
+def test_a_file_that_is_not_a_result_is_reported(cli, tmp_path):
     path = tmp_path / "other.json"
     path.write_text("{}")
     done = cli("plot", path)

@@ -39,7 +39,7 @@ def fake_server(directory: Path, ends: str = "") -> str:
     return str(path)
 
 
-def test_a_server_that_does_not_start_is_told_in_its_words(tmp_path):
+def test_a_server_that_does_not_start_is_reported_with_its_output(tmp_path):
     program = Redis("redis-server", fake_server(tmp_path, ends="no such thing"))
     starting = program.running(str(tmp_path), "sync")
     with pytest.raises(Error, match="redis-server did not start: no such thing"):

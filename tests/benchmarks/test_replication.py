@@ -50,7 +50,7 @@ def test_a_set_is_ready_when_its_replica_has_what_the_primary_has(tmp_path):
             os.kill(pid, 0)
 
 
-def test_a_replica_that_does_not_come_along_is_an_error(tmp_path, monkeypatch):
+def test_a_replica_that_does_not_catch_up_is_an_error(tmp_path, monkeypatch):
     monkeypatch.setattr(replica_set, "CATCH_UP_S", 0.05)
     with servers_in(tmp_path, 0) as servers, pytest.raises(Error, match="0 of 1 replicas"):
         servers.wait_admitted(1)
@@ -173,7 +173,7 @@ def test_the_levels_are_none_one_a_majority_and_all(replicas, names):
     [{"replicas": 0}, {"replicas": 9}, {"rounds": 0}, {"rate": 0}, {"seconds": 0},
      {"catch_up": 0}, {"parts": ("throughput", "nonsense")}],
 )  # fmt: skip
-def test_what_cannot_be_measured_is_refused(options):
+def test_an_impossible_measurement_is_refused(options):
     with pytest.raises(InvalidArgument):
         Plan(**options)
 
@@ -212,6 +212,6 @@ def test_the_cost_of_one_replica_is_in_throughput_and_in_processor_time():
     assert cost_of_one(result) is None
 
 
-def test_replicas_that_share_the_primarys_cores_are_told():
+def test_replicas_that_share_the_primarys_cores_are_reported():
     assert "2 cores for a primary, 2 replicas" in shared_cores(2, 2)
     assert shared_cores(4, 2) == ""

@@ -86,7 +86,7 @@ def test_a_result_says_what_it_was_measured_on_and_no_password(name):
         ({"about": {"cpu": "x"}}, "does not say its"),
     ],
 )
-def test_what_is_no_result_is_refused_with_a_reason(tmp_path, change, message):
+def test_an_invalid_result_is_refused_with_a_reason(tmp_path, change, message):
     path = tmp_path / "result.json"
     path.write_text(json.dumps({**load_sample(), **change}))
     with pytest.raises(InvalidArgument, match=message):
@@ -192,7 +192,7 @@ def test_a_picture_follows_from_the_figures(tmp_path):
     assert first == again != changed
 
 
-def test_below_a_picture_is_what_it_takes_to_run_it_again():
+def test_a_pictures_footer_has_what_is_needed_to_repeat_the_run():
     lines = "\n".join(footer([server_sample()]))
     for word in ("2 x Some CPU", "8 GiB", "ext4", "Linux 6.1", "redis-server 1.2.3", "abc1234",
                  "durability: sync", "$ marram bench --connect marram://***@"):  # fmt: skip

@@ -87,12 +87,12 @@ def test_a_package_that_is_missing_is_left_out_with_a_note(monkeypatch):
         make_stores(64 * MIB, ["lmdb"])
 
 
-def test_a_store_that_nobody_knows_is_refused():
+def test_an_unknown_store_is_refused():
     with pytest.raises(InvalidArgument, match="there is no store 'oracle'"):
         make_stores(64 * MIB, ["oracle"])
 
 
 @pytest.mark.parametrize("values", [{"keys": 99}, {"rounds": 0}, {"sync_puts": 15}, {"reads": 0}])
-def test_what_is_no_plan_is_refused(values):
+def test_an_invalid_plan_is_refused(values):
     with pytest.raises(InvalidArgument):
         Plan(**values)

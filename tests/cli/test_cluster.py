@@ -41,7 +41,9 @@ def cli(monkeypatch: pytest.MonkeyPatch, capfdbinary: Any) -> Cli:
 
 
 @pytest.mark.slow
-def test_a_group_to_try_and_what_can_be_done_with_it(cli: Cli, tmp_path: Path) -> None:
+def test_cluster_try_starts_a_cluster_that_the_cluster_commands_work_on(
+    cli: Cli, tmp_path: Path
+) -> None:
     first = free_ports(3, apart=10)[0]
     ports = [first, first + 10, first + 20]
     folder = tmp_path / "cluster"
@@ -105,7 +107,7 @@ def recovers(cli: Cli, folder: Path) -> None:
         assert store[b"key"] == b"new"
 
 
-def test_a_group_to_try_does_without_a_door_whose_package_is_missing(
+def test_cluster_try_omits_a_listener_whose_package_is_missing(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     commands: list[list[str]] = []
@@ -125,7 +127,9 @@ def test_a_group_to_try_does_without_a_door_whose_package_is_missing(
     ]
 
 
-def test_servers_that_share_the_keys_begin_nowhere_else(cli: Cli, tmp_path: Path) -> None:
+def test_serve_with_processes_refuses_a_directory_of_another_layout(
+    cli: Cli, tmp_path: Path
+) -> None:
     marram.open(tmp_path / "one").close()
     (tmp_path / "three" / "node3").mkdir(parents=True)
     for name, why in (("one", "holds the store of one server"), ("three", "more servers than 2")):
@@ -133,7 +137,9 @@ def test_servers_that_share_the_keys_begin_nowhere_else(cli: Cli, tmp_path: Path
         assert (done.code, done.error.endswith(why)) == (1, True), done.error
 
 
-def test_what_is_no_member_is_told_so(cli: Cli, tmp_path: Path) -> None:
+def test_cluster_commands_refuse_a_server_that_is_not_in_a_cluster(
+    cli: Cli, tmp_path: Path
+) -> None:
     with serving(tmp_path / "db") as server:
         at = "{}:{}".format(*server.address())
         done = cli("cluster", "status", "--connect", at)
@@ -142,14 +148,14 @@ def test_what_is_no_member_is_told_so(cli: Cli, tmp_path: Path) -> None:
     assert (done.code, done.error.endswith("does not belong to a node of a cluster")) == (1, True)
 
 
-def test_what_a_url_says_counts_for_every_server_that_is_asked(cli: Cli, tmp_path: Path) -> None:
+def test_the_password_in_a_url_is_used_for_every_server(cli: Cli, tmp_path: Path) -> None:
     with serving(tmp_path, frame_port=0, cluster="new", password="secret") as server:
         at = "marram://:secret@127.0.0.1:{},{}:{}".format(free_port(), *server.address())
         until(lambda: cli("cluster", "status", "--connect", at).code == 0, "all to be well")
         assert "nothing to move" in cli.ok("cluster", "rebalance", "--connect", at)
 
 
-def test_a_client_at_another_port_is_told_which_one_it_needs(cli: Cli, tmp_path: Path) -> None:
+def test_a_client_at_the_wrong_port_is_pointed_to_the_resp_port(cli: Cli, tmp_path: Path) -> None:
     with serving(tmp_path, frame_port=0, http_port=0) as server:
         for name in ("frame", "http"):
             at = server.server.addresses[name]
@@ -193,7 +199,7 @@ def test_a_url_needs_no_password_in_it(
         assert cli.ok("get", "--connect", f"marram://ann@{at}/3", "k") == "v"
 
 
-def test_the_documented_rights_are_enough_for_redis_pys_cluster_client(tmp_path: Path) -> None:
+def test_the_documented_acl_rules_are_enough_for_redis_pys_cluster_client(tmp_path: Path) -> None:
     redis = pytest.importorskip("redis")
     page = (ROOT / "docs" / "cluster.md").read_bytes()
     (rights,) = re.findall(rb"redis-py's `RedisCluster` also needs `(.*?)`", page)
@@ -205,7 +211,7 @@ def test_the_documented_rights_are_enough_for_redis_pys_cluster_client(tmp_path:
             assert (client.set("k", "v"), client.get("k")) == (True, b"v")
 
 
-def test_what_was_set_aside_is_listed_shown_and_replayed(cli: Cli, tmp_path: Path) -> None:
+def test_diverged_writes_are_listed_shown_and_replayed(cli: Cli, tmp_path: Path) -> None:
     path = tmp_path / "old"
     with marram.open(path) as db:
         db.put_many({b"kept": b"1", b"both": b"old"})
@@ -261,7 +267,7 @@ def test_a_replay_writes_the_whole_values_and_fails_for_the_others(
         assert client.ask(b"INFO", b"keyspace").count(b"keys=") == 1
 
 
-def test_what_was_set_aside_is_replayed_as_it_was(cli: Cli, tmp_path: Path) -> None:
+def test_diverged_writes_are_replayed_unchanged(cli: Cli, tmp_path: Path) -> None:
     with serving(tmp_path / "old") as server, server.connect() as client:
         client.ask(b"SET", b"first", b"")
         client.ask(b"HSET", b"h", b"f", b"v")

@@ -56,7 +56,7 @@ def test_every_command_has_help(cli, name):
     assert text.startswith(f"Usage: marram {name}")
 
 
-def test_the_directory_is_that_of_serve(cli, store, monkeypatch, tmp_path):
+def test_the_default_directory_is_that_of_serve(cli, store, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "marram.toml").write_text('dir = "d"')
     assert cli.ok("get", "a") == "1"
@@ -65,7 +65,7 @@ def test_the_directory_is_that_of_serve(cli, store, monkeypatch, tmp_path):
     assert cli.ok("get", "--dir", store, "a") == "1"
 
 
-def test_the_version_is_told(cli):
+def test_the_version_is_printed(cli):
     assert re.fullmatch(
         rf"marram {__version__} \((compiled|interpreted), Python 3\.[0-9.]+\)\n", cli.ok("version")
     )
@@ -188,12 +188,12 @@ def test_put_sets_a_deadline(cli, store):
         assert 50 < db.ttl(b"k") <= 100
 
 
-def test_arguments_that_are_no_text_are_bytes(cli, store):
+def test_arguments_that_are_not_text_are_taken_as_bytes(cli, store):
     cli.ok("put", "--dir", store, "\udcfe", "\udcfd")
     assert cli("get", "--dir", store, "\udcfe").out == b"\xfd"
 
 
-def test_delete_is_fine_where_nothing_is(cli, store):
+def test_delete_of_a_missing_key_succeeds(cli, store):
     assert cli.ok("delete", "--dir", store, "a") == "OK\n"
     assert cli.ok("delete", "--dir", store, "a", "é") == "OK (1 of 2 existed)\n"
     assert json.loads(cli.ok("delete", "--dir", store, "a", "--json")) == {
@@ -404,7 +404,7 @@ def test_one_command_as_json(cli, tmp_path):
     assert json.loads(cli.ok("shell", *place, "-c", "CONFIG GET maxmemory")) == {"maxmemory": "0"}
 
 
-def test_dangerous_commands_do_not_ask_where_nobody_can_answer(cli, store):
+def test_dangerous_commands_do_not_ask_for_confirmation_in_a_pipe(cli, store):
     assert cli.ok("shell", "--dir", store, stdin=b"FLUSHALL\nDBSIZE\n") == "OK\n(integer) 0\n"
 
 

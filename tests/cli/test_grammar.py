@@ -50,7 +50,7 @@ def after(args: tuple[Arg, ...], line: str) -> tuple[list[str], bool]:
         ("[key...] [END]", "a END", ["key", "END"], True),
     ],
 )
-def test_what_may_come_next(usage, line, names, complete):
+def test_the_grammar_lists_the_words_that_may_come_next(usage, line, names, complete):
     found, whole = after(syntax(usage), line)
     assert set(found) == set(names)
     assert whole is complete
@@ -129,7 +129,7 @@ def texts(line: str) -> list[str]:
         ("DEL user:1 ", ["user:2"], []),
     ],
 )
-def test_suggestions(line, included, excluded):
+def test_suggestions_include_only_what_fits_the_line(line, included, excluded):
     found = texts(line)
     assert set(included) <= set(found)
     assert not set(excluded) & set(found)
@@ -143,13 +143,13 @@ def test_a_suggestion_fits_where_it_is_put(line):
 
 
 @given(st.text(max_size=30))
-def test_any_line_can_be_asked_about(line):
+def test_completion_accepts_any_line(line):
     assert all(0 <= suggestion.start <= len(line) for suggestion in suggest(line, KEYS_SEEN))
     pieces, _ = hint(line)
     assert all(isinstance(piece.text, str) for piece in pieces)
 
 
-def test_the_latest_keys_come_first_and_the_oldest_go():
+def test_recent_keys_come_first_and_the_oldest_are_dropped():
     seen = SeenKeys()
     seen.add([b"a", b"b", None, b"", b"x" * 1000, 5])
     seen.add([b"a"])
@@ -207,5 +207,5 @@ def test_every_command_of_the_table_is_a_word_of_the_shell():
         ("", False),
     ],
 )
-def test_lines_with_passwords_are_known(line, secret):
+def test_lines_with_passwords_are_recognized(line, secret):
     assert is_secret(line) is secret

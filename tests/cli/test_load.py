@@ -80,7 +80,7 @@ def test_json_is_stored_with_its_digits(cli):
     assert cli.ok("get", "1.10") == '{"id": 1.10,"n": [12345678901234567890, 1e400]}'
 
 
-def test_what_was_assumed_about_a_file_is_said(cli):
+def test_assumptions_about_a_file_are_reported(cli):
     notes = {
         GERMAN.encode("cp1252"): "read as Windows-1252, as in 'Müller'",
         b"ID,n\n1,2\nTotal,2": "line 3 looks like a row of totals",

@@ -127,7 +127,7 @@ def test_what_the_locale_cannot_write_is_escaped(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_an_output_that_is_full_is_an_error_told_once(tmp_path, unbuffered):
+def test_a_full_output_is_reported_once(tmp_path, unbuffered):
     for words in (["--version"], ["serve", "--help"], ["put", "--dir", str(tmp_path), "k", "v"]):
         with open("/dev/full", "wb") as full:
             done = subprocess.run(
@@ -155,7 +155,7 @@ def test_a_reader_that_stops_reading_is_no_error_message(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "<&- >&- 2>&-"])
-def test_a_stream_that_is_closed_leads_nowhere(tmp_path, closed):
+def test_the_shell_works_with_a_closed_standard_stream(tmp_path, closed):
     line = f'exec "$0" -m marram shell --dir d {closed}'
     done = subprocess.run(
         ["sh", "-c", line, sys.executable], cwd=tmp_path, input=b"SET k v\nGET k\n",
@@ -200,7 +200,7 @@ def test_what_was_put_survives_sigkill(tmp_path):
 
 
 @pytest.mark.slow
-def test_serve_says_where_it_is_and_stops_when_told(tmp_path):
+def test_serve_prints_its_address_and_stops_on_a_signal(tmp_path):
     with subprocess.Popen(
         [sys.executable, "-m", "marram.cli.main", "serve", "--dir", str(tmp_path / "d"),
          "--resp-port", "0", "--http-port", "off", "--frame-port", "off", "--grpc-port", "off"],

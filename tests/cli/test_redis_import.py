@@ -372,7 +372,7 @@ def test_keys_that_change_under_the_copy_are_counted_for_what_they_became(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("as_json", [(), ("--json",)])
-def test_a_source_that_breaks_off_leaves_what_was_copied(cli, tmp_path, monkeypatch, as_json):
+def test_a_source_that_breaks_off_leaves_the_copied_keys(cli, tmp_path, monkeypatch, as_json):
     with serving(tmp_path / "one") as one:
         with redis.Redis(port=one.address()[1]) as client:
             pairs = fill(client)
@@ -391,7 +391,7 @@ def test_a_source_that_breaks_off_leaves_what_was_copied(cli, tmp_path, monkeypa
 
 
 @pytest.mark.redis
-def test_it_goes_on_where_it_broke_off(cli, source, tmp_path, monkeypatch):
+def test_an_import_resumes_where_it_broke_off(cli, source, tmp_path, monkeypatch):
     pairs = fill(source.client)
     with monkeypatch.context() as patched:
 
@@ -412,7 +412,7 @@ def test_it_goes_on_where_it_broke_off(cli, source, tmp_path, monkeypatch):
     assert contents(tmp_path / "d") == pairs
 
 
-def test_a_target_that_fails_says_how_far_it_came(cli, tmp_path, monkeypatch):
+def test_a_target_that_fails_is_reported_with_the_progress_so_far(cli, tmp_path, monkeypatch):
     def fail(call: int) -> None:
         if call == 2:
             raise marram.StoreFull("no room for the log")
@@ -451,7 +451,7 @@ def test_progress_runs_from_nothing_to_all(cli, source, tmp_path, monkeypatch, p
 
 
 @pytest.mark.redis
-def test_large_values_come_in_small_company(cli, source, tmp_path, monkeypatch):
+def test_large_values_are_fetched_in_batches_of_bounded_size(cli, source, tmp_path, monkeypatch):
     monkeypatch.setattr(redis_import, "_PIECE_BYTES", 100_000)
     sizes = [30_000] * 7 + [250_000] + [99_000] * 2 + [200] * 50
     source.client.mset({f"{at}": "x" * size for at, size in enumerate(sizes)})
@@ -535,7 +535,7 @@ def test_a_marram_with_a_password_is_read_too(cli, tmp_path, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.redis
-def test_tls_proves_who_is_there_unless_told_not_to(cli, source, tmp_path, monkeypatch):
+def test_tls_verifies_the_server_unless_that_is_turned_off(cli, source, tmp_path, monkeypatch):
     pairs = fill(source.client)
     url = f"rediss://127.0.0.1:{source.tls_port}"
     keys = source.path.parent / "certificates"
@@ -629,7 +629,7 @@ START = (b"+OK\r\n", INFO, b"+OK\r\n", b":1\r\n")
         ((*START, b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n", b":1\r\n"), "answered TYPE in a way"),
     ],
 )  # fmt: skip
-def test_what_is_not_a_redis_is_told_in_one_line(cli, tmp_path, answers, said):
+def test_a_server_that_is_not_redis_is_reported_in_one_line(cli, tmp_path, answers, said):
     with answering(*answers) as url:
         done = cli("import", url, "--dir", tmp_path / "d")
     assert done.code == 1
@@ -657,7 +657,7 @@ def test_a_read_that_is_refused_or_odd_copies_nothing(cli, tmp_path, answer, sai
     assert contents(tmp_path / "d") == {}
 
 
-def test_a_server_that_never_speaks_is_given_up(cli, tmp_path, monkeypatch):
+def test_a_silent_server_times_out(cli, tmp_path, monkeypatch):
     monkeypatch.setattr("marram.cli.imports.redis_source._CONNECT_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"redis://127.0.0.1:{listener.getsockname()[1]}"
@@ -666,7 +666,7 @@ def test_a_server_that_never_speaks_is_given_up(cli, tmp_path, monkeypatch):
     assert "no answer in time" in done.error
 
 
-def test_nobody_there_is_one_line(cli, tmp_path):
+def test_an_unreachable_server_is_reported_in_one_line(cli, tmp_path):
     for url, said in (
         ("redis://127.0.0.1:1", "Error: cannot connect to 127.0.0.1:1: Connection refused"),
         (f"unix://{tmp_path}/none", f"Error: cannot connect to {tmp_path}/none: No such file"),
@@ -705,7 +705,7 @@ def test_nobody_there_is_one_line(cli, tmp_path):
         (["redis://h", "--connect", "h:1", "--engine", "lsm"], "--engine is for a directory"),
     ],
 )  # fmt: skip
-def test_a_mistake_is_told_before_anybody_is_called(cli, arguments, said):
+def test_bad_usage_is_reported_before_connecting(cli, arguments, said):
     done = cli("import", *arguments)
     assert done.code == 2
     assert said in done.error

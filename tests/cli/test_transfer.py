@@ -51,7 +51,7 @@ def contents(directory: Path) -> dict[int, list[Any]]:
         }
 
 
-def test_a_store_survives_the_way_through_a_file(cli, store, tmp_path):
+def test_a_dump_to_a_file_loads_as_an_equal_store(cli, store, tmp_path):
     dumped = tmp_path / "dump.jsonl"
     assert cli.ok("dump", "--dir", store, dumped) == ""
     assert dumped.read_bytes().count(b"\n") == 2505
@@ -59,7 +59,7 @@ def test_a_store_survives_the_way_through_a_file(cli, store, tmp_path):
     assert contents(tmp_path / "new") == contents(store)
 
 
-def test_a_store_survives_the_way_through_a_pipe_and_two_servers(cli, store, tmp_path):
+def test_a_dump_piped_between_two_servers_gives_an_equal_store(cli, store, tmp_path):
     with serving(tmp_path / "one") as one, serving(tmp_path / "two") as two:
         first, second = (":".join(map(str, running.address())) for running in (one, two))
         done = cli("dump", "--dir", store)
@@ -162,7 +162,7 @@ def test_a_dump_replaces_no_file(cli, store, tmp_path):
     assert (tmp_path / "there").read_text() == "precious"
 
 
-def test_half_a_dump_never_has_the_files_name(cli, store, tmp_path, monkeypatch):
+def test_a_partial_dump_never_has_the_final_name(cli, store, tmp_path, monkeypatch):
     (tmp_path / "file.part").write_text("left by a crash")
 
     def fail(row: Any) -> bytes:
@@ -179,7 +179,7 @@ def test_half_a_dump_never_has_the_files_name(cli, store, tmp_path, monkeypatch)
     assert set(tmp_path.iterdir()) == {store, tmp_path / "file"}
 
 
-def test_records_overwrite_and_others_stay_and_the_past_is_left_out(cli, tmp_path):
+def test_load_overwrites_its_keys_keeps_others_and_skips_expired_records(cli, tmp_path):
     directory = tmp_path / "d"
     with marram.open(directory) as db:
         db.put_many({b"a": b"old", b"b": b"stays"})

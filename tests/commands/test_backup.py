@@ -25,7 +25,7 @@ def world() -> World:
     return world
 
 
-def test_a_backup_is_a_store_of_that_moment(world: World, client: Client) -> None:
+def test_a_backup_is_a_consistent_snapshot_of_the_store(world: World, client: Client) -> None:
     client("SET", "k", "v")
     epoch, sequence = client("BACKUP", "monday.1")
     client("SET", "k", "later")
@@ -37,7 +37,7 @@ def test_a_backup_is_a_store_of_that_moment(world: World, client: Client) -> Non
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", ".hidden", "a/b", "../up", "x" * 65, "nul\0", "é"])
-def test_a_backups_name_is_no_path(client: Client, name: str) -> None:
+def test_a_backups_name_cannot_be_a_path(client: Client, name: str) -> None:
     assert "a backup's name has" in client.error("BACKUP", name)
 
 
@@ -50,7 +50,7 @@ def test_without_a_directory_backups_are_off() -> None:
     assert "--backup-dir" in World().client().error("BACKUP", "name")
 
 
-def test_verify_tells_what_it_read(client: Client) -> None:
+def test_verify_reports_what_it_read(client: Client) -> None:
     client("SET", "a", "1")
     client("CHECKPOINT")
     client("SET", "b", "2")
@@ -73,7 +73,7 @@ def test_verify_finds_damage_under_a_running_store(world: World, client: Client)
     assert any(b"checkpoint.1 @ " in problem for problem in report[b"problems"])
 
 
-def test_one_check_at_a_time(world: World, client: Client) -> None:
+def test_only_one_verify_runs_at_a_time(world: World, client: Client) -> None:
     other = world.client()
     first = world.node.execute(client.session, [b"VERIFY"])
     assert isinstance(first, Deferred)
@@ -94,7 +94,7 @@ def tick(world: World, ms: int) -> None:
     world.settle()
 
 
-def test_scheduled_backups_hold_every_moment_and_a_failure_is_told() -> None:
+def test_scheduled_backups_cover_every_point_in_time_and_report_failure() -> None:
     settings = Settings(backup_dir=ROOT, backup_every_s=60)
     world = World(settings=settings)
     client = world.client()

@@ -34,7 +34,7 @@ def locked() -> World:
 # -- HELLO -----------------------------------------------------------------------------------------
 
 
-def test_hello_says_who_is_here_and_keeps_the_protocol(client: Client) -> None:
+def test_hello_describes_the_server_and_keeps_the_protocol(client: Client) -> None:
     assert client("HELLO") == {
         b"server": b"redis",
         b"version": b"7.4.0",
@@ -84,7 +84,7 @@ def test_hello_logs_in(locked: World) -> None:
 # -- AUTH ------------------------------------------------------------------------------------------
 
 
-def test_auth_without_a_password_set(client: Client) -> None:
+def test_auth_without_a_configured_password_gets_rediss_replies(client: Client) -> None:
     assert client.error("AUTH", "x").startswith(
         "ERR AUTH <password> called without any password configured for the default user."
     )
@@ -92,7 +92,7 @@ def test_auth_without_a_password_set(client: Client) -> None:
     assert client.error("AUTH", "a", "b", "c") == "ERR syntax error"
 
 
-def test_auth_lets_in(locked: World) -> None:
+def test_auth_with_the_right_password_logs_in(locked: World) -> None:
     client = locked.client()
     seen: list[bool] = []
     client.session.on_authenticated = lambda: seen.append(client.session.authenticated)
@@ -124,14 +124,14 @@ def test_each_failure_takes_longer_up_to_a_bound(locked: World) -> None:
     assert client("AUTH", PASSWORD) is OK
 
 
-def test_a_right_password_lets_in_at_once_whoever_else_tries(locked: World) -> None:
+def test_a_right_password_is_not_delayed_by_other_clients_failures(locked: World) -> None:
     strangers = [locked.client() for _ in range(200)]
     assert all(stranger("AUTH", "wrong") is PENDING for stranger in strangers)
     for _ in range(200):
         assert locked.client()("AUTH", PASSWORD) is OK
 
 
-def test_who_is_logged_in_stays_so_when_the_password_changes(world: World) -> None:
+def test_a_client_stays_logged_in_when_the_password_changes(world: World) -> None:
     client = world.client()
     assert client("CONFIG", "SET", "requirepass", "new") is OK
     assert client("SET", "k", "v") is OK
@@ -180,13 +180,15 @@ def test_quit_answers_and_closes(client: Client) -> None:
         ("x", "ERR value is not an integer or out of range"),
     ],
 )
-def test_select_refuses_what_is_not_there(client: Client, index: str, text: str) -> None:
+def test_select_refuses_a_database_that_does_not_exist(
+    client: Client, index: str, text: str
+) -> None:
     client("SELECT", "2")
     assert client.error("SELECT", index) == text
     assert client.session.keyspace == 2
 
 
-def test_reset_brings_back_the_beginning(world: World) -> None:
+def test_reset_restores_the_sessions_initial_state(world: World) -> None:
     client = world.client(protocol=3)
     for words in (
         ["CLIENT", "SETNAME", "me"],
@@ -240,7 +242,7 @@ def test_client_list_has_all_fields_in_their_order(client: Client) -> None:
     assert line["user"] == "default"
 
 
-def test_client_info_tells_what_the_session_is_up_to(world: World) -> None:
+def test_client_info_shows_the_sessions_state(world: World) -> None:
     client = world.client(protocol=3)
     client("CLIENT", "SETNAME", "me")
     client("CLIENT", "SETINFO", "LIB-NAME", "py")
@@ -289,7 +291,7 @@ def test_names_are_printable(client: Client, name: str) -> None:
     assert client.error("CLIENT", "SETINFO", "nosuch", "x") == "ERR Unrecognized option 'nosuch'"
 
 
-def test_a_name_may_be_taken_back(client: Client) -> None:
+def test_a_client_name_can_be_cleared(client: Client) -> None:
     client("CLIENT", "SETNAME", "me")
     client("CLIENT", "SETNAME", "")
     assert client("CLIENT", "GETNAME") is None
@@ -315,7 +317,7 @@ def test_kill_by_filters(world: World, client: Client) -> None:
     assert client.closed
 
 
-def test_whom_is_killed_nobody_sees_any_more(world: World, client: Client) -> None:
+def test_a_killed_client_is_unsubscribed_and_unlisted_at_once(world: World, client: Client) -> None:
     victim = world.client()
     victim("SUBSCRIBE", "c")
     client("CLIENT", "KILL", "TYPE", "pubsub")
@@ -323,7 +325,7 @@ def test_whom_is_killed_nobody_sees_any_more(world: World, client: Client) -> No
     assert client("CLIENT", "LIST").data.count(b"id=") == 1
 
 
-def test_who_is_held_by_a_pause_is_shown_as_blocked(world: World, client: Client) -> None:
+def test_a_paused_client_is_shown_as_blocked(world: World, client: Client) -> None:
     held = world.client()
     client("CLIENT", "PAUSE", "1000", "WRITE")
     assert held("SET", "k", "v") is PENDING
@@ -355,7 +357,7 @@ def test_kill_by_age(world: World) -> None:
         (["ID", "1", "TYPE"], "ERR syntax error"),
     ],
 )
-def test_kill_refuses(client: Client, words: list[str], text: str) -> None:
+def test_kill_refuses_bad_arguments(client: Client, words: list[str], text: str) -> None:
     assert client.error("CLIENT", "KILL", *words) == text
 
 
@@ -374,7 +376,7 @@ def test_unblock_ends_a_wait(world: World, client: Client) -> None:
     )
 
 
-def test_what_is_not_there_is_off_and_cannot_be_turned_on(client: Client) -> None:
+def test_maintenance_notifications_cannot_be_turned_on(client: Client) -> None:
     assert client("CLIENT", "MAINT_NOTIFICATIONS", "OFF") is OK
     assert isinstance(
         client("CLIENT", "MAINT_NOTIFICATIONS", "ON", "moving-endpoint-type", "none"), ErrorReply
@@ -391,7 +393,7 @@ def test_reply_modes_are_checked(client: Client) -> None:
 # -- CLIENT PAUSE ----------------------------------------------------------------------------------
 
 
-def test_a_pause_holds_everybody_until_its_end(world: World, client: Client) -> None:
+def test_a_pause_holds_all_clients_until_its_end(world: World, client: Client) -> None:
     other = world.client()
     assert client("CLIENT", "PAUSE", "100") is OK
     assert other("GET", "k") is PENDING
@@ -438,7 +440,9 @@ def test_unpause_passes_a_pause_of_all(world: World, client: Client) -> None:
     assert client("PING") is PONG
 
 
-def test_what_a_pause_held_runs_after_the_exec_that_ended_it(world: World, client: Client) -> None:
+def test_paused_commands_run_after_the_exec_that_ended_the_pause(
+    world: World, client: Client
+) -> None:
     # Once: the rest of the EXEC was done to the client whose command had been held.
     other = world.client()
     client("CLIENT", "PAUSE", "1000", "WRITE")
@@ -519,7 +523,7 @@ def test_command_describes_every_row_in_ten_fields(client: Client) -> None:
             assert sub[0].startswith(entry[0] + b"|")
 
 
-def test_command_info_describes_some(client: Client) -> None:
+def test_command_info_describes_the_named_commands(client: Client) -> None:
     get, missing, sub = client("COMMAND", "INFO", "GET", "nosuch", "client|id")
     assert get[:2] == [b"get", 2]
     assert set(get[2].items) == {Simple("readonly"), Simple("fast")}

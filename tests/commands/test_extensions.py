@@ -163,7 +163,7 @@ def test_later_writes_of_a_batch_win(server: InProcess) -> None:
     assert server.ask(b"EXISTS", b"a") == 0
 
 
-def test_a_put_whose_time_has_passed_removes(server: InProcess) -> None:
+def test_a_put_with_a_past_deadline_deletes_the_key(server: InProcess) -> None:
     server.ask(b"SET", b"a", b"1")
     assert server.ask(*b"COMMITIF 0 1 PUT a 2 1000000".split()) == 1
     assert server.ask(b"EXISTS", b"a") == 0
@@ -177,7 +177,7 @@ def test_a_batch_adds_and_gives_the_sums_or_what_its_checks_found(server: InProc
     assert server.ask(b"MGET", b"a", b"n") == [b"1", b"-1"]
 
 
-def test_words_are_told_from_keys_and_values_by_place(server: InProcess) -> None:
+def test_commitif_accepts_keys_spelled_like_its_keywords(server: InProcess) -> None:
     command = b"COMMITIF 1 ifnx IFNX 3 PUT PUT DEL 0 PUT DEL 1 0 DEL IFEQ"
     assert server.ask(*command.split()) == 1
     assert server.ask(b"MGET", b"PUT", b"DEL") == [b"DEL", b"1"]

@@ -79,7 +79,7 @@ def test_info_counts_commands_and_errors(client: Client) -> None:
 
 
 @pytest.mark.parametrize("small_us", [[], [3], [3, 3, 900]])
-def test_one_large_call_does_not_stand_for_the_untimed_ones(
+def test_one_slow_call_does_not_skew_the_estimate_for_untimed_calls(
     world: World, client: Client, small_us: list[int]
 ) -> None:
     (row,) = [each for each in world.node.rows.statistics() if each.name == "hset"]
@@ -131,7 +131,7 @@ def test_lolwut_and_malloc_stats_answer_with_text(client: Client) -> None:
     assert b"resident bytes: " in client("MEMORY", "MALLOC-STATS").data
 
 
-def test_info_tells_of_a_failure(world: World, client: Client) -> None:
+def test_info_reports_a_failure(world: World, client: Client) -> None:
     world.break_disk()
     fields = info(client)
     assert fields["aof_last_write_status"] == "err"
@@ -227,7 +227,7 @@ def test_config_set_refuses_in_redis_s_words(
     assert client("CONFIG", "GET", "*") == before
 
 
-def test_config_set_of_what_is_so_already_succeeds(client: Client) -> None:
+def test_config_set_to_the_current_value_succeeds(client: Client) -> None:
     facts = client("CONFIG", "GET", "*")
     for name, value in facts.items():
         if name not in (b"requirepass", b"client-output-buffer-limit"):
@@ -312,13 +312,13 @@ def test_appendfsync_tells_the_durability(durability: str, text: bytes) -> None:
 # -- time, keys, roles -----------------------------------------------------------------------------
 
 
-def test_time_is_the_store_s(world: World, client: Client) -> None:
+def test_time_returns_the_stores_clock(world: World, client: Client) -> None:
     world.advance(1234)
     seconds, microseconds = client("TIME")
     assert int(seconds) * 1000 + int(microseconds) // 1000 == world.store.now_ms()
 
 
-def test_role_is_a_primary_s(client: Client) -> None:
+def test_role_reports_a_primary(client: Client) -> None:
     assert client("ROLE") == [b"master", 0, []]
 
 
@@ -340,7 +340,7 @@ def test_a_checkpoint_answers_when_it_is_done(world: World, client: Client, name
     assert world.store.generations.number == generation + 1
 
 
-def test_who_asks_during_a_checkpoint_gets_one_of_its_own(world: World) -> None:
+def test_a_save_during_a_checkpoint_gets_a_later_checkpoint(world: World) -> None:
     one, two, three = (world.client() for _ in range(3))
     for client in (one, two, three):
         world.node.execute(client.session, [b"SAVE"])
@@ -356,7 +356,7 @@ def test_a_checkpoint_without_room_is_an_error_and_no_harm(world: World, client:
     assert client("SET", "k", "v") is OK
 
 
-def test_bgsave_starts_one(world: World, client: Client) -> None:
+def test_bgsave_starts_a_checkpoint(world: World, client: Client) -> None:
     assert client("BGSAVE") == Simple("Background saving started")
     world.settle()
     world.advance(5000)
@@ -370,7 +370,9 @@ def test_bgsave_beside_another_is_refused(world: World, client: Client) -> None:
     assert client.error("BGSAVE") == "ERR Background save already in progress"
 
 
-def test_position_names_the_newest_commit_one_depends_on(world: World, client: Client) -> None:
+def test_position_returns_the_newest_commit_that_the_session_depends_on(
+    world: World, client: Client
+) -> None:
     assert client("POSITION") == [0, 0]
     client("SET", "k", "v")
     assert client("POSITION") == [world.store.epoch, 1]
@@ -383,7 +385,7 @@ def test_position_names_the_newest_commit_one_depends_on(world: World, client: C
     assert world.client()("POSITION") == [world.store.epoch, 1]
 
 
-def test_wait_for_no_replica_is_for_the_local_log(world: World, client: Client) -> None:
+def test_wait_for_zero_replicas_waits_for_the_local_log(world: World, client: Client) -> None:
     client("SET", "k", "v")
     assert client("WAIT", "0", "0") == 0
     assert client.reply_position == world.store.last, "the reply is held until then"
@@ -427,7 +429,7 @@ def test_waitaof_waits_for_the_disk(durability: str) -> None:
     assert client.error("WAITAOF", "2", "0", "0") == "ERR value is out of range"
 
 
-def test_shutdown_asks_the_server(world: World, client: Client) -> None:
+def test_shutdown_requests_a_stop(world: World, client: Client) -> None:
     assert client.error("SHUTDOWN") == "ERR SHUTDOWN is not available here"
     asked: list[bool] = []
     world.node.on_shutdown = asked.append
@@ -491,7 +493,7 @@ def test_slowlog_get_checks_its_count(client: Client, count: str) -> None:
 # -- LATENCY, MEMORY -------------------------------------------------------------------------------
 
 
-def test_latency_keeps_what_was_slow(world: World, client: Client) -> None:
+def test_latency_records_slow_events(world: World, client: Client) -> None:
     assert client("LATENCY", "LATEST") == []
     assert b"not being watched" in client("LATENCY", "DOCTOR").data
     client("CONFIG", "SET", "latency-monitor-threshold", "50")
@@ -529,7 +531,7 @@ def test_latency_histogram_counts_timed_commands(world: World, client: Client) -
     }
 
 
-def test_memory_estimates(world: World, client: Client) -> None:
+def test_memory_commands_return_estimates(world: World, client: Client) -> None:
     client("SET", "key", "x" * 1000)
     assert client("MEMORY", "USAGE", "key") == client("MEMORY", "USAGE", "key", "SAMPLES", "5")
     assert client("MEMORY", "USAGE", "key") > 1003
@@ -580,7 +582,7 @@ def test_debug_is_off_unless_allowed() -> None:
     assert client.error("EXEC").startswith("EXECABORT")
 
 
-def test_nothing_waits_a_little_less_than_it_was_told(
+def test_a_timer_that_fires_early_does_not_shorten_a_wait(
     world: World, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_time = world.loop.call_later

@@ -143,7 +143,7 @@ def test_a_commit_is_one_batch(world: World, client: Client) -> None:
 @pytest.mark.parametrize(
     "write", [["SET", "k", "v"], ["DEL", "k"], ["FLUSHDB"], ["SETNX", "kk", "v"]]
 )
-def test_what_was_read_and_written_since_is_a_conflict(
+def test_a_key_that_was_read_and_then_written_is_a_conflict(
     world: World, client: Client, read: list[str], write: list[str]
 ) -> None:
     client("MSET", "k", "v", "a", "v")
@@ -161,7 +161,7 @@ def test_what_was_read_and_written_since_is_a_conflict(
 
 
 @pytest.mark.parametrize("read", [["GET", "k"], ["SCAN", "", ""]])
-def test_what_was_shown_and_has_expired_since_is_a_conflict(
+def test_a_key_that_was_read_and_has_since_expired_is_a_conflict(
     world: World, client: Client, read: list[str]
 ) -> None:
     client("SET", "k", "v", "PX", "20")
@@ -175,7 +175,9 @@ def test_what_was_shown_and_has_expired_since_is_a_conflict(
     assert reply == ErrorReply(CONFLICT)
 
 
-def test_the_deletion_of_what_had_expired_before_is_no_change(world: World, client: Client) -> None:
+def test_deleting_a_key_that_had_already_expired_is_no_conflict(
+    world: World, client: Client
+) -> None:
     client("SET", "k", "v", "PX", "20")
     world.advance(20)
     at = opened(client)
@@ -185,7 +187,7 @@ def test_the_deletion_of_what_had_expired_before_is_no_change(world: World, clie
     assert client("GET", "k") == b"v"
 
 
-def test_a_commit_without_reads_or_writes(world: World, client: Client) -> None:
+def test_a_commit_without_reads_or_writes_succeeds(world: World, client: Client) -> None:
     client("SET", "k", "v")
     at = opened(client)
     world.client()("SET", "k", "w")
@@ -193,7 +195,7 @@ def test_a_commit_without_reads_or_writes(world: World, client: Client) -> None:
     assert client("COMMITAT", opened(client), "WRITES", "1", "DEL", "k") == [world.store.epoch, 3]
 
 
-def test_a_commit_goes_where_the_snapshot_was_opened(client: Client) -> None:
+def test_a_commit_writes_to_the_snapshots_keyspace(client: Client) -> None:
     at = opened(client)
     client("SELECT", "5")
     client("COMMITAT", at, "WRITES", "1", "PUT", "k", "v", "0")
@@ -202,7 +204,7 @@ def test_a_commit_goes_where_the_snapshot_was_opened(client: Client) -> None:
     assert client("GET", "k") == b"v"
 
 
-def test_a_commit_spoils_who_watches(world: World, client: Client) -> None:
+def test_a_commit_aborts_transactions_that_watch_its_keys(world: World, client: Client) -> None:
     watcher = world.client()
     watcher("WATCH", "k")
     client("COMMITAT", opened(client), "WRITES", "1", "PUT", "k", "v", "0")

@@ -46,7 +46,7 @@ def test_set_with_a_past_deadline_leaves_no_key(server: InProcess) -> None:
     assert server.ask(b"EXISTS", b"k") == 0
 
 
-def test_a_deadline_is_the_first_moment_without_the_key(server: InProcess) -> None:
+def test_a_key_is_missing_from_its_deadline_on(server: InProcess) -> None:
     server.ask(b"SET", b"k", b"v", b"PX", b"10")
     server.now_ms += 9
     assert server.ask(b"GET", b"k") == b"v"
@@ -56,7 +56,9 @@ def test_a_deadline_is_the_first_moment_without_the_key(server: InProcess) -> No
 
 @pytest.mark.parametrize("condition", [b"NX", b"XX", b"IFEQ", b"IFNE"])
 @pytest.mark.parametrize("held", [None, b"a", b"b"])
-def test_set_conditions(server: InProcess, condition: bytes, held: bytes | None) -> None:
+def test_set_writes_only_if_its_condition_holds(
+    server: InProcess, condition: bytes, held: bytes | None
+) -> None:
     if held is not None:
         server.ask(b"SET", b"k", held)
     operand = [b"a"] if condition.startswith(b"IF") else []
@@ -78,7 +80,7 @@ def test_set_get_gives_the_previous_value_either_way(server: InProcess) -> None:
     assert server.ask(b"GET", b"k") == b"2"
 
 
-def test_set_compares_strings_alone(server: InProcess) -> None:
+def test_set_compares_only_string_values(server: InProcess) -> None:
     server.ask(b"HSET", b"h", b"f", b"v")
     for condition in (b"IFEQ", b"IFNE"):
         assert refused(server.ask(b"SET", b"h", b"v", condition, b"")).startswith("WRONGTYPE")
@@ -151,7 +153,7 @@ def test_a_string_begun_beyond_its_start_is_filled_with_zeros(server: InProcess)
 
 
 @pytest.mark.parametrize("command", [b"APPEND k x", b"SETRANGE k 0 x", b"SETBIT k 1 0"])
-def test_a_key_past_its_deadline_is_begun_anew(server: InProcess, command: bytes) -> None:
+def test_an_expired_key_is_written_as_a_new_one(server: InProcess, command: bytes) -> None:
     server.ask(b"SET", b"k", b"old value", b"PX", b"1")
     server.now_ms += 1
     server.ask(*command.split())
@@ -159,7 +161,7 @@ def test_a_key_past_its_deadline_is_begun_anew(server: InProcess, command: bytes
     assert server.ask(b"TTL", b"k") == -1
 
 
-def test_parts_keep_the_deadline(server: InProcess) -> None:
+def test_partial_writes_keep_the_deadline(server: InProcess) -> None:
     server.ask(b"SET", b"k", b"1", b"PX", b"500")
     for command in (b"APPEND k 1", b"SETRANGE k 0 2", b"INCR k", b"INCRBYFLOAT k 1"):
         server.ask(*command.split())
@@ -257,7 +259,9 @@ def test_counters_stop_at_64_bits(server: InProcess) -> None:
         (b"17179869184", b"1.5", b"17179869185.5"),
     ],
 )
-def test_incrbyfloat(server: InProcess, held: bytes, increment: bytes, total: bytes) -> None:
+def test_incrbyfloat_returns_the_formatted_sum(
+    server: InProcess, held: bytes, increment: bytes, total: bytes
+) -> None:
     server.ask(b"SET", b"k", held)
     assert server.ask(b"INCRBYFLOAT", b"k", increment) == total
 
@@ -300,7 +304,7 @@ def test_a_text_becomes_the_nearest_number(exact: Decimal | int) -> None:
     assert error == 0 or abs(held.mantissa) >= 2**63
 
 
-def test_any_exponent_is_settled_at_once() -> None:
+def test_a_huge_exponent_is_handled_at_once() -> None:
     for text in (b"1e" + b"9" * 5000, b"1e-" + b"9" * 5000, b"0x1p" + b"9" * 5000, b"1" * 6000):
         with pytest.raises(ValueError):
             long_double.parse(text)
@@ -335,7 +339,7 @@ TEXTS = st.lists(st.sampled_from(b"abcd"), max_size=30).map(bytes)
 
 @settings(max_examples=deep(400))
 @given(TEXTS, TEXTS)
-def test_lcs_is_the_one_that_the_walk_finds(first: bytes, second: bytes) -> None:
+def test_lcs_agrees_with_a_reference_implementation(first: bytes, second: bytes) -> None:
     length, places = lcs_model(first, second)
     assert common_length(first, second) == length
     runs = common_runs(first, second)
@@ -343,7 +347,7 @@ def test_lcs_is_the_one_that_the_walk_finds(first: bytes, second: bytes) -> None
     assert flat == places
 
 
-def test_lcs_replies(server: InProcess) -> None:
+def test_lcs_returns_the_string_its_length_or_its_matches(server: InProcess) -> None:
     server.ask(b"MSET", b"a", b"ohmytext", b"b", b"mynewtext")
     assert server.ask(b"LCS", b"a", b"b") == b"mytext"
     assert server.ask(b"LCS", b"a", b"b", b"LEN") == 6

@@ -43,7 +43,7 @@ def test_names_are_found_in_any_case(spelling: bytes) -> None:
 
 
 @for_each(ROWS)
-def test_a_row_says_what_it_is(row: Command) -> None:
+def test_a_row_describes_its_command(row: Command) -> None:
     assert row.summary.endswith(".")
     assert row.complexity
     assert row.group

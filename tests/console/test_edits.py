@@ -65,7 +65,7 @@ def test_an_edit_keeps_the_formatting_of_json(page: Any, server: Client) -> None
     assert server.ask(b"PEXPIRETIME", b"k") == int(LATER)
 
 
-def test_what_a_form_would_change_cannot_be_edited(page: Any, server: Client) -> None:
+def test_a_value_that_the_form_would_alter_cannot_be_edited(page: Any, server: Client) -> None:
     server.ask(b"RPUSH", b"k", b"a\r\nb\n", b"a\rb", b"\xff")
     show(page, b"k")
     assert button(page, "Edit").count() == 0
@@ -94,7 +94,7 @@ def test_the_time_to_live_is_shown_and_changes_only_if_typed(page: Any, server: 
     assert server.ask(b"TTL", b"k") == -1
 
 
-def test_what_exists_is_not_created_again(page: Any, server: Client) -> None:
+def test_an_existing_key_is_not_created_again(page: Any, server: Client) -> None:
     server.ask(b"HSET", b"k", b"f", b"old")
     show(page, b"k")
     button(page, "Add").click()

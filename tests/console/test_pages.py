@@ -12,7 +12,9 @@ from tests.console.browsing import MARKUP, opened, typed
 from tests.server.serving import Client, serving
 
 
-def test_every_view_is_accessible_silent_and_alone(page: Any, server: Client) -> None:
+def test_every_view_is_accessible_logs_no_error_and_loads_nothing_external(
+    page: Any, server: Client
+) -> None:
     axe = pytest.importorskip("axe_playwright_python.sync_playwright").Axe()
     server.ask(b"HSET", b"cart:1", b"apple", b"3")
     server.ask(b"SET", b"product:1", b'{"price": 3}', b"EX", b"100")
@@ -189,7 +191,9 @@ def test_a_long_list_of_keys_keeps_few_in_the_document(page: Any, server: Client
     assert page.locator("#keys li").count() < 100
 
 
-def test_who_needs_a_password_is_asked_and_sees_what_she_may(browser: Any, tmp_path: Path) -> None:
+def test_a_login_is_asked_for_and_the_user_sees_only_what_acl_permits(
+    browser: Any, tmp_path: Path
+) -> None:
     with serving(tmp_path, http_port=0, password="secret") as running, running.connect() as root:
         root.ask(b"AUTH", b"secret")
         root.ask(

@@ -160,7 +160,7 @@ def test_setdefault_needs_a_valid_default_only_for_a_missing_key(db):
         db.setdefault(b"missing", None)
 
 
-def test_expire_many_tells_of_a_repeated_key_that_it_existed(db):
+def test_expire_many_reports_a_repeated_key_as_existing(db):
     db.put(b"k", b"v")
     assert db.expire_many([b"k", b"k"], 0) == [True, True]
 
@@ -204,7 +204,7 @@ def test_len_and_iteration_leave_out_keys_that_expired_unread(db):
 
 
 @needs("stats")
-def test_stats_tell_of_threads_that_failed(db):
+def test_stats_report_threads_that_failed(db):
     assert isinstance(db.stats()["failed_threads"], dict)
 
 

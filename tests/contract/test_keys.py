@@ -26,7 +26,7 @@ BINARY = bytes(range(256)) + b"\r\n$5\r\n"
 
 
 @pytest.mark.slow
-def test_get_gives_what_put_stored_and_the_default_where_nothing_is(db):
+def test_get_returns_the_stored_value_or_the_default(db):
     assert db.get(b"k") is None
     assert db.get(b"k", default=b"d") == b"d"
     assert db.get(b"k", 7) == 7
@@ -61,7 +61,7 @@ def test_delete_says_whether_the_key_was_there(db):
 
 @pytest.mark.slow
 @needs("collections", "any keys")
-def test_a_key_that_holds_a_hash_is_there_and_is_no_string(db):
+def test_a_key_that_holds_a_hash_exists_and_is_not_a_string(db):
     db.put(b"k", b"v")
     db.hash(b"h").put(b"f", b"v")
     with db.snapshot() as snapshot, db.transaction() as transaction:
@@ -148,7 +148,7 @@ def test_expire_and_persist_set_and_drop_the_deadline(db):
 
 
 @pytest.mark.slow
-def test_a_key_past_its_deadline_is_gone_everywhere(db):
+def test_an_expired_key_is_missing_in_every_call(db):
     db.put(b"a", b"v")
     db.put(b"k", b"v", ttl=0.05)
     deadline = time.monotonic() + DEADLINE_S
@@ -233,7 +233,7 @@ def test_expire_takes_either_name_and_deletes_for_0(db):
 # -- conditions ------------------------------------------------------------------------------------
 
 
-def test_compare_and_set_changes_what_is_as_expected(db):
+def test_compare_and_set_writes_only_if_the_value_matches(db):
     for held, expected, new, done in (
         (None, None, b"n", True),
         (None, None, None, True),
@@ -278,7 +278,7 @@ def test_popitem_takes_the_first_pair(db):
         db.popitem()
 
 
-def test_setdefault_gives_what_is_there_or_sets_it(db):
+def test_setdefault_returns_the_existing_value_or_sets_it(db):
     assert db.setdefault(b"k", b"v") == b"v"
     assert db.setdefault(b"k", b"w") == b"v"
     assert db.setdefault(b"e") == b""

@@ -39,7 +39,7 @@ def test_a_batch_whose_context_fails_does_nothing(db):
 
 
 @pytest.mark.parametrize("begin", ["batch", "transaction"])
-def test_what_has_ended_takes_no_changes(db, begin):
+def test_an_ended_batch_takes_no_changes(db, begin):
     with getattr(db, begin)() as changes:
         changes.put(b"a", b"1")
     for late in (lambda: changes.put(b"b", b"2"), lambda: changes.delete(b"a")):
@@ -48,7 +48,7 @@ def test_what_has_ended_takes_no_changes(db, begin):
     assert db.keys() == [b"a"]
 
 
-def test_an_empty_batch_is_nothing(db):
+def test_an_empty_batch_writes_nothing(db):
     before = db.position()
     with db.batch():
         pass
@@ -121,7 +121,7 @@ def test_a_closed_snapshot_refuses(db):
 
 
 @pytest.mark.slow
-def test_many_snapshots_at_once_each_show_their_own(db):
+def test_many_snapshots_at_once_each_show_their_own_state(db):
     held = []
     for number in range(40):
         db.put(b"k", b"%d" % number)
@@ -223,7 +223,7 @@ def test_a_transaction_conflicts_where_a_range_it_read_was_written(db):
 
 @pytest.mark.slow
 @needs("any keys")
-def test_a_transaction_conflicts_where_something_it_was_shown_has_expired(db):
+def test_a_transaction_conflicts_where_a_key_it_read_has_expired(db):
     for read in (lambda t: t.get(b"lease"), lambda t: list(t.scan(b"l"))):
         was_shown, ttl = False, 0.05
         while not was_shown:

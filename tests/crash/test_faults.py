@@ -163,7 +163,7 @@ def test_a_checkpoint_without_room_leaves_the_old_generation(engine: str) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", VARIANTS)
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE, errno.ENOMEM])
-def test_a_moment_without_descriptors_puts_a_checkpoint_off(code: int, engine: str) -> None:
+def test_a_brief_lack_of_descriptors_postpones_a_checkpoint(code: int, engine: str) -> None:
     """Whichever file it is that cannot be opened: the next checkpoint does all of it."""
     refused = 0
     for nth in itertools.count(1):
@@ -198,7 +198,7 @@ def test_a_moment_without_descriptors_puts_a_checkpoint_off(code: int, engine: s
     ("operation", "path"),
     [("write", "*logfile.0"), ("sync_data", "*logfile.0"), ("rename", "*newVersion")],
 )
-def test_p4_no_error_is_a_trifle_where_the_store_stands_on_the_file(
+def test_p4_any_error_on_a_durable_file_stops_the_store(
     operation: str, path: str, engine: str
 ) -> None:
     env = FaultyEnv(MemoryEnv())

@@ -133,7 +133,7 @@ def test_kept_logs_are_one_history_whatever_a_crash_leaves(kept_bytes: int, engi
 
 
 @pytest.mark.parametrize("durability", ["sync", "none"])
-def test_an_epoch_is_raised_or_not_and_then_for_good(durability: str) -> None:
+def test_a_raised_epoch_survives_a_crash_at_any_call(durability: str) -> None:
     env = MemoryEnv(seed=SEED)
     store = open_store(env, durability=durability)
     put(store, b"a", b"b")
@@ -278,7 +278,7 @@ def copy_all(store: Store, source: Store) -> None:
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_setting_aside_leaves_the_file_whole_or_the_log_that_it_is_made_of(engine: str) -> None:
+def test_a_crash_while_saving_diverged_batches_keeps_the_file_or_the_log(engine: str) -> None:
     env = MemoryEnv(seed=SEED)
     store = open_store(env, engine)
     put(store, *(b"k%d" % number for number in range(20)))
@@ -299,7 +299,7 @@ def test_setting_aside_leaves_the_file_whole_or_the_log_that_it_is_made_of(engin
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_a_tail_that_is_taken_back_is_gone_or_there(engine: str) -> None:
+def test_a_crash_during_a_rollback_leaves_the_state_before_or_after_it(engine: str) -> None:
     env = MemoryEnv(seed=SEED)
     store = open_store(env, engine, replica_log_bytes=KEEP)
     states = {}

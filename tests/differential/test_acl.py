@@ -60,7 +60,7 @@ def ask_alike(both: tuple[Connection, Connection], told: list[Any], *command: by
 
 
 @pytest.mark.slow
-def test_random_rules_give_equal_rights(tmp_path: Path) -> None:
+def test_random_rules_give_equal_permissions(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     rules = _PLAIN.split() + [f"{sign}@{name}" for name in CATEGORIES.split() for sign in "+-"]
     told: list[Any] = []
@@ -87,7 +87,7 @@ def test_random_rules_give_equal_rights(tmp_path: Path) -> None:
         ask_alike(both, told, b"ACL", b"USERS")
 
 
-def test_what_a_user_may_do_is_what_runs(tmp_path: Path) -> None:
+def test_acl_permits_and_denies_the_same_commands_as_redis(tmp_path: Path) -> None:
     """The real thing, with the words that clients look for."""
     rules = b"on >p ~a* %R~b* %W~c* &news* +@string +publish +psubscribe +subscribe -incr".split()
     commands = b"""

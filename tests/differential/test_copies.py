@@ -79,7 +79,7 @@ def test_redis_loads_what_redis_cli_saved_of_marram(running: Running, tmp_path: 
         assert answers(redis) == answers(marram)
 
 
-def test_a_client_that_knows_no_mark_is_told_the_length(running: Running) -> None:
+def test_a_client_without_eof_support_gets_the_rdbs_length(running: Running) -> None:
     with connect(*running.address()) as marram:
         marram.send(b"SYNC")
         assert marram.rest().startswith(b"$")

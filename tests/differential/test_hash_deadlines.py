@@ -111,7 +111,7 @@ class Model:
 
 
 @pytest.mark.parametrize("make", [InProcess, InProcessOnLsm])
-def test_whatever_is_due_is_seen_by_no_command(make: Callable[[], InProcess]) -> None:
+def test_no_command_sees_an_expired_field(make: Callable[[], InProcess]) -> None:
     rng = random.Random(SEED)
     server, model = make(), Model()
     draw = Draw(rng, lambda: server.now_ms + rng.choice((-1, 1, 3, 30, 300)))

@@ -73,7 +73,7 @@ def until_reply(client: Connection, words: list[bytes]) -> list[Any]:
     return found[:-1]
 
 
-def test_clients_are_told_alike(tmp_path: Path) -> None:
+def test_clients_get_the_same_invalidations_as_from_redis(tmp_path: Path) -> None:
     with redis_server(tmp_path) as redis, serving(tmp_path) as running:
         (_, port) = redis.ask(b"CONFIG", b"GET", b"port")
         assert told(running.address()[1]) == told(int(port))

@@ -270,7 +270,7 @@ def test_a_subclass_of_disk_converts_keys_and_values(tmp_path: Path) -> None:
         assert (cache["KEY"], list(cache)) == (("Key", "A LONG VALUE"), [b"key"])
 
 
-def test_nonsense_is_refused_and_changes_nothing(cache: Cache) -> None:
+def test_bad_arguments_are_refused_and_changes_nothing(cache: Cache) -> None:
     for call, error in [
         (lambda: cache.set("k", bytes(40_000), tag=["list"]), "a tag must be"),
         (lambda: cache.set("k", 1, expire="soon"), "expire must be"),

@@ -91,7 +91,7 @@ def test_on_a_full_disk_one_can_delete_and_then_write_again(
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-def test_logs_that_are_kept_for_replicas_go_before_a_write_is_refused(
+def test_logs_that_are_kept_for_replicas_are_deleted_before_a_write_is_refused(
     small_disk: pathlib.Path, engine: str
 ) -> None:
     options = {"engine": engine, "durability": "none", "replica_log_bytes": 1 << 30}

@@ -22,7 +22,7 @@ CLIENTS, KEYS = 8, 5
 
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 20 * ROUNDS)
-def test_clients_see_one_register_whatever_fails(tmp_path: Path) -> None:
+def test_a_shard_stays_linearizable_under_faults(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     faults = ["kill the leader", "kill", "freeze the leader", "cut off the leader", "cut", "stop"]
     with Group(tmp_path, "--election-timeout-ms", "500") as group:

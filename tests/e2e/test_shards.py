@@ -153,7 +153,7 @@ class Shards:
 
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 20 * ROUNDS)
-def test_clients_see_one_register_a_key_while_it_moves_and_servers_die(tmp_path: Path) -> None:
+def test_each_key_stays_linearizable_while_slots_move_and_servers_die(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     with Shards(tmp_path, "abc") as shards, watched(shards) as told, load(shards, 6, 12) as clients:
         for number in range(ROUNDS):
@@ -193,7 +193,7 @@ class RedisPy(Client):
 
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 40 * ROUNDS)
-def test_redis_py_sees_one_register_a_key_while_groups_come_and_go(tmp_path: Path) -> None:
+def test_each_key_stays_linearizable_for_redis_py_while_shards_come_and_go(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     with Shards(tmp_path, "ab") as shards:
         with load(shards, 4, 12, RedisPy) as clients:

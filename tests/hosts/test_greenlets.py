@@ -90,7 +90,7 @@ for engine, durability in ("memory", "sync"), ("lsm", "interval"):
 
 
 @STARTS
-def test_a_greenlet_that_waits_lets_the_one_run_that_it_waits_for(tmp_path: Path, start, url):
+def test_a_waiting_greenlet_yields_to_the_one_that_it_waits_for(tmp_path: Path, start, url):
     program = """
 def check_waits(db):
     db.clear()

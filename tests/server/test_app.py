@@ -115,7 +115,7 @@ def refused(capsys: pytest.CaptureFixture[str], config: ServerConfig) -> tuple[i
     return code, line
 
 
-def test_a_second_owner_is_told_who_the_first_is(
+def test_a_second_owner_gets_an_error_that_names_the_first(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with process(tmp_path / "data") as running:
@@ -126,7 +126,7 @@ def test_a_second_owner_is_told_who_the_first_is(
         assert f"resp={fields['resp']}" in line
 
 
-def test_what_cannot_be_opened_or_bound_is_said_in_one_line(
+def test_a_failure_to_open_or_bind_is_reported_in_one_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert refused(capsys, config_for(tmp_path, create=False)) == (
@@ -150,7 +150,7 @@ def test_what_cannot_be_opened_or_bound_is_said_in_one_line(
         assert len(db) == 0
 
 
-def test_a_second_server_that_was_told_no_port_for_grpc_starts_without_it(
+def test_a_second_server_without_an_explicit_grpc_port_starts_without_it(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     pytest.importorskip("grpc")
@@ -237,7 +237,7 @@ class Load:
     ("how", "durability"),
     [(signal.SIGTERM, "none"), (signal.SIGINT, "sync"), (signal.SIGKILL, "none")],
 )
-def test_whatever_ends_it_what_was_acknowledged_is_there(
+def test_acknowledged_writes_survive_any_way_of_stopping(
     tmp_path: Path, how: signal.Signals, durability: str
 ) -> None:
     with process(tmp_path / "data", f"durability={durability}") as running:
@@ -277,7 +277,7 @@ def test_replies_in_flight_leave_and_running_commands_finish(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("waits", [(b"WAITPOS", b"1-9", b"0"), (b"WAIT", b"1", b"0")])
-def test_who_waits_for_ever_is_told_that_it_did_not_come(
+def test_a_stop_answers_clients_that_wait_without_a_timeout(
     tmp_path: Path, waits: tuple[bytes, ...]
 ) -> None:
     with serving(tmp_path) as running, running.connect() as client:
@@ -289,7 +289,7 @@ def test_who_waits_for_ever_is_told_that_it_did_not_come(
 
 
 @pytest.mark.slow
-def test_what_takes_too_long_is_cut_off(tmp_path: Path) -> None:
+def test_a_stop_cuts_off_commands_that_take_too_long(tmp_path: Path) -> None:
     with process(tmp_path / "data", "shutdown_timeout_s=0.2") as running:
         fields = running.ready()
         with running.connect(fields) as client:
@@ -303,7 +303,7 @@ def test_what_takes_too_long_is_cut_off(tmp_path: Path) -> None:
         assert running.end()[0] == 0
 
 
-def test_a_second_signal_ends_it_at_once(tmp_path: Path) -> None:
+def test_a_second_signal_ends_the_server_at_once(tmp_path: Path) -> None:
     with process(tmp_path / "data", "shutdown_timeout_s=1000") as running:
         fields = running.ready()
         with running.connect(fields) as client, running.connect(fields) as other:
@@ -317,7 +317,7 @@ def test_a_second_signal_ends_it_at_once(tmp_path: Path) -> None:
             assert running.end()[0] == 1
 
 
-def test_sighup_ends_nothing(tmp_path: Path) -> None:
+def test_sighup_does_not_stop_the_server(tmp_path: Path) -> None:
     with process(tmp_path / "data") as running:
         fields = running.ready()
         running.child.send_signal(signal.SIGHUP)
@@ -325,7 +325,7 @@ def test_sighup_ends_nothing(tmp_path: Path) -> None:
             assert client.ask(b"PING") == Simple("PONG")
 
 
-def test_shutdown_by_command(tmp_path: Path) -> None:
+def test_the_shutdown_command_stops_the_server(tmp_path: Path) -> None:
     with process(tmp_path / "data") as running:
         with running.connect(running.ready()) as client:
             assert client.ask(b"SET", b"k", b"v") == OK
@@ -500,7 +500,7 @@ def test_wrong_passwords_are_answered_as_such(tmp_path: Path) -> None:
         assert isinstance(client.ask(b"AUTH", b"y"), ErrorReply)
 
 
-def test_a_client_that_comes_during_the_stop_is_not_told_of_too_many_clients(
+def test_a_client_that_comes_during_the_stop_gets_no_max_clients_error(
     tmp_path: Path,
 ) -> None:
     """That happens if its TLS handshake ends after the listener was closed."""

@@ -172,7 +172,9 @@ def test_a_stop_succeeds_only_if_the_bucket_is_seen_to_have_all_writes(
         assert ask(restored, b"GET", b"a") == b"1"
 
 
-def test_a_mistake_that_will_not_pass_ends_the_start(tmp_path: Path, objects: Unreliable) -> None:
+def test_a_permanent_error_of_the_bucket_fails_the_start(
+    tmp_path: Path, objects: Unreliable
+) -> None:
     (tmp_path / "key").write_text("ab" * 32 + "\n")
     (tmp_path / "short").write_text("abab\n")
     with pytest.raises(NotAStore, match="has no backups"), serving(tmp_path / "r", replica_of=URL):

@@ -91,7 +91,7 @@ def test_without_a_sync_a_group_is_written_by_the_loop(tmp_path: Path, durabilit
     on_a_store(tmp_path, scenario, durability=durability)
 
 
-def test_who_would_wait_anyway_is_synced_on_the_loop(tmp_path: Path) -> None:
+def test_a_group_is_synced_on_the_loop_if_all_clients_wait_for_it_anyway(tmp_path: Path) -> None:
     threads: list[str] = []
 
     env = MemoryEnv(threads=True)
@@ -149,7 +149,7 @@ def test_what_arrives_during_a_sync_shares_the_next_group(tmp_path: Path) -> Non
     on_a_store(tmp_path, scenario, env)
 
 
-def test_what_another_thread_commits_releases_waiters_too(tmp_path: Path) -> None:
+def test_a_commit_by_another_thread_releases_waiters_too(tmp_path: Path) -> None:
     async def scenario(store: Store, committer: Committer) -> None:
         loop = asyncio.get_running_loop()
         for _ in range(50):
@@ -195,7 +195,7 @@ def test_checkpoints_beside_writers_block_no_reply_for_ever(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("alone", [False, True])
-def test_a_failure_fails_everyone_who_waits_or_will(tmp_path: Path, alone: bool) -> None:
+def test_a_failure_reaches_present_and_future_waiters(tmp_path: Path, alone: bool) -> None:
     env = FaultyEnv(posix_env())
     events: list[tuple[str, int]] = []
 
@@ -220,7 +220,9 @@ def test_a_failure_fails_everyone_who_waits_or_will(tmp_path: Path, alone: bool)
     on_a_store(tmp_path, scenario, env)
 
 
-def test_with_a_bound_groups_are_written_and_waiters_wait_for_it(tmp_path: Path) -> None:
+def test_with_a_commit_bound_groups_are_written_but_waiters_wait_for_the_bound(
+    tmp_path: Path,
+) -> None:
     events: list[tuple[str, int]] = []
     advanced: list[int] = []
 

@@ -100,7 +100,7 @@ def test_an_unknown_key_of_the_file_is_named_with_the_file(toml) -> None:  # typ
         ({"memory_limit": True}, "--memory-limit must be bytes, such as"),
     ],
 )
-def test_a_bad_value_is_refused_with_its_source_and_the_wish(
+def test_a_bad_value_is_refused_with_its_source_and_the_expected_form(
     flags: dict[str, object], message: str
 ) -> None:
     assert refusal(flags, {}).startswith(message)
@@ -273,7 +273,7 @@ def test_odd_environments_give_values_or_one_clear_refusal() -> None:
     ],
     ids=["lists", "tables", "digits", "hex", "name", "size"],
 )
-def test_a_file_that_is_too_much_is_refused_and_costs_little(text: bytes) -> None:
+def test_an_oversized_file_is_refused_and_costs_little(text: bytes) -> None:
     tracemalloc.start()
     with pytest.raises(InvalidArgument) as caught:
         values_of(text, "some.toml")

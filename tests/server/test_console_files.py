@@ -18,7 +18,7 @@ FOLDER = Path(marram.server.__file__).parent / "console"
 DOCS = Path(__file__).parents[2] / "docs"
 
 
-def test_what_others_made_is_what_the_licences_name() -> None:
+def test_vendored_files_match_the_checksums_in_the_licences() -> None:
     text = (FOLDER / "licences.txt").read_text()
     named = dict(re.findall(r"^([\w.-]+)\n(?:    .*\n){2}    ([0-9a-f]{64})$", text, re.MULTILINE))
     assert named == {

@@ -67,7 +67,7 @@ def refusal(call: Callable[[], Any]) -> tuple[Any, str, dict[str, str]]:
     return error.code(), error.details(), dict(error.trailing_metadata())
 
 
-def test_a_key_from_put_to_delete(kv: KVStub) -> None:
+def test_put_get_and_delete_work_on_a_key(kv: KVStub) -> None:
     assert not kv.Get(GetRequest(key=b"k")).found
     written = kv.Put(PutRequest(key=b"k", value=b"\0\xff"))
     assert written.position == "1-1"
@@ -96,7 +96,7 @@ def test_a_batch_is_all_or_nothing(kv: KVStub) -> None:
 
 
 @pytest.mark.slow
-def test_a_scan_shows_one_moment_in_either_order(kv: KVStub) -> None:
+def test_a_scan_shows_a_consistent_snapshot_in_either_order(kv: KVStub) -> None:
     keys = [b"k%05d" % number for number in range(3000)]
     kv.Batch(BatchRequest(changes=[put(key, key[1:]) for key in keys]))
     kv.Batch(BatchRequest(changes=[put(b"a"), put(b"z", ttl_ms=60_000)]))
@@ -124,13 +124,15 @@ def test_a_scan_shows_one_moment_in_either_order(kv: KVStub) -> None:
         (lambda kv: next(kv.Watch(WatchRequest(after="7"))), "epoch-sequence"),
     ],
 )
-def test_what_is_wrong_is_said(kv: KVStub, call: Callable[[KVStub], Any], said: str) -> None:
+def test_a_bad_request_gets_a_precise_status(
+    kv: KVStub, call: Callable[[KVStub], Any], said: str
+) -> None:
     code, text, about = refusal(lambda: call(kv))
     assert (code, about["x-marram-error"]) == (StatusCode.INVALID_ARGUMENT, "bad_request")
     assert said in text
 
 
-def test_positions_that_do_not_come_and_replicas_that_are_not_there(kv: KVStub) -> None:
+def test_an_unreached_position_and_missing_replicas_have_their_own_status(kv: KVStub) -> None:
     wait = [("x-marram-wait-ms", "20")]
     code, text, _ = refusal(lambda: kv.Get(GetRequest(key=b"k", at_least="1-9"), metadata=wait))
     assert code is StatusCode.DEADLINE_EXCEEDED
@@ -154,7 +156,7 @@ def test_a_password_is_wanted_in_metadata(tmp_path: Path) -> None:
         assert health.Check(health_pb2.HealthCheckRequest()).status == 1
 
 
-def test_rights_are_those_of_the_commands_behind(running: Running, kv: KVStub) -> None:
+def test_permissions_are_those_of_the_underlying_commands(running: Running, kv: KVStub) -> None:
     with running.connect() as client:
         client.ask(b"ACL", b"SETUSER", b"ann", b"on", b">pw", b"~k*", b"+@read")
         client.ask(b"ACL", b"SETUSER", b"bob", b"on", b">pw", b"~k*", b"+get")
@@ -188,7 +190,7 @@ def test_a_replica_names_its_primary(tmp_path: Path) -> None:
             assert about["x-marram-primary"] == "{}:{}".format(*primary.address("grpc"))
 
 
-def test_a_watch_tells_what_comes_once_it_has_begun(kv: KVStub) -> None:
+def test_a_watch_reports_changes_from_its_start_on(kv: KVStub) -> None:
     watch = kv.Watch(WatchRequest(prefix=b"k"))
     assert dict(watch.initial_metadata())["x-marram-position"] == "0-0"
     kv.Put(PutRequest(key=b"other"))
@@ -237,7 +239,7 @@ def test_a_scan_that_takes_too_long_gets_an_error(running: Running, kv: KVStub) 
 
 
 @pytest.mark.slow
-def test_who_cancels_a_scan_leaves_nothing_behind(running: Running, kv: KVStub) -> None:
+def test_a_cancelled_scan_leaves_nothing_behind(running: Running, kv: KVStub) -> None:
     kv.Batch(BatchRequest(changes=[put(b"k%05d" % at, bytes(2000)) for at in range(5000)]))
     for _ in range(20):
         scan = kv.Scan(ScanRequest())
@@ -248,7 +250,7 @@ def test_who_cancels_a_scan_leaves_nothing_behind(running: Running, kv: KVStub) 
     )
 
 
-def test_noise_ends_only_its_own_connection(running: Running, kv: KVStub) -> None:
+def test_garbage_ends_only_its_own_connection(running: Running, kv: KVStub) -> None:
     for noise in (
         b"GET / HTTP/1.1\r\n\r\n",
         bytes(1000),

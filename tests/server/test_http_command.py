@@ -71,7 +71,7 @@ def test_replies_keep_their_types(web: Web) -> None:
           "checks": [{"command": ["GET", "text"], "reply": "x"}]}, 400, "one transaction"),
     ],
 )  # fmt: skip
-def test_what_is_refused_says_why_and_changes_nothing(
+def test_a_refused_command_gives_the_reason_and_changes_nothing(
     web: Web, body: dict[str, Any], status: int, says: str
 ) -> None:
     run(web, "SET", "text", "x")
@@ -90,7 +90,7 @@ def test_commands_are_about_the_database_that_is_named(web: Web) -> None:
     assert run(web, "GET", "only here").body == {"reply": None}
 
 
-def test_checks_hold_or_nothing_is_done(web: Web) -> None:
+def test_commands_run_only_if_all_checks_hold(web: Web) -> None:
     def change(seen: Any) -> Answer:
         checks = [{"command": ["HGETALL", "h"], "reply": seen}]
         commands = [["HSET", "h", "f", "new"], ["INCR", "n"]]
@@ -104,7 +104,7 @@ def test_checks_hold_or_nothing_is_done(web: Web) -> None:
     assert run(web, "GET", "n").body == {"reply": "1"}
 
 
-def test_a_client_that_leaves_waits_for_nothing_any_more(running: Running, web: Web) -> None:
+def test_a_client_that_disconnects_is_unblocked(running: Running, web: Web) -> None:
     with Web(running) as other:
         other._connection.request(
             "POST", "/v1/command", b'{"command": ["BLPOP", "l", 0]}',
@@ -116,7 +116,7 @@ def test_a_client_that_leaves_waits_for_nothing_any_more(running: Running, web: 
     assert run(web, "LLEN", "l").body == {"reply": 1}
 
 
-def test_a_client_that_leaves_watches_no_more_though_it_had_asked_on(running: Running) -> None:
+def test_a_disconnect_ends_a_watch_despite_a_pipelined_request(running: Running) -> None:
     with running.connect("http") as client:
         client.send(b"GET /v1/watch HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" * 2)
         _await(running, 1)

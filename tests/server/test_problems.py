@@ -299,7 +299,7 @@ def enter(shard: Shard, state: State) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("state", STATES.values(), ids=STATES)
-def test_every_tool_tells_the_truth(shard: Shard, cli: Cli, state: State) -> None:
+def test_every_tool_reports_the_same_problems(shard: Shard, cli: Cli, state: State) -> None:
     enter(shard, state)
     ids = {name: shard.id_of(name) for name in "abc"}
     says, advises = state.says.format(**ids), state.advises.format(**ids)

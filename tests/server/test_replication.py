@@ -166,7 +166,7 @@ class SlowToClearUp:
         return getattr(self._files, name)
 
 
-def test_clients_that_read_while_a_copy_takes_the_old_state_s_place_are_answered(
+def test_clients_that_read_during_the_switch_to_a_full_sync_are_answered(
     servers: Servers,
 ) -> None:
     primary, env = servers.start("p"), SlowToClearUp()
@@ -366,7 +366,7 @@ def test_http_on_a_replica_waits_for_a_position_and_names_the_primary(servers: S
         ("PUT", {"X-Marram-Wait-Ms": "3600001"}),
     ],
 )
-def test_headers_that_say_nothing_are_refused_and_change_nothing(
+def test_invalid_headers_are_refused_and_change_nothing(
     servers: Servers, method: str, headers: dict[str, str]
 ) -> None:
     primary = servers.start("p", http_port=0)
@@ -516,7 +516,7 @@ def test_a_server_that_follows_itself_says_so(servers: Servers) -> None:
 
 
 @pytest.mark.parametrize("name", ["resp", "http"])
-def test_another_port_of_marram_is_no_frame_port(servers: Servers, name: str) -> None:
+def test_another_port_of_marram_is_refused_as_an_upstream(servers: Servers, name: str) -> None:
     primary = servers.start("p", http_port=0)
     with unharmed(primary):
         running = following(servers, *primary.address(name))
@@ -540,7 +540,7 @@ def silent(running: Running) -> str:
     return trouble(running)
 
 
-def test_a_redis_server_is_no_marram_server(servers: Servers, tmp_path: Path) -> None:
+def test_a_redis_server_is_refused_as_an_upstream(servers: Servers, tmp_path: Path) -> None:
     with redis_process(tmp_path) as redis:
         running = following(servers, "127.0.0.1", redis.port)
         said = silent(running)
@@ -567,7 +567,7 @@ def listening(answer: Callable[[socket.socket], None]) -> Iterator[int]:
         assert not thread.is_alive()
 
 
-def test_a_silent_socket_is_given_up(servers: Servers) -> None:
+def test_a_silent_socket_times_out(servers: Servers) -> None:
     with listening(lambda sock: sock.recv(1) and sock.recv(1) and read_all(sock)) as port:
         running = following(servers, "127.0.0.1", port)
         assert silent(running) == "SILENT: the upstream is silent"
@@ -594,7 +594,7 @@ def test_an_upstream_that_sends_anything_else_is_refused(servers: Servers, noise
         keeps_its_data(running)
 
 
-def test_nobody_there_is_told_as_such(servers: Servers) -> None:
+def test_an_unreachable_upstream_is_reported_as_such(servers: Servers) -> None:
     port = free_port()
     running = following(servers, "127.0.0.1", port)
     assert trouble(running).startswith(f"cannot connect to 127.0.0.1:{port}")
@@ -602,7 +602,7 @@ def test_nobody_there_is_told_as_such(servers: Servers) -> None:
 
 
 @pytest.mark.slow
-def test_a_wrong_password_is_told_as_such_and_the_right_one_works(servers: Servers) -> None:
+def test_a_wrong_password_is_reported_as_such_and_the_right_one_works(servers: Servers) -> None:
     primary = servers.start("p", password="sesame")
     replica = servers.start("r", primary, primary_password="simsim")
     said = trouble(replica)
@@ -647,7 +647,7 @@ def test_a_full_disk_on_the_replica_loses_nothing_and_heals(servers: Servers) ->
             assert reader.ask(b"GET", b"big9") == value
 
 
-def test_stats_over_frames_tell_of_replication(servers: Servers) -> None:
+def test_stats_over_frames_report_replication(servers: Servers) -> None:
     primary = servers.start("p")
     replica = servers.start("r", primary)
     with primary.connect() as client:

@@ -62,7 +62,7 @@ def test_sockets_of_others_are_left_alone_and_unknown_names_refused() -> None:
             listeners(posix_env(), handed_over(opened, "marram.socket"), opened.fileno())
 
 
-def test_systemd_is_told_how_the_server_is(tmp_path: Path) -> None:
+def test_systemd_is_notified_of_the_servers_state(tmp_path: Path) -> None:
     path = str(tmp_path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as system:
         system.bind(path)

@@ -32,7 +32,7 @@ def is_busy(reply: object) -> bool:
     return isinstance(reply, ErrorReply) and reply.text.startswith("BUSY ")
 
 
-def test_replies_stay_in_order_and_y2_a_newcomer_is_a_client_like_any_other(
+def test_replies_stay_in_order_and_a_newcomer_is_a_client_like_any_other(
     tmp_path: Path,
 ) -> None:
     value = b"v" * 5_000_000  # more than the sockets take: the loop's transport keeps the rest

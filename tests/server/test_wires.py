@@ -44,7 +44,7 @@ class Full(socket.socket):
         return super().accept()
 
 
-def test_a_fault_ends_one_client_alone_and_no_room_for_clients_passes(tmp_path: Path) -> None:
+def test_a_fault_closes_only_its_client_and_a_failed_accept_is_retried(tmp_path: Path) -> None:
     if not HAVE_EPOLL:
         return  # asyncio's transports are asyncio's to test
     errors: list[BaseException] = []
@@ -73,7 +73,7 @@ def test_a_fault_ends_one_client_alone_and_no_room_for_clients_passes(tmp_path: 
 
 
 @pytest.mark.slow
-def test_a_server_without_epoll(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_works_without_epoll(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # Python runs this file first. Interpreted, for compiled code is made where epoll is.
     (tmp_path / "sitecustomize.py").write_text(
         "import os, select; del select.epoll; os.environ['MARRAM_PURE'] = '1'"

@@ -31,7 +31,7 @@ def shared(directory: Path, **options: Any) -> marram.RemoteDB:
 
 
 @pytest.mark.slow
-def test_a_directory_that_is_in_use_names_the_way_out(tmp_path: Path) -> None:
+def test_a_directory_that_is_in_use_raises_an_error_with_the_remedy(tmp_path: Path) -> None:
     with marram.open(tmp_path / "data"):
         with pytest.raises(marram.Locked, match="let every process open it with shared=True") as e:
             shared(tmp_path)
@@ -61,7 +61,7 @@ def test_a_stopped_owner_is_named_at_once(tmp_path: Path) -> None:
             os.kill(pid, signal.SIGCONT)
 
 
-def test_what_is_wrong_with_a_store_is_raised_as_by_the_embedded_one(tmp_path: Path) -> None:
+def test_a_stores_errors_are_raised_as_by_the_embedded_one(tmp_path: Path) -> None:
     with pytest.raises(marram.NotAStore, match="does not exist"):
         shared(tmp_path, create=False)
     with pytest.raises(marram.InvalidArgument, match="did you mean 'durability'"):
@@ -77,7 +77,7 @@ def test_what_is_wrong_with_a_store_is_raised_as_by_the_embedded_one(tmp_path: P
     assert caught.value.path == str(tmp_path / "data" / "version")
 
 
-def test_errors_travel_with_what_they_know() -> None:
+def test_errors_keep_their_attributes_across_processes() -> None:
     for error in (
         marram.Locked("in use", 7, "resp=1"),
         marram.Corruption("bad", "/a", 3),
@@ -169,7 +169,7 @@ def test_a_pipe_ends_at_once_although_gevent_puts_closing_off(
         assert wait_readable([reads.fd], 0) == [reads.fd]
 
 
-def test_the_log_keeps_its_end(tmp_path: Path) -> None:
+def test_the_owners_log_keeps_its_newest_lines(tmp_path: Path) -> None:
     path = tmp_path / "log"
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND)
     os.write(fd, b"".join(b"line %d\n" % n for n in range(1000)))
@@ -183,7 +183,7 @@ def test_the_log_keeps_its_end(tmp_path: Path) -> None:
     assert all(line.startswith("line ") for line in lines)
 
 
-def test_coroutines_share_it_too(tmp_path: Path) -> None:
+def test_asyncio_handles_share_a_directory_too(tmp_path: Path) -> None:
     async def main() -> None:
         opening = marram.open_async(tmp_path / "data", shared=True, linger_s=0.1)
         async with opening as db, marram.open_async(tmp_path / "data", shared=True) as other:
@@ -197,7 +197,7 @@ def test_coroutines_share_it_too(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("step", ["peer_of", "owner_of", "stopped_owner", "_version_numbers"])
-def test_a_connection_is_closed_if_the_directory_goes_while_it_is_checked(
+def test_a_connection_is_closed_if_the_directory_is_removed_while_it_is_checked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     def gone(*_: Any) -> None:

@@ -129,7 +129,7 @@ def test_threads_count_on_without_a_gap_while_the_store_moves(data, engine):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
-def test_what_was_begun_before_a_move_goes_on_after_it(data, engine):
+def test_operations_begun_before_a_move_continue_after_it(data, engine):
     with shared(data, engine=engine) as db:
         db.put_many({b"%04d" % n: b"old" for n in range(3000)})
         users, jobs = db.typed(str, int, "users/"), db.queue("jobs")
@@ -322,7 +322,9 @@ def test_c_code_that_holds_the_gil_gets_a_warning_and_a_time_limit(data, monkeyp
 
 
 @pytest.mark.slow
-def test_if_no_owner_can_start_the_visitor_learns_why_and_the_store_stays(data, monkeypatch):
+def test_if_no_owner_can_start_the_second_process_gets_the_cause_and_the_store_stays(
+    data, monkeypatch
+):
     with shared(data) as db:
         with monkeypatch.context() as patched:
 
@@ -391,7 +393,7 @@ def test_a_child_that_is_forked_while_the_owner_starts_does_not_hold_the_move_up
         assert len(db) == 0
 
 
-def test_visits_that_come_often_keep_the_store_at_the_owner(monkeypatch):
+def test_frequent_opens_by_other_processes_keep_the_store_at_the_owner(monkeypatch):
     now_s = iter([0, 60, 200, 5000])
     monkeypatch.setattr(type(posix_env()), "monotonic_ns", lambda _: next(now_s) * 10**9)
     directory = sharing._Directory("data")

@@ -90,7 +90,7 @@ def test_p1_nothing_acknowledged_is_lost_nor_read_too_old_whichever_is_killed(
 
 
 @pytest.mark.slow
-def test_of_many_that_come_at_once_one_starts_an_owner(tmp_path: Path) -> None:
+def test_of_many_processes_that_open_at_once_one_starts_an_owner(tmp_path: Path) -> None:
     found: list[int] = []
 
     def come(number: int) -> None:

@@ -51,7 +51,7 @@ def test_a_visitor_reads_beside_it_and_writes_after_it(data, monkeypatch, engine
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback", "collected"])
-def test_however_it_ends_the_writers_of_its_own_process_go_on(data, end):
+def test_writers_of_the_same_process_go_on_however_a_transaction_ends(data, end):
     with shared(data) as db, ThreadPoolExecutor(1) as pool:
         other = db.keyspace(3)
         transaction = other.transaction(exclusive=True)
@@ -69,7 +69,7 @@ def test_however_it_ends_the_writers_of_its_own_process_go_on(data, end):
             assert (list(db), list(other)) == ([b"waited"], [b"k"] * (end == "commit"))
 
 
-def test_its_rollback_ends_the_lock_although_a_child_has_a_copy_of_the_socket(data):
+def test_a_rollback_ends_the_lock_although_a_child_has_a_copy_of_the_socket(data):
     with shared(data) as db:
         transaction = db.transaction(exclusive=True)
         with visit(data):
@@ -82,7 +82,7 @@ def test_its_rollback_ends_the_lock_although_a_child_has_a_copy_of_the_socket(da
                 os.close(copy)
 
 
-def test_closing_its_store_ends_it(data):
+def test_closing_the_store_ends_its_transaction(data):
     db = shared(data)
     transaction = db.transaction(exclusive=True)
     transaction.put(b"k", b"v")
@@ -95,7 +95,7 @@ def test_closing_its_store_ends_it(data):
             assert list(again) == [b"after"]
 
 
-def test_it_writes_nothing_if_the_owner_that_took_its_lock_is_killed(data):
+def test_a_transaction_writes_nothing_if_the_owner_that_took_its_lock_is_killed(data):
     with shared(data) as db:
         with pytest.raises(marram.Conflict), db.transaction(exclusive=True) as transaction:
             transaction.put(b"k", b"v")

@@ -56,7 +56,7 @@ def data(reference: Reference, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 @contextmanager
 def served(data: Path, env: Any = None, **options: Any) -> Iterator[tuple[Running, Any]]:
-    """A server, and the handle of a user who has the documented rights and no others."""
+    """A server, and the handle of a user who has only the ACL rules that the manual lists."""
     with serving(data.parent, env, backup_dir=str(data.parent / "backups"), **options) as running:
         url = faces.url_of_user(running, *faces.documented_rules().values())
         with marram.connect(url, timeout=DEADLINE_S, max_connections=len(CALLS)) as db:
@@ -89,7 +89,9 @@ def test_all_calls_work_at_the_same_time(reference: Reference, data: Path, kind:
 
 
 @on_all_handles
-def test_a_full_store_refuses_only_what_adds(reference: Reference, data: Path, kind: str) -> None:
+def test_a_full_store_refuses_only_writes_that_add_data(
+    reference: Reference, data: Path, kind: str
+) -> None:
     with opened(kind, data, max_bytes=100_000) as db:
         trial = Trial(db)
         trial.one_by_one()

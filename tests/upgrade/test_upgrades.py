@@ -39,7 +39,7 @@ def old() -> Release:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_cluster_node_by_node(tmp_path: Path, old: Release, engine: str) -> None:
+def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, old: Release, engine: str) -> None:
     group = Group(tmp_path, "--engine", engine, is_relayed=False)
 
     def restart(name: str, release: Release) -> None:
@@ -67,7 +67,9 @@ def test_a_cluster_node_by_node(tmp_path: Path, old: Release, engine: str) -> No
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("first", ["replica", "primary"])
-def test_a_primary_and_its_replica(tmp_path: Path, old: Release, engine: str, first: str) -> None:
+def test_a_primary_and_its_replica_are_upgraded_in_turn(
+    tmp_path: Path, old: Release, engine: str, first: str
+) -> None:
     frame = str(free_port())
     own = {"primary": ("--frame-port", frame), "replica": ("--replica-of", f"127.0.0.1:{frame}")}
     listeners = {name: socket.create_server(("127.0.0.1", 0)) for name in own}
@@ -101,7 +103,9 @@ def test_a_primary_and_its_replica(tmp_path: Path, old: Release, engine: str, fi
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_shared_directory_process_by_process(tmp_path: Path, old: Release, engine: str) -> None:
+def test_a_shared_directory_is_upgraded_process_by_process(
+    tmp_path: Path, old: Release, engine: str
+) -> None:
     directory = tmp_path / "data"
     marram.open(directory, engine=engine).close()
 

@@ -75,7 +75,7 @@ def test_a_queue_that_has_filled_the_store_can_be_emptied(
 @pytest.mark.slow
 @on_both_engines
 @on_all_handles
-def test_above_its_limit_a_store_takes_what_only_deletes_and_refuses_the_rest(
+def test_above_its_limit_a_store_takes_pure_deletions_and_refuses_the_rest(
     tmp_path: Path, engine: str, face: str
 ) -> None:
     with marram.open(tmp_path / "data", engine=engine) as db:

@@ -280,7 +280,7 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
 def _start_server(
     face: str, stack: contextlib.ExitStack, directory: Path, options: dict[str, Any]
 ) -> str:
-    """Start what a face connects to, and return its URL. The user has the documented rights."""
+    """Start what a face connects to, and return its URL. Its user has the manual's ACL rules."""
     if face == "EtcdDB":
         return shared_url()
     if face.endswith("PostgresDB"):

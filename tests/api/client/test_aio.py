@@ -58,7 +58,7 @@ def test_tasks_share_one_connection(tmp_path):
         run(lambda: main(running))
 
 
-def test_a_cancelled_call_takes_its_reply_with_it(tmp_path):
+def test_the_reply_to_a_cancelled_call_is_discarded(tmp_path):
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"$1\r\na\r\n")
         await reader.readuntil(b"$1\r\nb\r\n")
@@ -169,7 +169,7 @@ def test_a_write_that_the_server_puts_in_doubt_leaves_the_others_alone():
     run(main)
 
 
-def test_what_was_never_sent_is_sent_again(tmp_path):
+def test_a_request_that_was_never_sent_is_retried(tmp_path):
     async def main(running: Running) -> None:
         async with marram.connect_async(url_of(running)) as db:
             await db.put(b"k", b"old")
@@ -185,7 +185,7 @@ def test_what_was_never_sent_is_sent_again(tmp_path):
         run(lambda: main(running))
 
 
-def test_an_unrequested_message_is_no_answer():
+def test_an_unrequested_message_is_not_taken_for_a_reply():
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
 
@@ -200,7 +200,7 @@ def test_an_unrequested_message_is_no_answer():
 
 
 @pytest.mark.parametrize("answer", [b"?\r\n", b"+OK\r\n+OK\r\n"])
-def test_bytes_that_are_no_answer_end_the_connection(answer):
+def test_a_malformed_reply_closes_the_connection(answer):
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"$1\r\nk\r\n")
         writer.write(answer)
@@ -215,7 +215,7 @@ def test_bytes_that_are_no_answer_end_the_connection(answer):
     run(main)
 
 
-def test_no_server_is_connection_lost():
+def test_an_unreachable_server_raises_connection_lost():
     async def main() -> None:
         server = await asyncio.start_server(lambda r, w: None, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
@@ -288,7 +288,7 @@ def test_snapshots_that_are_dropped_or_cancelled_are_closed(tmp_path):
         run(lambda: main(running))
 
 
-def test_a_server_that_takes_nothing_holds_callers_back():
+def test_a_server_that_does_not_read_applies_backpressure():
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await release.wait()
         while True:

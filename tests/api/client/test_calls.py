@@ -114,7 +114,7 @@ def test_an_error_reply_is_raised(call):
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.commands[0][0].decode())
-def test_whatever_writes_is_one_command(call):
+def test_a_call_that_writes_is_one_command(call):
     if call.writes:
         assert len(call.commands) == 1
 
@@ -141,7 +141,7 @@ def test_ttls_of_a_batch_count_from_the_servers_time():
     assert writes.needs_time
 
 
-def test_a_transaction_says_what_it_read():
+def test_a_transaction_sends_its_read_set():
     (command,) = WRITES.commit_at(SNAPSHOT, [b"r"], [(b"a", b"b"), (b"c", None)], 0).commands
     assert b" ".join(command) == b"COMMITAT 7 READS 1 r RANGES 2 a b c  WRITES 1 PUT k v 0"
 
@@ -170,11 +170,11 @@ def test_slices_walk_a_range_both_ways():
     ("start", "stop", "limit"),
     [(None, b"", None), (b"b", b"a", None), (b"a", b"a", None), (None, None, 0)],
 )
-def test_an_empty_range_asks_nothing(start, stop, limit):
+def test_an_empty_range_sends_no_request(start, stop, limit):
     assert Slices(b"", start, stop, False, limit, 10).done
 
 
-def test_figures_have_the_names_of_the_embedded_store(tmp_path):
+def test_stats_have_the_names_of_the_embedded_store(tmp_path):
     import marram
 
     text = (
@@ -210,13 +210,13 @@ def test_numbers_in_info_are_numbers_and_the_rest_stays_text():
 
 
 @pytest.mark.parametrize("address", ["10.0.0.1:7379", "[::1]:7379"])
-def test_who_is_sent_elsewhere_finds_the_address(address: str) -> None:
+def test_a_client_parses_the_address_in_a_redirect(address: str) -> None:
     reply = ErrorReply(redirect(7, address))
     assert "[" not in reply.text  # which no client of Redis's takes for an address
     assert refusal(reply).address == address
 
 
-def test_an_odd_slice_is_refused():
+def test_a_malformed_slice_is_refused():
     call = calls.snapshot_scan(SNAPSHOT, b"", None, 10, reverse=False)
     with pytest.raises(ProtocolError, match="no value"):
         call.read([[None, [b"k"]]])

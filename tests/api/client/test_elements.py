@@ -271,7 +271,7 @@ def test_a_sorted_set_keeps_its_members_in_the_order_of_their_scores(db, done):
 # -- what Python's own do not have -----------------------------------------------------------------
 
 
-def test_numbers_are_counted_where_they_are(db):
+def test_increment_works_on_fields_and_scores(db):
     counts, scores = held(db, "hash"), held(db, "sorted_set", b"z")
     assert [counts.increment(b"n"), counts.increment(b"n", -3)] == [1, -2]
     counts.put(b"word", b"x")
@@ -305,7 +305,7 @@ def test_a_field_has_a_deadline_of_its_own(db):
         found.ttl(b"short")
 
 
-def test_a_hash_whose_fields_all_are_past_their_deadlines_is_not_there(db):
+def test_a_hash_whose_fields_have_all_expired_does_not_exist(db):
     found = held(db, "hash")
     found.put(b"field", b"v")
     found.expire(b"field", 0.001)
@@ -342,7 +342,7 @@ def test_a_list_is_iterated_in_pieces_and_cut(db, monkeypatch):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_a_key_holds_otherwise_is_refused_and_stays(db, kind):
+def test_a_call_on_a_key_of_another_type_is_refused_and_changes_nothing(db, kind):
     db.put(KEY, b"text")
     other = held(db, kind)
     for work in (other.count, other.copy, other.clear, other.keys):
@@ -361,7 +361,7 @@ def test_a_scan_leaves_collections_out_and_counts_none(db):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_text_is_no_key_and_no_element(db, kind):
+def test_str_is_refused_as_a_key_or_an_element(db, kind):
     with pytest.raises(marram.InvalidType):
         held(db, kind, "text")
     with pytest.raises(marram.InvalidArgument):
@@ -371,7 +371,7 @@ def test_text_is_no_key_and_no_element(db, kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_has_expired_is_empty_and_starts_again(db, kind):
+def test_an_expired_collection_is_empty_and_can_be_created_again(db, kind):
     found = held(db, kind)
     add = {"hash": "put", "list": "append", "set": "add", "sorted_set": "put"}[kind]
     second = {"hash": (b"1",), "sorted_set": (1,)}.get(kind, ())

@@ -127,7 +127,7 @@ KEYS = st.binary(min_size=1, max_size=2)
     model=st.dictionaries(KEYS, st.just(b"old")),
     ops=st.lists(st.tuples(st.sampled_from(["put", "delete", "range"]), KEYS, KEYS), max_size=12),
 )
-def test_a_batch_comes_to_the_same_though_each_key_is_sent_once(model, ops: list[Op]) -> None:
+def test_a_batch_has_the_same_effect_though_each_key_is_sent_once(model, ops: list[Op]) -> None:
     expected = dict(model)
     writes: list[Write] = []
     for kind, key, other in ops:
@@ -210,7 +210,7 @@ def test_a_compacted_snapshot_says_so_and_a_feed_restarts_if_it_may(db):
     assert events[-1].position == str(db.position)
 
 
-def test_a_feed_tells_puts_and_deletes_and_goes_on_after_any_of_them(db):
+def test_a_feed_reports_puts_and_deletes_and_resumes_after_any_of_them(db):
     begin = db.position
     db.put(b"a", b"1")
     with db.batch() as batch:
@@ -409,7 +409,7 @@ def test_a_call_without_an_answer_ends_in_time():
         relay.heal()
 
 
-def test_the_next_member_is_asked_if_one_is_not_there():
+def test_the_next_member_is_asked_if_one_is_unreachable():
     url = shared_url().replace("etcd://", "etcd://127.0.0.1:1,")
     with marram.connect(url) as db:
         db.put(b"k", b"v")

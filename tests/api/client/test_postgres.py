@@ -408,7 +408,7 @@ def test_a_job_that_is_both_ready_and_taken_does_not_block_the_queue(db, queue):
     assert queue.take(timeout=0).id == id_
 
 
-def test_a_claim_that_waited_does_not_take_a_job_that_is_gone(queue, sql):
+def test_a_claim_that_waited_does_not_take_a_job_that_was_deleted(queue, sql):
     gone, kept = queue.put(b"gone"), queue.put(b"kept")
     with ThreadPoolExecutor(1) as thread, sql.transaction():
         sql.execute(postgres_sql.LOCK)

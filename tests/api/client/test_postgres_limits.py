@@ -83,7 +83,7 @@ def test_a_client_that_stops_in_the_middle_of_a_commit_holds_no_lock(size_bytes)
 
 
 @pytest.mark.parametrize("mode", ["direct", "transaction"])
-def test_what_follows_the_lock_fits_one_send_and_gets_a_short_reply(mode, monkeypatch):
+def test_the_request_after_the_lock_fits_one_send_and_gets_a_short_reply(mode, monkeypatch):
     send, sizes = Connection._send, []
 
     async def measured(connection, statements, *given, **named):
@@ -123,7 +123,7 @@ def test_what_follows_the_lock_fits_one_send_and_gets_a_short_reply(mode, monkey
     assert max(sizes[1::2]) < 65536
 
 
-def test_a_long_commit_goes_ahead_in_hex_whatever_the_role_prefers(role, sql, schema):
+def test_a_long_commit_is_sent_in_hex_whatever_the_roles_bytea_output(role, sql, schema):
     sql.execute(f"""ALTER ROLE {schema} SET bytea_output = escape;
         ALTER TABLE marram_keys ADD CHECK (length(current_setting('marram.p2', true)) < 30000)""")
     with marram.connect(role) as writer:
@@ -241,7 +241,7 @@ def test_a_role_whose_transactions_are_read_only_can_read(role, db, sql, schema)
             reader.put(b"k", b"")
 
 
-def test_a_role_without_usage_is_told_so(role, sql, schema):
+def test_a_role_without_usage_gets_a_clear_error(role, sql, schema):
     sql.execute(f"REVOKE USAGE ON SCHEMA {schema} FROM {schema}")
     with pytest.raises(marram.ServerError, match="permission denied for schema"):
         marram.connect(role)

@@ -56,7 +56,7 @@ def db(request: pytest.FixtureRequest, groups: Two) -> Iterator[Any]:
 # -- one step --------------------------------------------------------------------------------------
 
 
-def test_what_is_of_several_groups_is_refused_and_changes_nothing(db: Any) -> None:
+def test_a_call_across_shards_is_refused_and_changes_nothing(db: Any) -> None:
     assert (slot_of(b"a") < 8192, slot_of(b"b") < 8192) == (False, True)
     with pytest.raises(marram.CrossSlot), db.batch() as batch:
         batch.put(b"a", b"1")
@@ -79,7 +79,7 @@ def test_what_is_of_several_groups_is_refused_and_changes_nothing(db: Any) -> No
 
 
 @pytest.mark.parametrize("tag", [b"{a}", b"{b}"])
-def test_keys_with_one_tag_are_together(db: Any, tag: bytes) -> None:
+def test_keys_with_one_hash_tag_are_in_one_shard(db: Any, tag: bytes) -> None:
     with db.batch() as batch:
         batch.put(tag + b"1", b"one")
         batch.put(tag + b"2", b"two", ttl=100)
@@ -124,7 +124,7 @@ def test_a_silent_shard_does_not_delay_the_leases_of_another(
         answers.set()
 
 
-def test_many_keys_with_deadlines_go_to_their_groups(db: Any) -> None:
+def test_many_keys_with_deadlines_go_to_their_shards(db: Any) -> None:
     db.put_many({b"a": b"1", b"b": b"2"}, ttl=100)
     assert db.get_many([b"b", b"a"]) == [b"2", b"1"]
     assert 90 < db.ttl(b"a") <= 100
@@ -134,7 +134,7 @@ def test_many_keys_with_deadlines_go_to_their_groups(db: Any) -> None:
     assert db.get(b"a") == b"1"
 
 
-def test_a_feed_tells_of_all_groups_and_goes_on_after_any_event(db: Any) -> None:
+def test_a_feed_covers_all_shards_and_resumes_after_any_event(db: Any) -> None:
     begin = db.position()
     pairs = {b"%d" % number: b"v" for number in range(9)}
     db.put_many(pairs)
@@ -154,7 +154,7 @@ def test_a_feed_tells_of_all_groups_and_goes_on_after_any_event(db: Any) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize("face", ["blocking", "asyncio"])
-def test_one_group_becomes_two_under_a_client(tmp_path: Path, face: str) -> None:
+def test_a_client_goes_on_while_one_shard_is_split_in_two(tmp_path: Path, face: str) -> None:
     pairs = {b"k%03d" % number: b"%d" % number for number in range(300)}
     stays = next(key for key in pairs if slot_of(key) >= 8192)
     with group(tmp_path / "one") as first, connected(face, first) as db:
@@ -225,7 +225,7 @@ def test_all_keys_are_read_again_after_an_outage_led_to_a_shard_without_slots(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", [0, 1])
-def test_a_feed_takes_no_node_of_another_shard_for_one_that_is_lost(
+def test_a_feed_does_not_replace_a_lost_node_with_one_of_another_shard(
     tmp_path: Path, lost: int
 ) -> None:
     """The URL names both shards, and only the first has slots."""
@@ -242,7 +242,7 @@ def test_a_feed_takes_no_node_of_another_shard_for_one_that_is_lost(
                 list(feed)
 
 
-def test_another_member_leads_one_of_the_groups(tmp_path: Path) -> None:
+def test_a_client_follows_a_change_of_leader_in_one_shard(tmp_path: Path) -> None:
     """The client was told of the group's members by the other group alone, or by its old leader."""
     with ExitStack() as stack:
         first, second = stack.enter_context(two_groups(tmp_path))
@@ -334,7 +334,7 @@ def test_after_a_write_in_doubt_the_next_one_asks_another_member(tmp_path: Path,
             db.put(b"k", b"2")
 
 
-def test_a_group_is_believed_about_its_own_slots() -> None:
+def test_a_shards_own_view_of_its_slots_takes_precedence() -> None:
     groups = Shards(Target("h", ord("f")))
     groups.learn(view(b"f", (0, 16383, b"l")))  # a follower is asked first, or a group without keys
     groups.learn(view(b"l", (0, 16383, b"l")))
@@ -355,7 +355,7 @@ def test_a_group_is_believed_about_its_own_slots() -> None:
     assert [len(part) for part in groups.split([b"a", b"b"])] == [2]
 
 
-def test_a_url_may_name_members_of_several_groups() -> None:
+def test_a_url_may_name_nodes_of_several_shards() -> None:
     groups = Shards(Target("h", ord("a"), others=(("h", ord("b")),)))
     groups.learn(view(b"a", (0, 16383, b"a")), groups.home)
     groups.learn(view(b"b", (0, 16383, b"a")), groups.home)  # at another address of the URL
@@ -365,7 +365,7 @@ def test_a_url_may_name_members_of_several_groups() -> None:
     assert [route.target.address for route in groups.routes] == ["h:98", "h:97"]
 
 
-def test_a_group_found_by_a_follower_is_one_group() -> None:
+def test_a_shard_found_through_a_follower_is_not_counted_twice() -> None:
     groups = Shards(Target("h", 1))
     members = [Member("h", 2, b"leader"), Member("h", 1, b"follower")]
     groups.learn(ClusterView(b"leader", [SlotRange(0, 16383, members)]))
@@ -374,7 +374,7 @@ def test_a_group_found_by_a_follower_is_one_group() -> None:
     groups.check_keyspace(1)
 
 
-def test_an_answer_is_whole_if_each_slot_is_there_once() -> None:
+def test_an_answer_is_complete_if_it_covers_each_slot_once() -> None:
     def whole(*parts: str) -> bool:
         return cover_all_slots([Part(None, Slots.read(slots)) for slots in parts])
 

@@ -121,7 +121,7 @@ SET = b"$1\r\nv\r\n"
 # -- broken connections ----------------------------------------------------------------------------
 
 
-def test_no_server_is_connection_lost_for_reads_and_writes():
+def test_an_unreachable_server_raises_connection_lost_for_reads_and_writes():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     with pytest.raises(marram.ConnectionLost, match="refused"):
@@ -172,7 +172,7 @@ def test_a_write_after_the_server_restarted_goes_to_the_new_one(tmp_path):
         db.close()
 
 
-def test_a_silent_server_costs_the_time_limit_and_the_connection():
+def test_a_silent_server_times_out_and_the_connection_is_closed():
     with Fake(silent, silent, answering(GET, b"$1\r\n3\r\n")) as fake, fake.db(0.4) as db:
         with pytest.raises(marram.OutcomeUnknown, match="no answer in time"):
             db.put(b"k", b"v")
@@ -184,7 +184,7 @@ def test_a_silent_server_costs_the_time_limit_and_the_connection():
 @pytest.mark.parametrize(
     "answer", [b"?what\r\n", b"$-5\r\n", b":1\r\n:2\r\n", b":1\r\n", b"*0\r\n"]
 )
-def test_an_answer_that_is_none_is_a_protocol_error(answer):
+def test_a_malformed_reply_is_a_protocol_error(answer):
     with Fake(answering(GET, answer)) as fake, fake.db() as db, pytest.raises(marram.ProtocolError):
         db.get(b"k")
 
@@ -233,7 +233,7 @@ def test_a_value_of_another_type_is_refused_as_by_the_embedded_store():
         db.get(b"k")
 
 
-def test_a_server_that_reads_on_only_when_it_is_read_causes_no_deadlock():
+def test_a_server_that_reads_only_after_its_reply_is_read_causes_no_deadlock():
     # More than the buffers of both sockets hold, in both directions.
     large = b"x" * (16 << 20)
 
@@ -304,7 +304,7 @@ def test_a_snapshot_whose_connection_breaks_is_lost(running):
         assert db.get(b"k") == b"v"
 
 
-def test_a_snapshot_whose_server_leads_no_longer_is_lost_as_well() -> None:
+def test_a_snapshot_is_lost_when_its_server_steps_down() -> None:
     class DeposedSnapshot:
         slots = ALL_SLOTS
         opened = Opened(b"1", Position(1, 1))
@@ -321,7 +321,7 @@ def test_a_snapshot_whose_server_leads_no_longer_is_lost_as_well() -> None:
             finished(read)
 
 
-def test_a_snapshot_is_asked_for_again_if_the_server_goes_just_then(running):
+def test_opening_a_snapshot_is_retried_if_the_connection_has_just_broken(running):
     with marram.connect(url_of(running)) as db:
         db.put(b"k", b"v")
         running.call(lambda server: [c.abort("test") for c in list(server.clients.connections)])
@@ -330,7 +330,7 @@ def test_a_snapshot_is_asked_for_again_if_the_server_goes_just_then(running):
             assert snapshot.get(b"k") == b"v"
 
 
-def test_what_only_read_runs_again_when_its_snapshot_is_gone(running):
+def test_a_read_only_transaction_is_retried_when_its_snapshot_is_lost(running):
     with marram.connect(url_of(running)) as db:
         db.put(b"k", b"v")
         seen = []
@@ -407,7 +407,7 @@ def test_threads_wait_for_one_of_the_connections(running):
         assert running.call(lambda server: len(server.clients.connections)) <= 2
 
 
-def test_who_waits_for_a_connection_is_served_before_who_comes_later(running):
+def test_threads_get_connections_in_the_order_of_asking(running):
     shards = Shards(Target(*running.address()))
     pool = Pool(shards, shards.home, 0, DEADLINE_S, 1)
     found: list[str] = []
@@ -460,7 +460,7 @@ def test_all_connections_in_use_for_too_long_is_an_error():
         db.close()
 
 
-def test_an_error_that_the_caller_keeps_keeps_no_connection():
+def test_a_kept_exception_holds_no_connection():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     db = handle(Target("127.0.0.1", port), 0.2, 1)

@@ -36,7 +36,7 @@ def told(db: Any, **how: Any) -> list[tuple[Any, ...]]:
     return [event[:4] for event in db.watch(timeout_s=0, **how)]
 
 
-def test_it_tells_each_change_in_order_and_goes_on_after_any_of_them(own):
+def test_a_watch_reports_each_change_in_order_and_resumes_after_any_of_them(own):
     db = own
     begin = db.position()
     db.put(b"a", b"1")
@@ -59,7 +59,7 @@ def test_it_tells_each_change_in_order_and_goes_on_after_any_of_them(own):
     ]
 
 
-def test_it_tells_what_comes_while_it_waits(db):
+def test_a_waiting_watch_reports_new_changes(db):
     watch = db.watch(after=db.position())
     writer = threading.Thread(target=lambda: [db.put(b"%d" % n, b"") for n in range(50)])
     writer.start()
@@ -68,7 +68,7 @@ def test_it_tells_what_comes_while_it_waits(db):
 
 
 @pytest.mark.slow
-def test_a_snapshot_and_what_comes_after_it_keep_a_copy_equal(db):
+def test_a_snapshot_and_the_events_after_it_keep_a_copy_equal(db):
     for some in range(30):
         db.put_many({b"k%04d" % number: b"old" for number in range(some * 100, some * 100 + 100)})
     db.put(b"other", b"")
@@ -82,7 +82,7 @@ def test_a_snapshot_and_what_comes_after_it_keep_a_copy_equal(db):
     assert told(db, after=position, prefix=b"k", snapshot=True) == [("put", b"k0001", b"new", 0)]
 
 
-def test_a_position_that_the_log_does_not_go_on_from_is_refused_or_a_snapshot_begins(db):
+def test_a_position_outside_the_log_is_refused_or_starts_a_snapshot(db):
     db.put(b"a", b"1")
     with pytest.raises(marram.LogGone):
         db.watch(after="1-4000")  # at the call, before a web server has sent its status
@@ -99,7 +99,7 @@ def test_a_position_that_the_log_does_not_go_on_from_is_refused_or_a_snapshot_be
 
 
 @pytest.mark.parametrize("face", ["DB", "RemoteDB", "EtcdDB", "PostgresDB"])
-def test_closing_it_ends_a_wait_in_another_thread(face, tmp_path):
+def test_closing_a_watch_ends_a_wait_in_another_thread(face, tmp_path):
     with opened(face, tmp_path) as db:
         watch = db.watch()
         ended: list[Any] = []
@@ -131,7 +131,7 @@ def test_closing_the_handle_ends_a_wait_at_once(db):
     assert ended == ["closed"]
 
 
-def test_what_a_signal_handler_interrupts_is_delivered_later(tmp_path, monkeypatch):
+def test_an_event_interrupted_by_a_signal_handler_is_delivered_later(tmp_path, monkeypatch):
     # Once: the watch ended, without an error and without what it had read.
     read = Feed.read
 
@@ -158,7 +158,7 @@ def test_what_a_signal_handler_interrupts_is_delivered_later(tmp_path, monkeypat
 
 @pytest.mark.parametrize("where", ["dedicated", "receive"])
 @pytest.mark.parametrize("face", ["RemoteDB", "AsyncRemoteDB"])
-def test_what_is_interrupted_while_it_asks_is_asked_again(face, where, tmp_path, monkeypatch):
+def test_an_interrupted_request_for_events_is_repeated(face, where, tmp_path, monkeypatch):
     # Once: it waited for the answer to a question that it had never sent.
     transport, connection = (
         (Pool, DedicatedSocket) if face == "RemoteDB" else (SharedConnection, DedicatedStream)
@@ -182,19 +182,19 @@ def test_what_is_interrupted_while_it_asks_is_asked_again(face, where, tmp_path,
         assert step().key == b"k"
 
 
-def test_it_reports_a_key_that_expires_unread(own):
+def test_a_watch_reports_a_key_that_expires_unread(own):
     own.put(b"k", b"v", ttl=0.01)
     watch = own.watch(after=own.position())
     assert next(watch)[:2] == ("delete", b"k")
 
 
-def test_a_deadline_of_any_key_takes_nothing_from_a_look(db):
+def test_a_watch_reports_the_put_of_a_key_with_a_ttl(db):
     begin = db.position()
     db.put(b"k", b"v", ttl=100)
     assert told(db, after=begin)[0][:2] == ("put", b"k")
 
 
-def test_it_ends_for_a_waiting_reader_though_it_is_closed_in_between(tmp_path, monkeypatch):
+def test_a_watch_that_is_closed_just_before_it_waits_ends(tmp_path, monkeypatch):
     # Once: who had just looked whether it was open slept for ever.
     with marram.open(tmp_path / "data") as db:
         watch = db.watch(after=db.position)
@@ -210,7 +210,7 @@ def test_it_ends_for_a_waiting_reader_though_it_is_closed_in_between(tmp_path, m
 
 @pytest.mark.parametrize("closed", ["watch", "handle"])
 @pytest.mark.parametrize("face", ["RemoteDB", "GroupsDB"])
-def test_closing_frees_its_sockets_though_it_is_still_referred_to(face, closed, tmp_path):
+def test_closing_a_watch_frees_its_sockets_though_it_is_still_referred_to(face, closed, tmp_path):
     with opened(face, tmp_path) as db:
         watch = db.watch(after=db.position())
         sockets = [each.guard.connection for each in watch.source._source._connections.values()]

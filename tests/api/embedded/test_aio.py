@@ -82,7 +82,7 @@ def test_while_a_sync_runs_the_loop_goes_on_and_settled_keys_are_read(tmp_path):
     run(main)
 
 
-def test_a_refusal_that_tells_of_an_unsettled_state_waits_as_well(tmp_path):
+def test_not_found_waits_until_the_deletion_is_committed(tmp_path):
     env = GatedEnv()
 
     async def main() -> None:
@@ -102,7 +102,7 @@ def test_a_refusal_that_tells_of_an_unsettled_state_waits_as_well(tmp_path):
     run(main)
 
 
-def test_a_write_that_is_cancelled_is_done_and_disturbs_no_other_task(tmp_path):
+def test_a_cancelled_write_is_still_applied_and_disturbs_no_other_task(tmp_path):
     env = GatedEnv()
 
     async def main() -> None:
@@ -164,7 +164,7 @@ def test_threads_may_use_the_store_beside_the_loop(tmp_path):
 
 
 @pytest.mark.parametrize("durability", ["interval", "none"])
-def test_without_a_sync_no_thread_is_asked(tmp_path, durability):
+def test_asyncio_writes_are_kept_with_durability_interval_or_none(tmp_path, durability):
     async def main() -> None:
         async with marram.open_async(tmp_path / "d", durability=durability) as db:
             for number in range(100):
@@ -188,7 +188,7 @@ def test_opening_a_locked_directory_says_so(tmp_path):
     run(main)
 
 
-def test_an_opening_that_is_cancelled_gives_the_directory_up(tmp_path):
+def test_a_cancelled_open_releases_the_directory(tmp_path):
     async def main() -> None:
         opening = asyncio.ensure_future(opened())
         await asyncio.sleep(0)
@@ -300,7 +300,7 @@ def test_a_writer_waits_for_the_engine_and_the_loop_goes_on(tmp_path: Path) -> N
     asyncio.run(work())
 
 
-def test_a_lost_handle_lets_go_of_the_directory_and_its_thread(tmp_path: Path) -> None:
+def test_a_collected_handle_releases_the_directory_and_its_thread(tmp_path: Path) -> None:
     async def work() -> None:
         db = await marram.open_async(tmp_path / "d")
         await db.put(b"k", b"v")
@@ -325,7 +325,7 @@ def test_a_lost_handle_lets_go_of_the_directory_and_its_thread(tmp_path: Path) -
             assert not thread.is_alive()
 
 
-def test_a_close_after_a_cancelled_one_leaves_the_work_to_the_thread(tmp_path: Path) -> None:
+def test_a_close_after_a_cancelled_close_does_not_block_the_loop(tmp_path: Path) -> None:
     async def work() -> None:
         db, disk = await marram.open_async(tmp_path), threading.Event()
 

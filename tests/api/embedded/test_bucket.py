@@ -53,7 +53,7 @@ def test_a_first_copy_does_not_wait_for_the_next_interval(tmp_path: Path, bucket
             assert dict(restored) == {b"a": b"1"}
 
 
-def test_close_raises_if_the_bucket_is_away_and_the_next_run_makes_up_for_it(
+def test_close_raises_if_the_bucket_is_down_and_the_next_run_uploads_the_rest(
     tmp_path: Path, bucket: Path
 ) -> None:
     db = marram.open(tmp_path / "data", backup_to=bucket, backup_every=3600)

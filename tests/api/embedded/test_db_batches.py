@@ -53,9 +53,7 @@ DURABILITIES = ["sync"] if state() == "compiled" else ["sync", "none"]
 @pytest.mark.parametrize("durability", DURABILITIES)
 @pytest.mark.parametrize("read", ["get", "get_many", "ttl"])
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_look_up_sees_a_batch_whole_or_not_at_all(
-    engine: str, read: str, durability: Any
-) -> None:
+def test_a_lookup_sees_a_batch_whole_or_not_at_all(engine: str, read: str, durability: Any) -> None:
     """A key that a batch deletes and puts again is missing in between, in the map."""
     db = marram.open(DIRECTORY, env=MemoryEnv(), engine=engine, durability=durability)
     db.put(b"k", b"1")

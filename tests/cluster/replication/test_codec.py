@@ -114,13 +114,13 @@ def test_a_later_hello_may_be_longer() -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"GET / HTTP/1.1\r\n\r\n", encode_hello(HELLO)[:-1]])
-def test_what_is_no_hello_is_refused(value: bytes) -> None:
+def test_a_malformed_hello_is_refused(value: bytes) -> None:
     with pytest.raises(ProtocolError, match="no replica"):
         decode_hello(value)
 
 
 @pytest.mark.parametrize("code", Code)
-def test_a_refusal_at_the_door_is_an_error_of_the_framed_protocol(code: Code) -> None:
+def test_a_refusal_of_the_hello_is_an_error_of_the_framed_protocol(code: Code) -> None:
     refusal = Refusal(code, 12, "because of this")
     (reply,) = FrameReplyParser().feed(encode_error(refusal_line(refusal)))
 
@@ -128,7 +128,7 @@ def test_a_refusal_at_the_door_is_an_error_of_the_framed_protocol(code: Code) ->
 
 
 @pytest.mark.parametrize("line", ["", "ERR no", "NOAUTH log in", "SELF", "SELF x y", "SELF ² y"])
-def test_an_error_of_another_server_is_no_refusal(line: str) -> None:
+def test_an_error_of_another_server_is_not_taken_for_a_refusal(line: str) -> None:
     assert refusal_of(line) is None
 
 
@@ -136,7 +136,7 @@ def test_an_error_of_another_server_is_no_refusal(line: str) -> None:
 
 
 @pytest.mark.parametrize("message", ONE_OF_EACH, ids=lambda m: type(m).__name__)
-def test_every_message_comes_back(message: Message) -> None:
+def test_every_message_round_trips(message: Message) -> None:
     assert feed(wire(message), []) == ([message], None)
 
 
@@ -160,7 +160,7 @@ def test_a_number_that_no_store_can_hold_is_refused(message: Message) -> None:
 
 @settings(max_examples=EXAMPLES)
 @given(st.lists(messages, max_size=5), st.lists(st.integers(0, 20_000), max_size=8))
-def test_messages_come_back_however_they_are_cut(sent: list[Message], cuts: list[int]) -> None:
+def test_messages_are_decoded_however_they_are_split(sent: list[Message], cuts: list[int]) -> None:
     data = b"".join(map(wire, sent))
     assert feed(data, [cut % (len(data) + 1) for cut in cuts]) == (sent, None)
 
@@ -187,7 +187,7 @@ def test_a_text_cannot_break_a_line_of_a_log() -> None:
     assert feed(forged, [])[0] == []
 
 
-def test_all_a_replica_sends_before_and_after_fits_the_small_limit() -> None:
+def test_all_but_payloads_that_a_replica_sends_fit_the_small_limit() -> None:
     for message in ONE_OF_EACH:
         if not isinstance(message, Batches | Rows):
             assert feed(wire(message), [], GREETING_FRAME_BYTES) == ([message], None)
@@ -203,7 +203,7 @@ def test_a_message_weighs_no_less_than_its_bytes() -> None:
 
 
 @pytest.mark.parametrize("message", ONE_OF_EACH, ids=lambda m: type(m).__name__)
-def test_a_flipped_bit_is_no_other_message(message: Message) -> None:
+def test_a_flipped_bit_never_decodes_as_another_message(message: Message) -> None:
     data = wire(message)
     # The chain, or the sum at the end, covers a payload.
     covered = len(data) - (len(message.payload) if isinstance(message, Batches | Rows) else 0)
@@ -213,7 +213,7 @@ def test_a_flipped_bit_is_no_other_message(message: Message) -> None:
         assert feed(bytes(damaged), [])[0] == []
 
 
-def test_what_precedes_bad_bytes_is_handed_out_and_nothing_after() -> None:
+def test_messages_before_bad_bytes_are_delivered_and_none_after() -> None:
     good, bad = wire(Ack(1, 1, 1)), wire(Ready())[:-1] + b"?"
     for cut in range(len(good + bad + good)):
         found, error = feed(good + bad + good, [cut])
@@ -242,7 +242,7 @@ def test_a_declared_length_allocates_nothing() -> None:
     assert decoder.buffered_bytes < 1100
 
 
-def test_a_large_payload_comes_back_from_pieces_of_any_size() -> None:
+def test_a_large_payload_is_decoded_from_pieces_of_any_size() -> None:
     rng = random.Random(3)
     payload = rng.randbytes(200_000)
     messages = [Rows(0, payload), Ready(), Batches(1, 1, 1, 1, 1, 1, payload[:90_000]), Ready()]

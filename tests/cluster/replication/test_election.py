@@ -96,7 +96,7 @@ def test_a_vote_is_durable_before_it_is_sent_and_is_given_once() -> None:
     assert told(persisted(election, again, LATE)) == [(B, VoteReply(4, True, False))]
 
 
-def test_the_own_vote_counts_once_it_is_kept() -> None:
+def test_a_candidates_own_vote_counts_once_it_is_durable() -> None:
     election = member()
     election.tick(TIP, LATE)
     effects = election.receive(B, VoteReply(4, True, True), TIP, LATE)
@@ -104,7 +104,7 @@ def test_the_own_vote_counts_once_it_is_kept() -> None:
     assert Lead(4) in persisted(election, effects, LATE)
 
 
-def test_an_epoch_that_was_heard_of_elsewhere_has_no_vote_left() -> None:
+def test_no_vote_is_given_in_an_epoch_whose_vote_is_unknown() -> None:
     election = member(vote=UNKNOWN_VOTE)
     assert told(election.receive(B, RequestVote(3, TIP, False), TIP, LATE)) == [
         (B, VoteReply(3, False, False))
@@ -116,7 +116,7 @@ def test_an_epoch_that_was_heard_of_elsewhere_has_no_vote_left() -> None:
     [((3, 40), (3, 40), True), ((4, 1), (3, 40), True), ((3, 39), (3, 40), False),
      ((2, 99), (3, 40), False), ((3, 40), (0, 0), False), ((0, 0), (0, 0), False)],
 )  # fmt: skip
-def test_a_vote_is_for_a_history_that_is_no_older(
+def test_a_vote_goes_only_to_a_candidate_whose_log_is_up_to_date(
     theirs: tuple[int, int], ours: tuple[int, int], is_granted: bool
 ) -> None:
     for is_pre_vote in (True, False):
@@ -152,7 +152,7 @@ def test_a_leader_without_answers_steps_down() -> None:
     assert SECOND < now_ns - LATE <= 2 * SECOND
 
 
-def test_a_leader_whose_process_stood_still_looks_at_its_answers_first() -> None:
+def test_a_leader_that_was_paused_reads_its_replies_before_it_steps_down() -> None:
     election = leader()
     election.receive(B, HeartbeatReply(4, 1), TIP, LATE)
     assert election.tick(TIP, LATE + 60 * SECOND) != [StepDown()]
@@ -201,7 +201,7 @@ def test_a_lease_holds_while_all_who_answer_have_one() -> None:
     assert other.leased_until_ns == 0
 
 
-def test_who_has_a_lease_forgets_no_leader_and_does_not_vote_at_once() -> None:
+def test_with_leases_a_follower_keeps_its_leader_and_does_not_vote_at_once() -> None:
     election = member(lease_ns=SECOND // 2)
     assert told(election.receive(B, RequestVote(4, TIP, True), TIP, 1)) == [
         (B, VoteReply(3, False, True))
@@ -210,7 +210,7 @@ def test_who_has_a_lease_forgets_no_leader_and_does_not_vote_at_once() -> None:
     assert election.lost(B, LATE) == []
 
 
-def test_when_the_leaders_connection_breaks_one_stands_after_the_other() -> None:
+def test_followers_campaign_in_turn_when_the_leaders_connection_breaks() -> None:
     due = []
     for me in (A, C):
         election = member(me)
@@ -222,7 +222,7 @@ def test_when_the_leaders_connection_breaks_one_stands_after_the_other() -> None
     assert sorted(due) == [0, SECOND // 40]
 
 
-def test_a_handover_is_taken_from_the_leader_alone() -> None:
+def test_timeout_now_is_accepted_only_from_the_current_leader() -> None:
     election = member()
     assert election.receive(B, TimeoutNow(3), TIP, LATE) == []
     election.receive(B, LeaderHeartbeat(3, 1), TIP, LATE)

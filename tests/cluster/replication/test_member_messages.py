@@ -45,7 +45,7 @@ words = st.one_of(
 
 
 @given(st.lists(words, max_size=5), st.integers(1, 60))
-def test_words_survive_the_wire_however_they_are_cut(sent: list[Any], size: int) -> None:
+def test_messages_are_decoded_however_they_are_split(sent: list[Any], size: int) -> None:
     data = b"".join(map(encode_message, sent))
     decoder = Decoder()
     heard = [w for at in range(0, len(data), size) for w in decoder.feed(data[at : at + size])]
@@ -53,7 +53,7 @@ def test_words_survive_the_wire_however_they_are_cut(sent: list[Any], size: int)
 
 
 @given(words, st.data())
-def test_a_changed_byte_is_no_word(word: Any, data: st.DataObject) -> None:
+def test_a_changed_byte_never_decodes_as_a_message(word: Any, data: st.DataObject) -> None:
     wire = bytearray(encode_message(word))
     wire[data.draw(st.integers(4, len(wire) - 1))] ^= data.draw(st.integers(1, 255))
     decoder = Decoder()

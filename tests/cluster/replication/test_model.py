@@ -127,7 +127,7 @@ def way_to(world: World, ways: Ways) -> list[World]:
 
 
 @pytest.mark.slow
-def test_the_code_comes_to_the_models_states_by_the_same_steps(
+def test_the_code_reaches_the_models_states_by_the_same_steps(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     ways, known = states()

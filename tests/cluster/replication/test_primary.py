@@ -154,7 +154,7 @@ def test_a_second_greeting_is_refused() -> None:
     assert refusal(greeted().hello(HELLO, NONCE, 0)) is Code.MALFORMED
 
 
-def test_the_right_password_is_let_in_and_answered_by_the_own_proof() -> None:
+def test_the_right_password_is_accepted_and_answered_with_the_primarys_proof() -> None:
     feed = greeted(SECRET)
     feed.receive(login(proof=proof_of("replica", SECRET.digest, GREETING)), 0)
     (welcome,) = sent(feed.found([HERE], OLDEST, NEWEST, 0))
@@ -197,17 +197,17 @@ def test_a_replica_that_refuses_our_epoch_is_reported() -> None:
     assert isinstance(effects[-1], fx.Close)
 
 
-def test_a_strangers_refusal_deposes_nobody() -> None:
+def test_a_refusal_before_login_deposes_no_primary() -> None:
     effects = greeted(SECRET).receive(Refusal(Code.LOWER_EPOCH, 7, "deposed"), 0)
     assert [type(effect) for effect in effects] == [fx.Close]
 
 
-def test_a_replica_that_heard_nothing_of_its_own_upstream_feeds_nobody() -> None:
+def test_a_replica_that_has_not_reached_its_upstream_feeds_no_other() -> None:
     feed = greeted(is_primary=False, is_verified=False)
     assert refusal(feed.receive(login(), 0)) is Code.BEHIND
 
 
-def test_a_silent_stranger_is_dropped_but_not_before_its_time() -> None:
+def test_a_silent_peer_is_dropped_at_its_login_timeout_and_not_before() -> None:
     feed = ReplicaFeed(host(), OPTIONS, None, Timeline(0, 0), 5 * MS)
     assert feed.tick(CANDIDATE, 5 * MS + OPTIONS.silence_ns) == []
     assert feed.deadline_ns == 5 * MS + OPTIONS.silence_ns + 1
@@ -262,7 +262,7 @@ def test_a_diverged_replica_is_told_what_to_set_aside(common: int) -> None:
     assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, common)
 
 
-def test_a_replica_that_can_go_back_to_the_common_place_gets_the_tail_from_there() -> None:
+def test_a_replica_that_can_roll_back_to_the_common_position_gets_the_tail_from_there() -> None:
     feed, effects = parted(login(floor=42), 42)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.diverged_after) == (Plan.ROLL_BACK, 42)
@@ -271,49 +271,49 @@ def test_a_replica_that_can_go_back_to_the_common_place_gets_the_tail_from_there
     assert feed.sent == Mark(1, 42, 42)
 
 
-def test_histories_that_part_before_both_logs_are_set_aside_whole() -> None:
+def test_histories_that_diverge_before_both_logs_are_set_aside_whole() -> None:
     _, effects = parted(login(), 9)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 5)
 
 
 @pytest.mark.parametrize("sequence", [101, 10_000])
-def test_a_replica_that_is_ahead_of_its_primary_is_told_so(sequence: int) -> None:
+def test_a_replica_that_is_ahead_of_its_primary_is_refused(sequence: int) -> None:
     _, effects = parted(login(Mark(3, sequence, 1), epoch=3), 100)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 100)
 
 
-def test_a_replica_that_feeds_others_sends_nobody_back_who_is_ahead_of_it() -> None:
+def test_a_chained_upstream_does_not_roll_back_a_replica_that_is_ahead_of_it() -> None:
     _, effects = parted(login(Mark(3, 120, 1), epoch=3), 100, is_primary=False)
     assert refusal(effects) is Code.BEHIND
 
 
-def test_a_replica_that_feeds_others_knows_another_history_by_its_epochs() -> None:
+def test_a_chained_upstream_detects_another_history_by_its_epochs() -> None:
     # Batch 100 is of epoch 3 here: what is of epoch 2 behind it is another history.
     _, effects = parted(login(Mark(2, 120, 1), oldest=110), 100, is_primary=False)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 110)
 
 
-def test_a_replica_that_feeds_others_cannot_tell_where_there_is_nothing_to_compare() -> None:
+def test_a_chained_upstream_refuses_a_replica_whose_log_it_cannot_compare() -> None:
     _, effects = judged(login(Mark(3, 120, 1), oldest=110, epoch=3), None, is_primary=False)
     assert refusal(effects) is Code.BEHIND
 
 
-def test_a_replica_that_feeds_others_knows_another_history_that_differs_everywhere() -> None:
+def test_a_chained_upstream_detects_a_history_that_differs_everywhere() -> None:
     _, effects = parted(login(Mark(3, 120, 1), oldest=90, epoch=3), 80, is_primary=False)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 90)
 
 
-def test_a_replica_that_feeds_others_knows_another_history_where_it_sees_it() -> None:
+def test_a_chained_upstream_detects_divergence_within_its_own_log() -> None:
     _, effects = parted(login(Mark(3, 120, 1), epoch=3), 60, is_primary=False)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 60)
 
 
-def test_an_index_of_no_mark_is_refused() -> None:
+def test_an_index_beyond_the_marks_is_refused() -> None:
     feed, effects = judged(login(), None)
     assert isinstance(effects[-1], fx.FindMarks)
     feed.found([Mark(1, place, 0) for place in effects[-1].sequences], OLDEST, NEWEST, 0)
@@ -364,7 +364,7 @@ def test_small_frames_go_out_as_one_but_none_of_another_epoch() -> None:
     assert b"".join(m.payload for m in messages) == b"".join(f.payload for f in frames)
 
 
-def test_nothing_passes_the_window() -> None:
+def test_sent_bytes_never_exceed_the_window() -> None:
     feed = tailing()
     effects = feed.frames([frame(51, *[batch(150)] * 6)], CANDIDATE, 0)
     out = [weight_of(m) for m in sent(effects)]
@@ -400,7 +400,7 @@ def test_at_the_end_of_the_log_it_is_read_again_only_when_there_is_more() -> Non
     assert feed.advanced(CANDIDATE._replace(newest=102), 3) == []  # one reading at a time
 
 
-def test_a_reading_that_came_to_the_newest_batch_is_the_last_one() -> None:
+def test_the_log_is_not_read_again_after_a_read_that_reached_the_newest_batch() -> None:
     feed = tailing()
     behind = CANDIDATE._replace(newest=53)
     assert feed.frames([frame(51, batch(1), batch(1))], behind, 0)[-1] == fx.ReadTail(200)
@@ -410,7 +410,7 @@ def test_a_reading_that_came_to_the_newest_batch_is_the_last_one() -> None:
     assert feed.advanced(behind._replace(newest=54), 3) == [fx.ReadTail(200)]
 
 
-def test_what_became_durable_during_a_reading_is_read_next() -> None:
+def test_batches_that_became_durable_during_a_read_are_read_next() -> None:
     feed = tailing()
     feed.frames([], CANDIDATE, 0)
     feed.advanced(CANDIDATE._replace(newest=101), 1)
@@ -425,11 +425,11 @@ def test_nothing_is_read_before_the_log_is_open() -> None:
     assert feed.tail_opened(CANDIDATE, 2)[-1] == fx.ReadTail(200)
 
 
-def test_a_log_that_is_gone_ends_the_link_by_name() -> None:
+def test_a_removed_log_ends_the_link_with_its_own_code() -> None:
     assert refusal(tailing().log_gone()) is Code.LOG_GONE
 
 
-def test_a_damaged_log_ends_the_link_by_name() -> None:
+def test_a_damaged_log_ends_the_link_with_its_own_code() -> None:
     assert refusal(tailing().failed("logfile.3 @ 700: damaged")) is Code.FAILED
 
 
@@ -444,13 +444,13 @@ def test_acknowledgements_are_reported_and_hold_the_log() -> None:
 
 
 @pytest.mark.parametrize("ack", [Ack(53, 51, 0), Ack(51, 52, 0), Ack(52, 52, 1 << 20)])
-def test_what_was_not_sent_cannot_be_acknowledged(ack: Ack) -> None:
+def test_an_ack_of_a_batch_that_was_not_sent_is_refused(ack: Ack) -> None:
     feed = tailing()
     feed.frames([frame(51, batch(1), batch(1))], CANDIDATE, 0)
     assert refusal(feed.receive(ack, 1)) is Code.MALFORMED
 
 
-def test_heartbeats_tell_how_things_stand() -> None:
+def test_heartbeats_carry_the_primarys_positions() -> None:
     timeline = Timeline(50, 0)
     timeline.note(100, 5000, 1 * MS)
     feed = ReplicaFeed(host(), OPTIONS, None, timeline, 0)
@@ -475,7 +475,7 @@ def test_committed_travels_with_batches_and_by_itself_when_it_moves_later() -> N
     assert sent(feed.advanced(waiting, 2)) == []
 
 
-def test_a_replica_hears_at_once_of_what_it_has_and_what_is_committed_now() -> None:
+def test_a_replica_is_notified_at_once_when_its_batches_are_committed() -> None:
     feed = tailing()
     low = CANDIDATE._replace(newest=52, committed=50)
     feed.frames([frame(51, batch(1), batch(1))], low, 0)
@@ -485,7 +485,7 @@ def test_a_replica_hears_at_once_of_what_it_has_and_what_is_committed_now() -> N
     assert beat.committed == 51
 
 
-def test_no_heartbeat_goes_before_a_reading_which_tells_what_is_committed_anyway() -> None:
+def test_no_heartbeat_precedes_a_read_that_carries_the_committed_position() -> None:
     feed = tailing()
     low = CANDIDATE._replace(newest=52, committed=50)
     feed.frames([frame(51, batch(1), batch(1))], low, 0)
@@ -608,7 +608,7 @@ def test_a_ready_that_was_lost_is_noticed() -> None:
     st.integers(0, 4),
     st.lists(st.tuples(messages, st.integers(0, 10**10)), max_size=12),
 )
-def test_no_message_breaks_a_feed_and_after_its_end_it_is_quiet(
+def test_no_message_crashes_a_feed_and_an_ended_feed_sends_nothing(
     stage: int, said: list[tuple[Any, int]]
 ) -> None:
     feed = (

@@ -117,7 +117,7 @@ def batches(first: int, *sizes: int, tip: Mark = TIP, epoch: int = 2, **changes:
 # -- the handshake ---------------------------------------------------------------------------------
 
 
-def test_a_login_says_what_the_replica_has() -> None:
+def test_a_login_carries_the_replicas_position() -> None:
     follower = connected()
     (login,) = sent(follower.receive(CHALLENGE, 0))
     assert login == Login(NO_PROOF, STORE, NODE, 2, TIP, 10, 20, 1000, "r:7381")
@@ -178,7 +178,7 @@ def test_a_foreign_store_is_refused() -> None:
     assert refusal(logged_in().receive(welcome(store_id=b"x" * 16), 0)) is Code.FOREIGN_STORE
 
 
-def test_an_empty_store_becomes_any_store_but_by_a_full_sync_only() -> None:
+def test_an_empty_store_adopts_any_store_id_but_only_by_a_full_sync() -> None:
     assert refusal(logged_in(EMPTY).receive(welcome(), 0)) is Code.MALFORMED
     effects = logged_in(EMPTY).receive(welcome(Plan.FULL, epoch=1), 0)
     assert sent(effects) == [Ready()]
@@ -211,11 +211,11 @@ def test_own_batches_are_set_aside_before_ready() -> None:
     assert sent(follower.diverged_saved(42, 2)) == [Ready()]
 
 
-def test_where_there_is_nothing_of_its_own_nothing_is_set_aside() -> None:
+def test_a_replica_without_diverged_batches_sets_nothing_aside() -> None:
     assert sent(logged_in().receive(welcome(Plan.FULL, 50), 0)) == [Ready()]
 
 
-def test_own_batches_are_taken_back_and_the_tail_goes_on_from_there() -> None:
+def test_diverged_batches_are_rolled_back_and_the_tail_continues_from_there() -> None:
     follower = logged_in()
     assert follower.receive(welcome(Plan.ROLL_BACK, 42), 0) == [fx.RollBack(42)]
     effects = follower.rolled_back(Mark(1, 42, 444), 1)
@@ -225,7 +225,7 @@ def test_own_batches_are_taken_back_and_the_tail_goes_on_from_there() -> None:
     assert follower.receive(message, 2)[0] == fx.Append((message,))
 
 
-def test_what_comes_after_a_cut_is_not_committed_by_what_was_there_before() -> None:
+def test_a_rollback_lowers_the_committed_position() -> None:
     follower = Follower(NODE, RUN, OPTIONS, committed=60)
     follower.start(0)
     follower.connected(OWN, NONCE, 0)
@@ -235,7 +235,7 @@ def test_what_comes_after_a_cut_is_not_committed_by_what_was_there_before() -> N
     assert follower.committed == 42
 
 
-def test_a_member_gives_up_nothing_that_is_committed() -> None:
+def test_a_member_never_rolls_back_committed_batches() -> None:
     for plan, diverged_after, is_refused in (
         (Plan.ROLL_BACK, 29, True), (Plan.FULL, 29, True),
         (Plan.ROLL_BACK, 30, False), (Plan.FULL, 10, False),
@@ -251,7 +251,7 @@ def test_a_member_gives_up_nothing_that_is_committed() -> None:
             assert follower.state is State.PREPARING
 
 
-def test_while_it_prepares_the_upstream_hears_of_it() -> None:
+def test_a_replica_sends_heartbeats_while_it_prepares() -> None:
     follower = logged_in()
     follower.receive(welcome(Plan.FULL, 42), 0)
     for step in range(1, 60):
@@ -260,7 +260,7 @@ def test_while_it_prepares_the_upstream_hears_of_it() -> None:
         assert sent(follower.tick(now)) == [Preparing()]
 
 
-def test_what_could_not_be_made_durable_ends_the_link() -> None:
+def test_a_failure_to_persist_ends_the_link() -> None:
     follower = logged_in()
     follower.receive(welcome(epoch=5), 0)
     assert refusal(follower.failed("the disk is full", 1, needs_operator=True)) is Code.FAILED
@@ -291,7 +291,9 @@ def test_batches_that_continue_the_history_are_appended() -> None:
         (batches(51, 10, epoch=3), Code.MALFORMED),
     ],
 )
-def test_anything_else_ends_the_link_by_name(message: Batches, code: Code) -> None:
+def test_batches_that_do_not_continue_the_history_end_the_link_with_a_code(
+    message: Batches, code: Code
+) -> None:
     assert refusal(streaming().receive(message, 0)) is code
 
 
@@ -301,7 +303,7 @@ def test_a_batch_that_comes_twice_ends_the_link() -> None:
     assert refusal(follower.receive(batches(51, 10), 0)) is Code.GAP
 
 
-def test_only_what_the_shell_called_durable_is_acknowledged_so() -> None:
+def test_only_synced_batches_are_acknowledged_as_durable() -> None:
     follower = streaming()
     follower.receive(batches(51, 10, 10), 0)
     assert follower.appended(52, 1) == []
@@ -319,7 +321,7 @@ def test_a_sync_that_is_reported_first_counts_once_the_batches_are_applied() -> 
     assert (ack.received, ack.durable) == (51, 51)
 
 
-def test_what_is_consumed_is_acknowledged_before_the_window_is_full() -> None:
+def test_consumed_bytes_are_acknowledged_before_the_window_is_full() -> None:
     follower = streaming()
     tip, number, acks = TIP, 51, []
     for _ in range(20):
@@ -332,7 +334,7 @@ def test_what_is_consumed_is_acknowledged_before_the_window_is_full() -> None:
     assert all(b.consumed - a.consumed <= 500 for a, b in pairwise(acks))
 
 
-def test_an_upstream_that_passes_the_window_is_refused() -> None:
+def test_an_upstream_that_exceeds_the_window_is_refused() -> None:
     follower = streaming()
     tip = TIP
     for number in range(51, 54):
@@ -358,7 +360,7 @@ def test_readers_see_no_more_than_is_committed_from_the_first_batch_on() -> None
     assert follower.behind.seconds == 0.02
 
 
-def test_what_is_committed_stays_known_but_not_of_what_is_not_here() -> None:
+def test_the_committed_position_survives_a_disconnect_and_is_capped_on_reconnect() -> None:
     follower = streaming()
     follower.receive(Heartbeat(90, 70, 5000, 0, 0, 0), 0)
     assert follower.committed == 70
@@ -388,14 +390,14 @@ def test_a_lost_message_shows_in_the_next_heartbeat() -> None:
     assert refusal(follower.receive(Heartbeat(90, 50, 5000, 2, 0, 0), 1)) is Code.GAP
 
 
-def test_the_upstream_hears_of_the_replica_regularly() -> None:
+def test_a_replica_sends_acks_regularly() -> None:
     follower = streaming()
     assert follower.deadline_ns == 1000 * MS
     assert sent(follower.tick(1000 * MS)) == [Ack(50, 50, 0)]
     assert follower.tick(1500 * MS) == []
 
 
-def test_a_silent_upstream_is_left() -> None:
+def test_a_silent_upstream_is_disconnected() -> None:
     follower = streaming()
     assert refusal(follower.tick(OPTIONS.silence_ns + 1)) is Code.SILENT
 
@@ -452,7 +454,7 @@ def test_a_full_sync_is_installed_and_acknowledged_when_it_is_in_place() -> None
         (batches(81, 10), Code.MALFORMED),
     ],
 )
-def test_what_is_no_snapshot_is_aborted(message: Any, code: Code) -> None:
+def test_an_invalid_snapshot_is_aborted(message: Any, code: Code) -> None:
     effects = syncing().receive(message, 0)
     assert fx.AbortInstall() in effects
     assert refusal(effects) is code
@@ -498,7 +500,7 @@ def waits(follower: Follower, now: int) -> int:
     return follower.deadline_ns - now
 
 
-def test_tries_come_at_growing_intervals_and_not_all_at_once() -> None:
+def test_reconnects_back_off_with_jitter() -> None:
     now, seen = 0, []
     follower = Follower(NODE, RUN, OPTIONS)
     follower.start(0)
@@ -536,7 +538,7 @@ def test_a_link_that_fails_at_its_first_batch_is_not_tried_at_once_for_ever() ->
         assert expected / 2 <= wait <= expected
 
 
-def test_a_link_that_works_ends_its_trouble() -> None:
+def test_an_appended_batch_clears_the_links_error() -> None:
     follower = streaming()
     follower.trouble = "earlier"
     follower.receive(batches(51, 10), 0)
@@ -554,7 +556,7 @@ def test_a_link_that_streamed_is_tried_again_soon() -> None:
     assert follower.is_verified
 
 
-def test_a_later_epoch_is_not_vouched_for_before_the_history_is_known_to_be_of_it() -> None:
+def test_a_replica_is_unverified_in_a_later_epoch_until_its_history_matches() -> None:
     follower = streaming()
     follower.lost("gone", 0)
     follower.tick(follower.deadline_ns or 0)
@@ -586,14 +588,14 @@ def test_a_replica_takes_over_the_route_of_its_upstream() -> None:
 
 
 @pytest.mark.parametrize("code", [Code.SELF, Code.FOREIGN_STORE, Code.WRONG_PASSWORD])
-def test_what_only_an_operator_can_mend_is_not_tried_again_soon(code: Code) -> None:
+def test_an_error_that_needs_an_operator_is_not_retried_soon(code: Code) -> None:
     follower = connected()
     follower.receive(Refusal(code, 2, "for this reason"), 0)
     assert waits(follower, 0) >= 5000 * MS
     assert follower.trouble == f"{code.name}: for this reason"
 
 
-def test_another_server_is_named_as_such() -> None:
+def test_an_upstream_that_is_not_marram_is_reported_as_such() -> None:
     follower = connected()
     effects = follower.not_marram("no marram server answers there", 0)
     assert [type(effect) for effect in effects] == [fx.Close]
@@ -601,7 +603,7 @@ def test_another_server_is_named_as_such() -> None:
     assert waits(follower, 0) >= 5000 * MS
 
 
-def test_a_connection_that_does_not_come_is_given_up() -> None:
+def test_a_connection_attempt_times_out() -> None:
     follower = Follower(NODE, RUN, OPTIONS)
     follower.start(0)
     effects = follower.tick(OPTIONS.silence_ns + 1)
@@ -609,12 +611,12 @@ def test_a_connection_that_does_not_come_is_given_up() -> None:
     assert follower.connected(OWN, NONCE, OPTIONS.silence_ns + 2) == []
 
 
-def test_too_large_a_frame_is_refused_by_name() -> None:
+def test_too_large_a_frame_is_refused_with_its_own_code() -> None:
     effects = streaming().malformed(Code.TOO_LARGE, "a frame of 2000000000 bytes", 0)
     assert refusal(effects) is Code.TOO_LARGE
 
 
-def test_one_that_was_stopped_stays_so() -> None:
+def test_a_stopped_follower_stays_stopped() -> None:
     follower = streaming()
     assert [type(effect) for effect in follower.stop()] == [fx.Close]
     assert follower.deadline_ns is None

@@ -42,7 +42,9 @@ def output_of(program: str, folder: Path, **variables: str) -> object:
 
 
 @pytest.mark.slow
-def test_it_gets_pythons_home_and_settings_for_bytecode_and_no_other_descriptor(tmp_path: Path):
+def test_a_detached_process_gets_pythons_home_and_bytecode_settings_and_no_descriptor(
+    tmp_path: Path,
+):
     program = STARTS + "os.dup2(1, 200)\nprint(json.dumps(start()[1:]))"
     home, cache = sys.base_prefix, str(tmp_path / "cache")
     found = output_of(

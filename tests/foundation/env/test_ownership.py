@@ -78,7 +78,7 @@ def test_every_file_of_a_store_belongs_to_the_directory_s_owner(site: Path) -> N
     assert not roots(site)
 
 
-def test_nothing_is_given_away_that_was_there_or_is_elsewhere(site: Path) -> None:
+def test_files_that_existed_or_lie_elsewhere_keep_their_owner(site: Path) -> None:
     env, secret = posix_env(), site.parent / "secret"
     secret.write_text("root's")
     os.link(secret, site / "hard")
@@ -105,7 +105,7 @@ def test_files_of_another_user_say_what_to_do(site: Path) -> None:
 
 
 @linux_only("root can give a socket away safely")
-def test_root_s_server_makes_room_for_the_directory_s_owner(site: Path) -> None:
+def test_roots_server_stops_when_the_directorys_owner_connects(site: Path) -> None:
     async def come() -> None:
         own = processes.listen(str(site), "s")
         with own, socket.socket(fileno=os.dup(own.fd)) as listener:

@@ -275,7 +275,7 @@ def test_a_window_that_cannot_be_written_is_an_error(
     assert caught.value.errno == errno.EIO
 
 
-def test_a_window_that_cannot_be_mapped_is_none(
+def test_a_window_that_cannot_be_mapped_returns_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(file_module, "writes_in_place", lambda device: True)
@@ -285,7 +285,7 @@ def test_a_window_that_cannot_be_mapped_is_none(
     assert file.window(0, 8192) is None
 
 
-def test_what_is_stored_in_a_window_survives_the_process(tmp_path: Path) -> None:
+def test_bytes_stored_in_a_window_survive_the_process(tmp_path: Path) -> None:
     code = """
 import os, signal, sys
 from marram.foundation.env import PosixEnv
@@ -332,7 +332,7 @@ def kind(fd: int) -> str:
 
 
 @linux_only("it replaces fdatasync(); test_macos.py has F_FULLFSYNC")
-def test_what_is_written_back_is_synced_piece_by_piece(
+def test_writeback_is_synced_piece_by_piece(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now, synced = [0.0], []
@@ -397,7 +397,7 @@ def open_descriptors() -> set[int]:
 # -- files, links, modes -------------------------------------------------------------------------
 
 
-def test_what_it_makes_is_the_owners_alone(tmp_path: Path) -> None:
+def test_new_files_are_private_to_their_owner(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
         ENV.make_dir(f"{tmp_path}/a/b")
@@ -516,7 +516,7 @@ def test_of_many_threads_one_gets_the_lock(tmp_path: Path) -> None:
     locks[0].release()
 
 
-def test_a_lock_nobody_keeps_is_held_all_the_same(tmp_path: Path) -> None:
+def test_a_lock_stays_held_after_its_object_is_collected(tmp_path: Path) -> None:
     with script(
         """
 import gc, sys
@@ -636,7 +636,7 @@ def test_a_lock_file_that_another_machine_has_locked_is_refused(tmp_path: Path) 
     ENV.lock(f"{tmp_path}/LOCK").release()
 
 
-def test_a_held_directory_that_was_removed_is_not_made_anew(tmp_path: Path) -> None:
+def test_a_held_directory_that_was_removed_is_not_created_again(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     held = ENV.lock(f"{tmp_path}/data/LOCK")
     shutil.rmtree(tmp_path / "data")
@@ -800,7 +800,7 @@ def test_a_child_works_in_the_directory_its_parent_holds(
     child.kill()
 
 
-def test_a_stopped_child_does_not_hold_up_whoever_asks_it(helper: Child) -> None:
+def test_a_stopped_child_does_not_hold_up_its_caller(helper: Child) -> None:
     assert facts_of(helper)
     os.kill(helper.pid, signal.SIGSTOP)
 
@@ -840,7 +840,7 @@ def test_a_child_runs_the_same_marram(
     other.kill()
 
 
-def test_p3_a_killed_child_leaves_no_zombie_and_ends_whoever_waits(helper: Child) -> None:
+def test_p3_a_killed_child_leaves_no_zombie_and_wakes_its_waiters(helper: Child) -> None:
     before = open_descriptors()
     raised: list[type[BaseException]] = []
 
@@ -863,7 +863,7 @@ def test_p3_a_killed_child_leaves_no_zombie_and_ends_whoever_waits(helper: Child
             call()
 
 
-def test_p3_a_child_that_nobody_keeps_ends() -> None:
+def test_p3_an_unreferenced_child_ends() -> None:
     child = ENV.spawn("marram.storage.engines.lsm.compaction.worker")
     assert child is not None
     pid = child.pid
@@ -931,7 +931,7 @@ def test_a_frozen_program_has_no_children(monkeypatch: pytest.MonkeyPatch) -> No
     assert ENV.spawn("marram.storage.engines.lsm.compaction.worker") is None
 
 
-def test_a_thread_begins_or_does_not_whatever_signal_handlers_raise(
+def test_a_signal_handler_that_raises_never_leaves_a_thread_half_started(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     ignored: list[Any] = []

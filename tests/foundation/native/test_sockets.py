@@ -27,7 +27,7 @@ from marram.foundation.native.sockets import (
 Pairs = list[tuple[socket.socket, socket.socket]]
 
 
-def test_bytes_come_and_go_without_waiting() -> None:
+def test_sends_and_receives_do_not_block() -> None:
     here, there = socket.socketpair()
     with here, there:
         here.setblocking(False)
@@ -55,7 +55,7 @@ def test_bytes_come_and_go_without_waiting() -> None:
 
 
 @pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
-def test_who_is_ready_is_told_with_what_for() -> None:
+def test_the_poller_reports_each_ready_socket_with_its_events() -> None:
     here, there = socket.socketpair()
     with here, there, select.epoll() as watched:
         by_fd = {sock.fileno(): Polled(sock.fileno()) for sock in (here, there)}
@@ -103,7 +103,7 @@ def test_short_and_long_pieces_are_sent_in_their_order() -> None:
             assert took > 0 and drained(there) == b"".join(pieces)[:took]
 
 
-def test_a_pause_takes_its_time() -> None:
+def test_a_pause_lasts_at_least_its_duration() -> None:
     before_ns = time.monotonic_ns()
     pause(300_000)
     assert time.monotonic_ns() - before_ns >= 300_000
@@ -187,7 +187,7 @@ def test_a_batch_gives_back_what_a_socket_does_not_accept(batch: SocketBatch, pa
     assert owners[1].unsent and drained(small_peer) + owners[1].unsent == data
 
 
-def test_a_batch_declines_few_sends_large_ones_and_all_once_it_is_closed(pairs: Pairs) -> None:
+def test_a_batch_declines_too_few_sends_large_sends_and_any_send_after_close(pairs: Pairs) -> None:
     batch, owner, pieces = SocketBatch(), Owner(pairs[0][0]), [b"x"]
     batch.begin_sends(BATCH_MIN - 1)
     assert not batch.add_send(owner, pieces, 1)

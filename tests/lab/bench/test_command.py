@@ -123,7 +123,7 @@ def test_on_a_terminal_it_shows_how_far_it_is_and_how_fast(monkeypatch, capfd):
         assert on_progress is None
 
 
-def test_nobody_there_is_one_line(cli):
+def test_an_unreachable_server_is_reported_in_one_line(cli):
     done = cli("bench", "--connect", "127.0.0.1:1")
     assert done.code == 1
     assert done.error.startswith("Error: cannot connect to 127.0.0.1:1")
@@ -146,7 +146,7 @@ def test_nobody_there_is_one_line(cli):
         (["nonsense"], "nonsense"),
     ],
 )
-def test_bad_usage_is_told(cli, words, message):
+def test_bad_usage_is_reported(cli, words, message):
     done = cli("bench", *words)
     assert done.code == 2
     assert message in done.error

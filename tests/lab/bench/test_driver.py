@@ -69,7 +69,7 @@ def test_overdue_requests_go_out_as_soon_as_a_connection_is_free():
     assert p_ms(measured, 100) == pytest.approx(990, rel=0.02)
 
 
-def test_what_is_given_up_counts_with_the_time_it_waited():
+def test_an_abandoned_request_counts_with_the_time_it_waited():
     load = load_of(clients=2, requests=None, seconds=1, rate=10_000)
     measured, server = simulate(load, service_s=0.01)
     assert measured.requests == server.received == pytest.approx(700, abs=20)

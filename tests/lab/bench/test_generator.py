@@ -61,7 +61,7 @@ def test_every_request_is_sent_once_and_answered(running, clients, depth, reques
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["resp", "http", "frame"])
-def test_reads_find_what_was_filled_in_before(running, protocol):
+def test_reads_find_the_preloaded_keys(running, protocol):
     updates: list[tuple[str, int]] = []
     load = load_of(endpoint_of(running, protocol), MIXED, depth=4, requests=400, fill=True)
     measured = run_load(load, lambda title, done, seconds: updates.append((title, done)))
@@ -74,7 +74,7 @@ def test_reads_find_what_was_filled_in_before(running, protocol):
     assert measured.fill_s > 0
 
 
-def test_reads_of_what_is_not_there_are_misses(running):
+def test_reads_of_missing_keys_count_as_misses(running):
     measured = run_load(load_of(endpoint_of(running), Workload(read=1, update=0), requests=100))
     assert (measured.misses, measured.errors) == (100, 0)
 
@@ -126,7 +126,7 @@ def test_several_processes_share_a_load(running, rate):
     assert measured.overall.count == 401
 
 
-def test_what_goes_wrong_in_a_worker_is_told():
+def test_a_workers_error_is_reported():
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
     endpoint = Endpoint("resp", Target("127.0.0.1", port))
@@ -134,7 +134,7 @@ def test_what_goes_wrong_in_a_worker_is_told():
         run_load(load_of(endpoint, processes=2))
 
 
-def test_a_worker_is_told_the_password_but_not_by_its_arguments(tmp_path, monkeypatch):
+def test_a_worker_gets_the_password_but_not_in_its_arguments(tmp_path, monkeypatch):
     started: list[tuple[str, ...]] = []
     original = asyncio.create_subprocess_exec
 
@@ -152,7 +152,7 @@ def test_a_worker_is_told_the_password_but_not_by_its_arguments(tmp_path, monkey
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["resp", "http", "frame"])
-def test_a_password_lets_in_and_none_is_refused(tmp_path, protocol):
+def test_the_right_password_is_accepted_and_a_missing_one_refused(tmp_path, protocol):
     with serving(tmp_path, password="pw", http_port=0, frame_port=0) as running:
         with pytest.raises(ServerError, match=r"(?i)noauth|password"):
             run_load(load_of(endpoint_of(running, protocol)))
@@ -174,7 +174,7 @@ def test_error_replies_are_counted(tmp_path):
             run_fill(endpoint_of(running), large)
 
 
-def test_nobody_there_is_told():
+def test_an_unreachable_server_is_reported():
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
     with pytest.raises(ConnectionLost, match="cannot connect"):
@@ -208,7 +208,7 @@ def test_a_load_and_what_it_measured_survive_json():
      {"requests": 1, "processes": 2},
      {"rate": 0.0}, {"requests": 0}, {"requests": None, "seconds": -1.0}],
 )  # fmt: skip
-def test_what_is_no_load_is_refused(options):
+def test_an_invalid_load_is_refused(options):
     with pytest.raises(InvalidArgument):
         load_of(**options)
     with pytest.raises(InvalidArgument, match="ranges"):

@@ -66,7 +66,7 @@ def test_buckets_cover_every_value_once():
     assert sum(bucket.values for bucket in found.buckets()) == found.count
 
 
-def test_a_value_counts_as_often_as_it_is_said():
+def test_a_value_is_recorded_with_its_count():
     found = Histogram()
     found.record(1000, 99)
     found.record(5_000_000)
@@ -75,7 +75,7 @@ def test_a_value_counts_as_often_as_it_is_said():
     assert found.percentile(99.5) == 5_000_000
 
 
-def test_what_is_beyond_the_last_bucket_shows_as_the_maximum():
+def test_a_value_beyond_the_last_bucket_shows_as_the_maximum():
     found = recorded([5, 2**50])
     assert found.percentile(100) <= found.maximum == 2**50
     assert found.total == 5 + 2**50
@@ -97,7 +97,7 @@ def test_an_empty_histogram_has_figures_too():
     [{"sub_bits": 5}, {"count": 7}, {"buckets": [[-1, 1]]}, {"buckets": [[0]]}, {"buckets": None},
      {"buckets": [[1, 0]]}, {"buckets": [[10**6, 1]]}, {"total": "much"}],
 )  # fmt: skip
-def test_what_is_no_histogram_is_refused(change: dict[str, Any]):
+def test_an_invalid_histogram_is_refused(change: dict[str, Any]):
     given_json = {**recorded([1]).as_json(), **change}
     with pytest.raises(InvalidArgument):
         Histogram.from_json(given_json)

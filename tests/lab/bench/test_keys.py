@@ -85,7 +85,7 @@ def test_draws_are_in_range_and_follow_from_the_seed(name, count):
     assert all(0 <= number < count for number in draws[0])
 
 
-def test_what_cannot_be_is_refused():
+def test_impossible_parameters_are_refused():
     for name, count, theta in (("normal", 1, 1.0), ("uniform", 0, 1.0), ("zipfian", 0, 1.0),
                                ("zipfian", 5, 0.0), ("latest", 5, 11.0)):  # fmt: skip
         with pytest.raises(InvalidArgument):

@@ -26,7 +26,9 @@ def alive(pid: int) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["resp", "http", "frame"])
-def test_marram_runs_as_it_is_told_and_not_as_the_environment_says(tmp_path, monkeypatch, protocol):
+def test_marram_runs_with_the_given_options_and_ignores_the_environment(
+    tmp_path, monkeypatch, protocol
+):
     monkeypatch.setenv("MARRAM_PASSWORD", "would be asked for")
     monkeypatch.setenv("MARRAM_DURABILITY", "none")
     monkeypatch.delenv("MARRAM_CONFIG", raising=False)
@@ -37,7 +39,7 @@ def test_marram_runs_as_it_is_told_and_not_as_the_environment_says(tmp_path, mon
     assert not alive(running.pid)
 
 
-def test_a_marram_that_does_not_start_is_told_in_its_words(tmp_path):
+def test_a_marram_that_does_not_start_is_reported_with_its_output(tmp_path):
     (tmp_path / "data").write_text("in the way")
     starting = Marram().running(str(tmp_path), "sync")
     with pytest.raises(Error, match=r"marram did not start: .*data"):
@@ -49,7 +51,7 @@ def test_a_marram_that_does_not_start_is_told_in_its_words(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["resp", "http", "frame"])
-def test_a_server_with_a_password_says_what_it_is_to_who_knows_it(tmp_path, protocol):
+def test_a_server_with_a_password_is_described_only_with_that_password(tmp_path, protocol):
     with serving(
         tmp_path, password="pw", http_port=0, frame_port=0, durability="interval"
     ) as running:
@@ -61,7 +63,7 @@ def test_a_server_with_a_password_says_what_it_is_to_who_knows_it(tmp_path, prot
     assert unknown["durability"] == "unknown"
 
 
-def test_nobody_there_is_an_error():
+def test_an_unreachable_server_is_an_error():
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
     for scheme in ("marram", "http", "frame"):

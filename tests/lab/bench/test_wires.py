@@ -75,7 +75,7 @@ def feed(counter: Replies, data: bytes, cuts: list[int]) -> int:
 )
 @given(data=st.data())
 @settings(max_examples=deep(150))
-def test_what_is_counted_does_not_depend_on_cuts_or_contents(kind, replies, data):
+def test_reply_counts_do_not_depend_on_splits_or_contents(kind, replies, data):
     drawn = data.draw(st.lists(replies, max_size=12))
     cuts = data.draw(st.lists(st.integers(0, 2000), max_size=8))
     counter = kind()
@@ -115,7 +115,7 @@ def test_a_long_run_may_end_in_another_size_a_miss_or_an_error():
         (HttpReplies, b"x" * 70_000),
     ],
 )  # fmt: skip
-def test_what_is_no_reply_is_refused(kind, data):
+def test_a_malformed_reply_is_refused(kind, data):
     with pytest.raises(ProtocolError):
         kind().feed(data)
 
@@ -153,7 +153,7 @@ def test_http_requests_escape_keys_and_carry_values_in_base64():
         wire.scan(b"k", 1001)
 
 
-def test_http_errors_are_told_in_their_words():
+def test_http_errors_are_reported_with_their_message():
     counter = HttpReplies()
     counter.feed(http("503 Busy", b'{"error": {"code": "c", "message": "too many"}}'))
     assert counter.last_error == "503 too many"
@@ -170,7 +170,7 @@ def test_http_errors_are_told_in_their_words():
         ("frame://[::1]", "frame", "[::1]:7381"), ("frame://[::1]:9", "frame", "[::1]:9"),
     ],
 )  # fmt: skip
-def test_a_place_is_a_url_or_an_address(text, protocol, address):
+def test_an_endpoint_is_a_url_or_an_address(text, protocol, address):
     endpoint = parse_endpoint(text)
     assert (endpoint.protocol, endpoint.target.address) == (protocol, address)
 
@@ -185,6 +185,6 @@ def test_a_password_comes_from_the_url_or_from_beside_it_and_is_not_shown():
 
 
 @pytest.mark.parametrize("text", ["ftp://h", "redisss://h", "http://h/1", "frame://h/2", "h:x", ""])
-def test_what_is_no_place_is_refused(text: Any):
+def test_an_invalid_endpoint_is_refused(text: Any):
     with pytest.raises(InvalidArgument):
         parse_endpoint(text)

@@ -76,7 +76,7 @@ def test_processes_insert_records_of_their_own():
         assert sent == [key_of(number) for number in batch.inserted]
 
 
-def test_a_seed_gives_the_same_and_each_process_something_else():
+def test_a_seed_repeats_its_requests_and_each_process_gets_different_ones():
     workload = Workload(records=1000)
     first, again, other = (
         RandomStream(WIRE, workload, 1, share, 2).next(100).payload for share in (0, 0, 1)
@@ -84,7 +84,7 @@ def test_a_seed_gives_the_same_and_each_process_something_else():
     assert first == again != other
 
 
-def test_a_pool_goes_round_and_an_inserting_stream_does_not():
+def test_a_request_pool_repeats_unless_the_workload_inserts():
     workload = Workload(records=1000)
     pool = make_stream(RandomStream(WIRE, workload, 1), workload, 10, 30)
     assert isinstance(pool, Pool)
@@ -150,7 +150,7 @@ def test_a_workload_survives_json():
     [{"read": 0.6}, {"read": -0.5, "update": 1.5}, {"records": 0}, {"distribution": "normal"},
      {"size_min": 5, "size_max": 4}, {"size_max": 1 << 30}, {"scan_max": 0}],
 )  # fmt: skip
-def test_what_is_no_workload_is_refused(values):
+def test_an_invalid_workload_is_refused(values):
     with pytest.raises(InvalidArgument):
         Workload(**values)
 

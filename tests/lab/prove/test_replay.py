@@ -93,7 +93,7 @@ def test_a_step_that_the_model_lacks_is_found(right: str, wrong: str, said: str)
     assert finding.evidence.startswith(said)
 
 
-def test_a_shape_is_free_of_sizes_and_names_but_not_of_order() -> None:
+def test_a_shape_depends_on_order_but_not_on_sizes_or_names() -> None:
     def world(epoch: int, size: int, synced: int) -> World:
         log = (0, *[4 * epoch] * size)
         leader = Member(epoch, True, log, synced, role=LEADER, heard=(synced, 0, 0))

@@ -20,12 +20,12 @@ from tests.server.node.harness import Client, World
 MEMORY_ALONE = {
     # Say nothing of engines, and take long.
     "test_a_planted_mistake_is_found",
-    "test_at_whatever_step_of_a_move_something_happens_all_keys_are_there",
+    "test_a_fault_at_any_step_of_a_move_loses_no_key",
     "test_many_keys_and_large_values_move",
     # Count generations, of which lsm makes one whenever background work runs here.
     "test_a_checkpoint_answers_when_it_is_done",
-    "test_who_asks_during_a_checkpoint_gets_one_of_its_own",
-    "test_bgsave_starts_one",
+    "test_a_save_during_a_checkpoint_gets_a_later_checkpoint",
+    "test_bgsave_starts_a_checkpoint",
     "test_debug_describes_and_reloads",
     # Leave a group unsynced, which such a flush would sync.
     "test_followers_sync_beside_the_leader_which_commits_only_after_its_own_sync",
@@ -33,16 +33,16 @@ MEMORY_ALONE = {
     "test_a_leader_that_lost_what_it_sent_does_not_lead_in_that_epoch_again",
     "test_a_follower_that_reconnects_keeps_what_the_leader_has_not_synced_yet",
     # Look at the files of the memory engine; test_compact.py looks at those of lsm.
-    "test_verify_tells_what_it_read",
+    "test_verify_reports_what_it_read",
     "test_verify_finds_damage_under_a_running_store",
     # What is said of one engine alone: its memory limit, what it deletes by itself.
-    "test_the_memory_limit_refuses_what_adds_and_allows_what_frees",
+    "test_the_memory_limit_refuses_growth_and_allows_deletion",
     "test_a_lower_bound_is_reached_without_writes_and_counted",
     "test_who_watches_caches_or_listens_hears_of_an_eviction",
     "test_a_transaction_and_a_script_find_what_they_began_with",
     "test_expired_keys_are_deleted_in_slices",
-    "test_a_tick_on_a_full_disk_complains_once",
-    "test_what_cannot_be_flushed_is_refused_and_not_waited_for",
+    "test_a_tick_on_a_full_disk_warns_once",
+    "test_writes_are_refused_and_not_stalled_if_the_flush_fails",
     # A flush or a compaction takes expired rows out of the files without a batch in the log.
     "test_the_deletion_of_an_expired_key_is_logged_and_waited_for",
     # Count what is hidden and still held: in tables that is the compactions' affair.

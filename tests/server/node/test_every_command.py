@@ -37,7 +37,7 @@ def call(row: Command, fill: str = "1") -> list[str]:
     return words + [fill] * (abs(row.arity) - len(words))
 
 
-def test_nobody_gets_past_the_login() -> None:
+def test_no_command_bypasses_the_login() -> None:
     world = World(settings=Settings(password=PASSWORD, debug_commands=True))
     client = world.client()
     assert {row.name for row in LEAVES if "no_auth" in row.flags} == NO_AUTH
@@ -51,7 +51,7 @@ def test_nobody_gets_past_the_login() -> None:
 
 @pytest.mark.slow
 @for_each(LEAVES)
-def test_nothing_waits_within_a_transaction(row: Command) -> None:
+def test_no_command_blocks_within_a_transaction(row: Command) -> None:
     world = World(settings=Settings(debug_commands=True))
     client = world.client()
     client("MULTI")
@@ -64,7 +64,7 @@ def test_nothing_waits_within_a_transaction(row: Command) -> None:
     world.close()
 
 
-def test_one_argument_too_few_is_told_before_anything_runs() -> None:
+def test_one_argument_too_few_is_refused_before_anything_runs() -> None:
     world = World(settings=Settings(debug_commands=True))
     client = world.client()
     for row in LEAVES:
@@ -94,7 +94,7 @@ CALLS = st.tuples(st.sampled_from(LEAVES), st.lists(WORDS, max_size=8))
 )
 @given(st.lists(CALLS, max_size=25), st.sampled_from([2, 3]))
 @example([(TABLE[b"echo"], [b"\r\n+OK\r\n"])], 2)
-def test_whatever_is_sent_gets_an_answer_that_can_be_sent(
+def test_any_request_gets_a_reply_that_can_be_encoded(
     calls: list[tuple[Command, list[bytes]]], protocol: int
 ) -> None:
     world = World(settings=Settings(debug_commands=True))

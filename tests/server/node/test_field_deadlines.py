@@ -11,7 +11,7 @@ def fields(count: int) -> list[str]:
     return [f"f{number}" for number in range(count)]
 
 
-def test_fields_that_nobody_reads_go_and_the_last_one_takes_the_key_along() -> None:
+def test_unread_fields_expire_and_the_last_one_deletes_the_key() -> None:
     world = World()
     client = world.client()
     client("HSET", "h", "a", 1, "b", 2, "c", 3)
@@ -31,7 +31,7 @@ def test_fields_that_nobody_reads_go_and_the_last_one_takes_the_key_along() -> N
     world.close()
 
 
-def test_many_fields_go_in_steps() -> None:
+def test_many_fields_expire_in_steps() -> None:
     world = World()
     client = world.client()
     count = 2 * EXPIRY_KEYS + 10
@@ -46,7 +46,7 @@ def test_many_fields_go_in_steps() -> None:
     world.close()
 
 
-def test_a_field_that_was_watched_and_expired_spoils_the_transaction() -> None:
+def test_a_field_that_was_watched_and_expired_aborts_the_transaction() -> None:
     world = World()
     world.node.upkeep.active_expiry = False
     client = world.client()
@@ -63,7 +63,7 @@ def test_a_field_that_was_watched_and_expired_spoils_the_transaction() -> None:
     world.close()
 
 
-def test_subscribers_watchers_and_caches_hear_of_fields_that_expire() -> None:
+def test_subscribers_watchers_and_caches_are_notified_of_fields_that_expire() -> None:
     world = World()
     client, other, cache = world.client(), world.client(), world.client(3)
     client("CONFIG", "SET", "notify-keyspace-events", "Eghx")

@@ -49,7 +49,7 @@ def voters(net: Net) -> list[int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(deep(40)))
-def test_whoever_asks_to_join_votes_soon_whatever_the_delays(net: Net, seed: int) -> None:
+def test_a_joining_node_becomes_a_voter_soon_despite_delays(net: Net, seed: int) -> None:
     rng = random.Random(seed)
     net.delay_ms = lambda: int(rng.choice((0, 10, 100, 2000)) * rng.random())
     net.world("a", cluster="new")
@@ -62,7 +62,7 @@ def test_whoever_asks_to_join_votes_soon_whatever_the_delays(net: Net, seed: int
     assert voters(net) == [3, 3, 3]
 
 
-def test_a_leader_that_is_removed_hands_over_and_is_gone(net: Net) -> None:
+def test_a_leader_that_is_removed_hands_over_and_leaves(net: Net) -> None:
     net.world("a", cluster="new")
     for name in "bc":
         net.world(name, cluster="a")
@@ -75,7 +75,7 @@ def test_a_leader_that_is_removed_hands_over_and_is_gone(net: Net) -> None:
     assert "was removed" in membership(net, "a").trouble
 
 
-def test_a_leader_whose_disk_fails_sends_nobody_to_itself(net: Net) -> None:
+def test_a_leader_whose_disk_fails_redirects_no_client_to_itself(net: Net) -> None:
     # Once: it named itself for ever, to clients and sentinels' clients alike.
     net.world("a", cluster="new")
     for name in "bc":
@@ -90,7 +90,7 @@ def test_a_leader_whose_disk_fails_sends_nobody_to_itself(net: Net) -> None:
     assert client("ROLE")[0] == b"slave"
 
 
-def test_after_a_handover_that_comes_to_nothing_commands_go_on(
+def test_commands_resume_after_a_failed_leadership_transfer(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     net.world("a", cluster="new")
@@ -108,7 +108,7 @@ def test_after_a_handover_that_comes_to_nothing_commands_go_on(
     assert other.result() == OK
 
 
-def test_a_member_follows_anew_once_nothing_of_all_earlier_links_runs(
+def test_a_member_follows_again_only_after_all_earlier_links_have_ended(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     net.world("a", cluster="new")
@@ -128,7 +128,7 @@ def test_a_member_follows_anew_once_nothing_of_all_earlier_links_runs(
     assert begun
 
 
-def test_a_member_that_was_removed_while_it_was_away_is_told_so(net: Net) -> None:
+def test_a_member_that_was_removed_while_it_was_away_is_notified(net: Net) -> None:
     net.world("a", cluster="new")
     for name in "bc":
         net.world(name, cluster="a")
@@ -143,7 +143,7 @@ def test_a_member_that_was_removed_while_it_was_away_is_told_so(net: Net) -> Non
     assert "this node was removed" in problem
 
 
-def test_a_member_that_a_repaired_group_left_behind_can_join_it(net: Net) -> None:
+def test_a_member_that_a_recovered_shard_left_behind_can_join_it(net: Net) -> None:
     net.world("a", cluster="new")
     for name in "bc":
         net.world(name, cluster="a")
@@ -176,7 +176,7 @@ def test_a_server_that_cannot_join_has_an_id_and_says_why(net: Net) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(deep(20)))
-def test_what_was_acknowledged_stays_whoever_fails(net: Net, seed: int) -> None:
+def test_acknowledged_writes_survive_the_failure_of_any_node(net: Net, seed: int) -> None:
     rng = random.Random(seed)
     net.world("a", cluster="new")
     net.world("b", cluster="a")
@@ -219,7 +219,7 @@ def test_what_was_acknowledged_stays_whoever_fails(net: Net, seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("moved", ["c", "bc", "ab", "abc"])
 @pytest.mark.parametrize("newest", "abc")
-def test_members_that_come_back_elsewhere_find_each_other(
+def test_members_that_restart_at_other_addresses_find_each_other(
     net: Net, moved: str, newest: str
 ) -> None:
     net.world("a", cluster="new")

@@ -108,7 +108,7 @@ def test_leadership_stays_where_no_majority_has_room(net: Net, full: str) -> Non
 
 
 @pytest.mark.slow
-def test_of_five_one_of_those_with_room_leads(net: Net) -> None:
+def test_among_five_nodes_one_with_disk_space_leads(net: Net) -> None:
     begin(net, "abcde")
     fill(net, "bd")
     net.advance(2000)
@@ -129,7 +129,7 @@ def test_a_member_that_has_little_room_is_not_handed_the_writes(net: Net) -> Non
     assert leader(net) == "a"
 
 
-def test_members_of_the_first_release_hear_no_word_that_they_do_not_know(
+def test_members_of_the_first_release_get_no_unknown_message(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     net.world("a", cluster="new")

@@ -88,7 +88,7 @@ def test_a_command_gets_all_its_collections_although_they_push_each_other_out_of
     assert (client("LLEN", "a"), client("LLEN", "b")) == (199, 201)
 
 
-def test_work_that_was_in_vain_is_done_again_in_the_background(
+def test_a_decode_whose_result_was_invalidated_is_repeated_in_the_background(
     reopened: World, decodings: list[bool]
 ) -> None:
     client, engine = reopened.client(), reopened.store.engine
@@ -100,7 +100,7 @@ def test_work_that_was_in_vain_is_done_again_in_the_background(
     assert (waiting.reply, decodings) == (200, [True])
 
 
-def test_what_is_written_while_a_collection_is_decoded_is_not_undone(reopened: World) -> None:
+def test_a_write_during_a_decode_is_not_undone(reopened: World) -> None:
     waiting, other = begin(reopened.client(), "LLEN", "a"), reopened.client()
     other("MULTI")
     other("RPUSH", "a", "last")
@@ -221,7 +221,7 @@ def test_a_deleted_collection_is_freed_in_the_background(world: World, client: C
 
 @pytest.mark.usefixtures("in_a_servers_process")
 @pytest.mark.parametrize("kind", [List, Stream])
-def test_a_list_or_stream_is_freed_in_the_background_but_not_what_a_copy_shares(
+def test_a_list_or_stream_is_freed_in_the_background_except_for_parts_that_a_copy_shares(
     world: World, kind: Any
 ) -> None:
     def filled(byte: bytes) -> Any:

@@ -26,7 +26,7 @@ redis.register_function{function_name='force', flags={'allow-oom'}, callback=sto
 OTHER = "#!lua name=other\nredis.register_function('%s', function() return '%s' end)"
 
 
-def test_they_survive_a_power_cut_and_flushall() -> None:
+def test_libraries_survive_a_power_cut_and_flushall() -> None:
     world = World()
     client = world.client()
     assert client("FUNCTION", "LOAD", COUNTER) == b"counter"
@@ -43,7 +43,7 @@ def test_they_survive_a_power_cut_and_flushall() -> None:
     assert client.error("FCALL", "next", 0) == "ERR Function not found"
 
 
-def test_a_replica_has_them_and_may_call_what_writes_nothing() -> None:
+def test_a_replica_has_the_libraries_and_may_call_read_only_functions() -> None:
     net = Net()
     primary, replica = net.world("a"), net.world("b", "a")
     client = primary.client()
@@ -78,7 +78,7 @@ def test_a_reply_waits_for_the_library_that_it_shows() -> None:
     world.close()
 
 
-def test_what_is_refused_changes_nothing() -> None:
+def test_a_refused_load_changes_nothing() -> None:
     world = World()
     client = world.client()
     client("FUNCTION", "LOAD", COUNTER)
@@ -103,7 +103,7 @@ def test_what_is_refused_changes_nothing() -> None:
     world.close()
 
 
-def test_what_a_library_keeps_stays_while_others_change() -> None:
+def test_a_library_keeps_its_state_while_other_libraries_change() -> None:
     world = World()
     client = world.client()
     client("FUNCTION", "LOAD", COUNTER)
@@ -119,7 +119,7 @@ def test_what_a_library_keeps_stays_while_others_change() -> None:
     world.close()
 
 
-def test_what_the_server_keeps_for_itself_is_no_key_to_be_told_of() -> None:
+def test_the_servers_own_keys_cause_no_keyspace_notification() -> None:
     world = World()
     client, listener = world.client(), world.client()
     client("CONFIG", "SET", "notify-keyspace-events", "KEA")
@@ -163,7 +163,7 @@ def test_beyond_the_memory_limit_a_function_runs_if_it_says_so() -> None:
     world.close()
 
 
-def test_a_busy_function_has_a_kill_of_its_own() -> None:
+def test_a_busy_function_is_ended_by_function_kill() -> None:
     world = World(settings=Settings(busy_script_ms=0))
     client, other = world.client(), world.client()
     said: list[object] = []
@@ -191,7 +191,7 @@ def test_a_busy_function_has_a_kill_of_its_own() -> None:
     world.close()
 
 
-def test_a_backup_has_them() -> None:
+def test_a_backup_has_the_libraries() -> None:
     world = World(settings=Settings(backup_dir="/backups"))
     client = world.client()
     client("FUNCTION", "LOAD", COUNTER)

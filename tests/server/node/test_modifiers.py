@@ -188,7 +188,7 @@ def test_a_tracking_client_gets_no_dump_that_is_older_than_its_invalidation(net:
     assert waiting.reply == other("DUMP", "live")
 
 
-def test_client_reply_works_when_it_has_to_wait_itself(net: Net) -> None:
+def test_client_reply_works_when_it_is_itself_postponed(net: Net) -> None:
     client, wait = net.worlds["a"].client(), WAITS["pause"]
     assert after_wait(net, client, wait, "CLIENT REPLY ON", "CLIENT", "REPLY", "OFF").reply == OK
     assert after_wait(net, client, wait, "CLIENT REPLY SKIP", "PING").reply is NO_REPLY

@@ -27,7 +27,7 @@ from tests.simulated.disk import MemoryEnv
 # -- deferred --------------------------------------------------------------------------------------
 
 
-def test_a_deferred_is_resolved_once_and_tells_everybody() -> None:
+def test_a_deferred_is_resolved_once_and_notifies_all_callbacks() -> None:
     deferred = Deferred()
     told: list[Any] = []
     deferred.on_done(told.append)
@@ -42,7 +42,7 @@ def test_a_deferred_is_resolved_once_and_tells_everybody() -> None:
 # -- passwords -------------------------------------------------------------------------------------
 
 
-def test_a_password_lets_in_who_knows_it_alone() -> None:
+def test_only_the_right_password_logs_in() -> None:
     user = User("ann", is_on=True, passwords=(digest_of(b"open sesame"),))
     assert user.accepts(b"open sesame")
     for wrong in (b"", b"open sesamE", b"open sesame\0", b"open sesame "):
@@ -129,7 +129,7 @@ def test_figures_about_the_process_are_read_or_zero() -> None:
 # -- sessions --------------------------------------------------------------------------------------
 
 
-def test_a_session_that_ended_keeps_its_shell_from_nobody() -> None:
+def test_a_closed_session_holds_no_reference_to_its_connection() -> None:
     world = World()
     client = world.client()
     client("SUBSCRIBE", "c")
@@ -170,7 +170,7 @@ def test_a_histogram_counts_in_powers_of_two() -> None:
 # -- upkeep ----------------------------------------------------------------------------------------
 
 
-def test_who_asks_during_a_round_waits_for_the_next() -> None:
+def test_a_request_during_a_shared_job_waits_for_the_next_run() -> None:
     env = MemoryEnv()
     loop = FakeLoop(env)
     runs: list[int] = []
@@ -192,7 +192,7 @@ def test_who_asks_during_a_round_waits_for_the_next() -> None:
     assert not rounds.running
 
 
-def test_a_round_that_fails_tells_why() -> None:
+def test_a_shared_job_that_fails_reports_its_error() -> None:
     env = MemoryEnv()
     loop = FakeLoop(env)
 
@@ -232,7 +232,7 @@ def test_expired_keys_are_deleted_in_slices(monkeypatch: pytest.MonkeyPatch) -> 
     world.close()
 
 
-def test_a_tick_on_a_full_disk_complains_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_tick_on_a_full_disk_warns_once(caplog: pytest.LogCaptureFixture) -> None:
     world = World()
     client = world.client()
     for number in range(10_000):  # to delete them takes more than a log reserves
@@ -281,7 +281,7 @@ def test_a_tick_has_logs_removed_that_were_kept_for_replicas_for_too_long() -> N
     world.close()
 
 
-def test_a_key_that_expired_is_hidden_and_not_deleted_where_the_store_follows_another() -> None:
+def test_a_replica_hides_an_expired_key_and_does_not_delete_it() -> None:
     world = World()
     client = world.client()
     client("SET", "k", "v", "PX", "10")

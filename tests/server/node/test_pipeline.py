@@ -57,7 +57,7 @@ def test_what_multi_forbids_is_refused_before_it_is_queued(client: Client) -> No
     assert client.error("EXEC") == "EXECABORT Transaction discarded because of previous errors."
 
 
-def test_a_resp2_subscriber_may_do_little(client: Client) -> None:
+def test_a_resp2_subscriber_is_limited_to_subscription_commands(client: Client) -> None:
     client("SUBSCRIBE", "c")
     assert client.error("GET", "k") == (
         "ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET "
@@ -68,7 +68,7 @@ def test_a_resp2_subscriber_may_do_little(client: Client) -> None:
     assert client("GET", "k") is None
 
 
-def test_a_resp3_subscriber_may_do_all(world: World) -> None:
+def test_a_resp3_subscriber_may_run_any_command(world: World) -> None:
     client = world.client(protocol=3)
     client("SUBSCRIBE", "c")
     assert client("SET", "k", "v") is OK
@@ -80,7 +80,7 @@ def test_names_are_found_in_any_case(client: Client, name: str) -> None:
     assert client(name, "k") is None
 
 
-def test_unknown_names_leave_no_trace(world: World, client: Client) -> None:
+def test_unknown_commands_are_not_cached(world: World, client: Client) -> None:
     before = len(world.node.rows.spellings)
     for number in range(100):
         client(f"name{number}")
@@ -138,7 +138,7 @@ def test_values_are_limited_whichever_command_makes_them() -> None:
 # -- refusals change nothing -----------------------------------------------------------------------
 
 
-def test_no_reply_takes_all_memory(client: Client) -> None:
+def test_the_size_of_a_reply_is_bounded(client: Client) -> None:
     for add, draw in (
         (("HSET", "h", "a", 1), "HRANDFIELD"),
         (("SADD", "s", "a"), "SRANDMEMBER"),
@@ -216,7 +216,7 @@ def test_a_read_waits_for_the_unsettled_write_it_saw(world: World, client: Clien
     assert other.reply_position == 0
 
 
-def test_an_error_that_tells_of_a_value_waits_too(world: World, client: Client) -> None:
+def test_an_error_that_reveals_a_value_waits_for_its_commit(world: World, client: Client) -> None:
     client("SET", "k", "text")
     assert client.error("INCR", "k") == "ERR value is not an integer or out of range"
     assert client.reply_position >= 1
@@ -259,7 +259,7 @@ def test_exec_waits_for_its_batch_and_its_reads(world: World, client: Client) ->
     assert other.reply_position == world.store.last
 
 
-def test_a_spoiled_exec_waits_for_what_spoiled_it(world: World, client: Client) -> None:
+def test_an_aborted_exec_waits_for_the_write_that_aborted_it(world: World, client: Client) -> None:
     other = world.client()
     client("WATCH", "k")
     other("SET", "k", "v")
@@ -298,7 +298,7 @@ def test_a_full_disk_aborts_the_whole_transaction(world: World, client: Client) 
     assert watcher("EXEC") == [b"old"], "what was undone has touched nobody"
 
 
-def test_the_memory_limit_refuses_what_adds_and_allows_what_frees() -> None:
+def test_the_memory_limit_refuses_growth_and_allows_deletion() -> None:
     client = World(memory_limit=2000).client()
     client("SET", "k", b"x" * (1960 - KEY_BYTES))
     assert client.error("SET", "l", "v") == OUT_OF_MEMORY
@@ -341,7 +341,9 @@ def test_a_closed_node_runs_nothing_new(world: World, client: Client) -> None:
 # -- sessions --------------------------------------------------------------------------------------
 
 
-def test_a_session_s_end_ends_all_that_was_its_own(world: World, client: Client) -> None:
+def test_closing_a_session_releases_its_subscriptions_watches_and_snapshots(
+    world: World, client: Client
+) -> None:
     other = world.client()
     client("SUBSCRIBE", "c")
     client("PSUBSCRIBE", "p*")
@@ -464,7 +466,7 @@ def test_queued_is_the_answer_in_multi(client: Client) -> None:
     assert client("GET", "k") is QUEUED
 
 
-def test_no_key_goes_from_under_a_turn_that_still_sees_it() -> None:
+def test_a_compaction_keeps_an_expired_key_that_the_current_turn_still_sees() -> None:
     world = World(engine="lsm", memtable_bytes=1)
     client = world.client()
     client("RPUSH", "k", "a")
@@ -480,7 +482,7 @@ def test_no_key_goes_from_under_a_turn_that_still_sees_it() -> None:
 
 
 @pytest.mark.parametrize("ahead_ms", [0, 10_000, -10_000])
-def test_a_number_as_large_as_it_may_be_fails_neither_command_nor_store(ahead_ms: int) -> None:
+def test_the_largest_numbers_fail_neither_the_command_nor_the_store(ahead_ms: int) -> None:
     world = World()
     client = world.client()
     world.machine.set_wall_ms(world.machine.wall_ms() - ahead_ms)

@@ -83,7 +83,7 @@ def write_as_first_release(env: MemoryEnv) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("recorded_by", ["this release", "the first release"])
 @pytest.mark.parametrize(("name", "contact"), [("a", "new"), ("a", ""), ("b", "a"), ("b", "")])
-def test_a_removed_node_stays_so_with_the_options_it_had(
+def test_a_removed_node_stays_removed_when_restarted_with_its_old_options(
     net: Net, name: str, contact: str, recorded_by: str
 ) -> None:
     remove(net, name)
@@ -102,7 +102,7 @@ def test_a_removed_node_stays_so_with_the_options_it_had(
 @pytest.mark.parametrize("recorded_by", ["this release", "the first release"])
 @pytest.mark.parametrize(("name", "contact"), [("a", "new"), ("b", "a")])
 @pytest.mark.parametrize("is_down", [True, False])
-def test_a_node_that_was_away_is_told_by_any_member_that_it_reaches(
+def test_a_node_that_was_away_learns_of_its_removal_from_any_member_that_it_reaches(
     net: Net, name: str, contact: str, is_down: bool, recorded_by: str
 ) -> None:
     others = "".join(each for each in "abc" if each != name)
@@ -210,7 +210,7 @@ def test_a_founder_whose_directory_was_copied_begins_no_second_cluster(net: Net)
     assert membership(net, "a").shard_id == membership(net, "b").shard_id
 
 
-def test_recover_makes_no_survivor_of_a_removed_node(net: Net) -> None:
+def test_recover_refuses_a_removed_node(net: Net) -> None:
     remove(net, "a")
     for name in "ab":
         net.stop(name)

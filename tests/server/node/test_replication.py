@@ -57,7 +57,7 @@ def test_an_empty_replica_takes_a_copy_and_then_the_tail(net: Net, engine: str) 
     assert primary.node.replication.full_syncs == 1
 
 
-def test_a_replica_that_comes_back_goes_on_from_the_log(net: Net) -> None:
+def test_a_replica_that_reconnects_resumes_from_the_log(net: Net) -> None:
     primary = net.world("a")
     client = primary.client()
     client("SET", "k", "1")
@@ -108,7 +108,7 @@ def test_a_copy_that_takes_long_is_made_once(net: Net, engine: str) -> None:
     assert primary.node.replication.full_syncs == 1
 
 
-def test_a_copied_directory_needs_no_copy(net: Net) -> None:
+def test_a_copied_directory_needs_no_full_sync(net: Net) -> None:
     primary = net.world("a")
     primary.client()("SET", "k", "1")
     net.settle()
@@ -120,7 +120,7 @@ def test_a_copied_directory_needs_no_copy(net: Net) -> None:
     assert primary.node.replication.full_syncs == 0
 
 
-def test_chains_work(net: Net) -> None:
+def test_a_replica_can_follow_a_replica(net: Net) -> None:
     primary = net.world("a")
     net.world("b", "a")
     net.settle()
@@ -147,7 +147,7 @@ def is_in_a_circle(world: World) -> bool:
 
 
 @pytest.mark.slow
-def test_a_circle_of_two_is_refused_and_ends_where_one_of_them_is_told_otherwise(net: Net) -> None:
+def test_a_replication_cycle_of_two_is_refused_until_one_is_promoted(net: Net) -> None:
     one = net.world("a")
     one.client()("SET", "k", "1")
     two = net.world("b", "a")
@@ -164,7 +164,7 @@ def test_a_circle_of_two_is_refused_and_ends_where_one_of_them_is_told_otherwise
 
 
 @pytest.mark.slow
-def test_a_circle_of_three_is_found_also_where_the_way_to_the_primary_changed_far_away(
+def test_a_replication_cycle_of_three_is_detected_after_a_distant_change(
     net: Net,
 ) -> None:
     first = net.world("a")
@@ -260,7 +260,7 @@ def test_the_primary_deletes_what_expired_on_both(net: Net) -> None:
     assert replica.store.last == primary.store.last == 2
 
 
-def test_watch_on_a_replica_sees_what_is_applied(net: Net) -> None:
+def test_watch_on_a_replica_sees_replicated_writes(net: Net) -> None:
     primary = net.world("a")
     replica = net.world("b", "a")
     net.settle()
@@ -279,7 +279,7 @@ def test_watch_on_a_replica_sees_what_is_applied(net: Net) -> None:
     assert client("EXEC") == [b"w"], "another key"
 
 
-def test_a_replica_tells_who_waits_and_who_caches(net: Net) -> None:
+def test_a_replica_wakes_blocked_clients_and_invalidates_caches(net: Net) -> None:
     primary = net.world("a")
     writer = primary.client()
     writer("SET", "k", "v")
@@ -296,7 +296,7 @@ def test_a_replica_tells_who_waits_and_who_caches(net: Net) -> None:
     assert caching.messages == [Push([b"invalidate", [b"k"]])]
 
 
-def test_a_full_copy_tells_them_too(net: Net) -> None:
+def test_a_full_sync_wakes_blocked_clients_and_invalidates_caches(net: Net) -> None:
     other = net.world("c")
     other.client()("XADD", "jobs", "1-1", "f", "v")
     net.world("a")
@@ -415,7 +415,7 @@ def test_a_role_that_cannot_be_recorded_is_not_taken(net: Net) -> None:
 
 
 @pytest.mark.parametrize("words", [("a b", "1"), ("h", "0"), ("h", "65536"), ("h", "x"), ("", "1")])
-def test_an_address_that_is_none_is_refused(net: Net, words: tuple[str, str]) -> None:
+def test_an_invalid_address_is_refused(net: Net, words: tuple[str, str]) -> None:
     assert net.world("a").client().error("REPLICAOF", *words).startswith("ERR Invalid master")
 
 
@@ -564,7 +564,7 @@ def test_acks_that_are_not_met_in_time_are_in_doubt_before_anybody_reads_the_wri
     assert primary.store.committed == 1
 
 
-def test_a_group_that_is_committed_right_behind_the_write_does_not_take_it_along(
+def test_a_group_committed_right_after_a_write_does_not_bypass_its_ack_level(
     net: Net,
 ) -> None:
     primary = net.world("a")
@@ -614,7 +614,7 @@ def test_acks_waits_for_exec(net: Net) -> None:
 @pytest.mark.parametrize(
     "words", [("-1",), ("1001",), ("x",), ("1", "MAYBE"), ("1", "TIMEOUT"), ("1", "TIMEOUT", "-1")]
 )
-def test_acks_refuses_what_is_no_level(net: Net, words: tuple[str, ...]) -> None:
+def test_acks_refuses_an_invalid_level(net: Net, words: tuple[str, ...]) -> None:
     client = net.world("a").client()
     assert client.error("ACKS", *words).startswith("ERR")
     assert client.session.next_request.acks is None
@@ -679,7 +679,7 @@ def test_p9_a_position_makes_a_replica_wait_until_it_is_as_fresh(net: Net) -> No
     assert told(reader, "GET", "k") == b"v"
 
 
-def test_a_position_names_no_epoch_that_was_only_heard_of(net: Net) -> None:
+def test_a_position_never_names_an_epoch_without_batches_here(net: Net) -> None:
     """Who is promoted by it, in a second failover, has what was acknowledged before the first."""
     first, second, third = net.world("a"), net.world("b", "a"), net.world("c", "a")
     first.client()("SET", "k", "old")
@@ -700,7 +700,7 @@ def test_a_position_names_no_epoch_that_was_only_heard_of(net: Net) -> None:
     assert told(again.client(), "POSITION") == [1, 2]
 
 
-def test_a_position_that_does_not_come_in_time_is_0(net: Net) -> None:
+def test_waitpos_returns_0_at_its_timeout(net: Net) -> None:
     world = net.world("a")
     client = world.client()
     assert client("WAITPOS", "1-1", "100") is PENDING
@@ -709,7 +709,7 @@ def test_a_position_that_does_not_come_in_time_is_0(net: Net) -> None:
     assert client("WAITPOS", "1-0", "100") == 1
 
 
-def test_a_position_that_was_lost_with_a_primary_is_refused_by_name(net: Net) -> None:
+def test_a_position_that_was_lost_with_a_primary_is_refused_with_its_own_error(net: Net) -> None:
     old = net.world("a")
     new = net.world("b", "a")
     net.settle()
@@ -757,7 +757,7 @@ def test_a_position_is_not_taken_for_a_deposed_primarys_of_the_same_number(net: 
     assert told(reader, "GET", "k") == b"kept"
 
 
-def test_a_replica_that_hears_of_nobody_tells_of_positions_it_surely_has(net: Net) -> None:
+def test_a_disconnected_replica_still_confirms_the_positions_it_has(net: Net) -> None:
     primary = net.world("a")
     primary.client()("SET", "k", "v")
     net.world("b", "a")
@@ -772,7 +772,7 @@ def test_a_replica_that_hears_of_nobody_tells_of_positions_it_surely_has(net: Ne
 
 
 @pytest.mark.parametrize("text", ["", "1", "1-", "-1", "1-x", "1 -1", "99999999999999999999-1"])
-def test_what_is_no_position_is_refused(net: Net, text: str) -> None:
+def test_an_invalid_position_is_refused(net: Net, text: str) -> None:
     assert net.world("a").client().error("WAITPOS", text, "1").startswith("ERR a position")
 
 
@@ -857,7 +857,7 @@ def test_the_secret_of_a_password_is_derived_with_our_costs_only() -> None:
             derive_secret(b"sesame", strange)
 
 
-def test_more_replicas_than_are_taken_are_refused(net: Net) -> None:
+def test_replicas_beyond_the_limit_are_refused(net: Net) -> None:
     net.world("a", max_replicas=1).client()("SET", "k", "v")
     net.world("b", "a")
     net.settle()
@@ -866,7 +866,7 @@ def test_more_replicas_than_are_taken_are_refused(net: Net) -> None:
     assert state(late).startswith("BUSY: 1 replicas are connected, which is the limit")
 
 
-def test_strangers_keep_no_replica_out(net: Net) -> None:
+def test_connections_that_never_log_in_keep_no_replica_out(net: Net) -> None:
     primary = net.world("a", settings=Settings(password=KEPT))
     session = primary.client()
     primary.node.logins.accept(session.session)
@@ -910,7 +910,7 @@ def info(world: World) -> dict[str, str]:
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
 
-def test_role_and_info_tell_who_is_who(net: Net) -> None:
+def test_role_and_info_show_primary_and_replicas(net: Net) -> None:
     primary = net.world("a")
     primary.client()("SET", "k", "v")
     replica = net.world("b", "a")
@@ -929,7 +929,7 @@ def test_role_and_info_tell_who_is_who(net: Net) -> None:
     assert found["primary_address"] == "resp=a:7379 http=a:7380 frame=a:1000"
 
 
-def test_lag_is_told_in_positions_bytes_and_seconds(net: Net) -> None:
+def test_lag_is_reported_in_positions_bytes_and_seconds(net: Net) -> None:
     primary = net.world("a")
     replica = net.world("b", "a")
     net.settle()

@@ -34,7 +34,9 @@ def test_a_script_is_one_batch_and_sees_its_own_writes(world: World, client: Cli
     assert world.store.last == before + 3
 
 
-def test_what_came_before_an_error_stays_and_is_told(world: World, client: Client) -> None:
+def test_a_scripts_writes_before_its_error_are_kept_and_published(
+    world: World, client: Client
+) -> None:
     listener = world.client()
     listener("SUBSCRIBE", "c")
     assert "late" in client.error(
@@ -45,7 +47,7 @@ def test_what_came_before_an_error_stays_and_is_told(world: World, client: Clien
     assert listener.positions[-1] == world.store.last
 
 
-def test_a_script_may_do_what_its_caller_may(world: World, client: Client) -> None:
+def test_a_script_has_its_callers_permissions(world: World, client: Client) -> None:
     client("ACL", "SETUSER", "ann", "on", "nopass", "~a*", "+eval", "+get", "+set")
     ann = world.client()
     ann("AUTH", "ann", "")
@@ -58,7 +60,7 @@ def test_a_script_may_do_what_its_caller_may(world: World, client: Client) -> No
     assert client("GET", "here") == b"1"
 
 
-def test_what_a_script_may_not_is_refused_each_time(world: World, client: Client) -> None:
+def test_a_forbidden_call_in_a_script_is_refused_each_time(world: World, client: Client) -> None:
     bob = world.client()
     client("ACL", "SETUSER", "bob", "on", "nopass", "~a*", "+eval", "+get")
     bob("AUTH", "bob", "")
@@ -71,7 +73,7 @@ def test_what_a_script_may_not_is_refused_each_time(world: World, client: Client
         assert client("EVAL", "return redis.call('Set', 'a', 1)", 0) == OK
 
 
-def test_texts_that_eval_gave_make_room_for_each_other(client: Client) -> None:
+def test_scripts_cached_by_eval_are_evicted_and_loaded_ones_stay(client: Client) -> None:
     loaded = [client("SCRIPT", "LOAD", f"return -{i}") for i in range(600)]
     for i in range(600):
         assert client("EVAL", f"return {i}", 0) == i
@@ -107,7 +109,7 @@ def test_a_busy_script_can_be_ended_until_it_writes() -> None:
     world.close()
 
 
-def test_where_nothing_is_written_scripts_that_read_run() -> None:
+def test_read_only_scripts_run_on_a_store_that_refuses_writes() -> None:
     world = World()
     client = world.client()
     client("SET", "a", 1)
@@ -119,6 +121,6 @@ def test_where_nothing_is_written_scripts_that_read_run() -> None:
     world.close()
 
 
-def test_long_lines_are_results(client: Client) -> None:
+def test_a_script_may_return_a_long_status_line(client: Client) -> None:
     # Once: an error, though what the script wrote was written.
     assert client("EVAL", "return {ok=string.rep('x', 70000)}", "0").text == "x" * 70_000

@@ -60,7 +60,7 @@ def move(net: Net, client: Client, slots: str) -> None:
     raise AssertionError(client("CLUSTER", "STATUS"))
 
 
-def test_slots_move_with_their_keys_and_both_groups_know(net: Net) -> None:
+def test_slots_move_with_their_keys_and_both_shards_record_it(net: Net) -> None:
     clients = begin(net, "ab")
     keys = [f"k{number}" for number in range(200)]
     for key in keys:
@@ -80,7 +80,7 @@ def test_slots_move_with_their_keys_and_both_groups_know(net: Net) -> None:
 
 
 @pytest.mark.parametrize("ahead_s", [-3600, 3600])
-def test_keys_live_as_long_where_the_wall_clock_is_wrong(net: Net, ahead_s: int) -> None:
+def test_moved_keys_keep_their_ttl_although_the_wall_clocks_differ(net: Net, ahead_s: int) -> None:
     a, b = begin(net, "ab").values()
     machine = net.worlds["b"].machine
     machine.set_wall_ms(machine.wall_ms() + ahead_s * 1000)
@@ -94,7 +94,7 @@ def test_keys_live_as_long_where_the_wall_clock_is_wrong(net: Net, ahead_s: int)
     assert b("GET", "late") == b"v"
 
 
-def test_what_is_known_already_is_not_read_again(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unchanged_gossip_is_not_decoded_again(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     clients = begin(net, "abc")
     move(net, clients["b"], "0-99")
     net.advance(8000)
@@ -104,7 +104,7 @@ def test_what_is_known_already_is_not_read_again(net: Net, monkeypatch: pytest.M
     assert not read
 
 
-def test_only_groups_give_and_tell(net: Net) -> None:
+def test_only_shards_may_send_cluster_give_and_cluster_hear(net: Net) -> None:
     clients = begin(net, "ab")
     other = shard(net, "b").shard_id.hex()
     assert "only shards" in clients["a"].error("CLUSTER", "GIVE", "0-99", other)
@@ -125,7 +125,7 @@ def test_many_keys_and_large_values_move(net: Net) -> None:
     assert clients["b"]("STRLEN", "large") == 3_000_000
 
 
-def test_a_group_without_room_says_so_and_takes_slots_once_there_is_some(net: Net) -> None:
+def test_a_shard_without_room_says_so_and_takes_slots_once_there_is_some(net: Net) -> None:
     a, b = begin(net, "ab").values()
     a("SET", "k", "v" * 10_000)
     b("CONFIG", "SET", "maxmemory", "5000")
@@ -141,7 +141,7 @@ def test_a_group_without_room_says_so_and_takes_slots_once_there_is_some(net: Ne
     assert b("GET", "k") == b"v" * 10_000
 
 
-def test_a_group_that_has_room_for_a_part_says_so_all_the_time(net: Net) -> None:
+def test_a_shard_with_room_for_only_part_of_a_move_keeps_reporting_it(net: Net) -> None:
     a, b = begin(net, "ab").values()
     for number in range(3000):
         a("SET", f"k{number}", "v" * 100)
@@ -155,7 +155,7 @@ def test_a_group_that_has_room_for_a_part_says_so_all_the_time(net: Net) -> None
 
 
 @pytest.mark.slow
-def test_what_is_deleted_while_the_taker_changes_its_leader_stays_so(net: Net) -> None:
+def test_a_key_deleted_while_the_target_changes_its_leader_stays_deleted(net: Net) -> None:
     clients = begin(net, "ab")
     for name in "cd":
         net.world(name, cluster="b")
@@ -177,7 +177,7 @@ def test_what_is_deleted_while_the_taker_changes_its_leader_stays_so(net: Net) -
     assert net.worlds[leader].client()("KEYS", "*") == [b"{k}2"]
 
 
-def test_what_is_stray_is_swept_whoever_led_meanwhile(net: Net) -> None:
+def test_orphaned_keys_are_swept_despite_a_change_of_leader(net: Net) -> None:
     clients = begin(net, "ab")
     clients["a"]("MSET", *[word for n in range(3000) for word in (f"{{k}}{n}", "v")])
     clients["b"]("CLUSTER", "TAKE", "0-16383")
@@ -190,7 +190,7 @@ def test_what_is_stray_is_swept_whoever_led_meanwhile(net: Net) -> None:
     assert len(net.worlds["a"].store.engine.spaces[0]) == 0
 
 
-def test_slots_that_the_giver_may_have_given_come_though_all_is_cancelled(net: Net) -> None:
+def test_slots_that_the_source_may_have_given_arrive_despite_a_cancel(net: Net) -> None:
     clients = begin(net, "ab")
     clients["a"]("SET", "k", "v")
     net.delay_ms = lambda: 5
@@ -225,7 +225,7 @@ def test_slots_that_come_back_at_once_bring_their_keys(net: Net) -> None:
     assert clients["a"]("GET", "k") == b"v"
 
 
-def test_slots_that_are_on_their_way_can_be_taken_on_only_once_they_are_whole(net: Net) -> None:
+def test_slots_in_transit_move_on_to_a_third_shard_only_once_they_are_whole(net: Net) -> None:
     clients = begin(net, "abc")
     clients["a"]("SET", "k", "old")
     net.settle()
@@ -262,7 +262,7 @@ def test_a_member_that_starts_again_keeps_what_expires_while_slots_arrive() -> N
     world.close()
 
 
-def test_a_group_that_has_not_heard_of_the_others_waits_before_it_takes(net: Net) -> None:
+def test_a_shard_takes_no_slots_before_it_knows_the_others(net: Net) -> None:
     net.world("a", cluster="new")
     net.advance(3000)
     net.delay_ms = lambda: 3000
@@ -289,7 +289,7 @@ def test_a_transaction_writes_while_slots_arrive(net: Net) -> None:
     assert clients["b"]("EXEC") == [OK]
 
 
-def test_a_watched_key_that_went_and_came_back_may_have_changed(net: Net) -> None:
+def test_a_watched_key_that_moved_away_and_back_aborts_the_transaction(net: Net) -> None:
     clients = begin(net, "ab")
     watcher = net.worlds["a"].client()
     watcher("WATCH", "k")
@@ -303,7 +303,7 @@ def test_a_watched_key_that_went_and_came_back_may_have_changed(net: Net) -> Non
     assert clients["a"]("GET", "k") == b"new"
 
 
-def test_a_snapshot_shows_keys_that_went_since_and_none_that_were_on_their_way(net: Net) -> None:
+def test_a_snapshot_shows_keys_that_moved_out_later_and_none_that_were_arriving(net: Net) -> None:
     clients = begin(net, "ab")
     clients["a"]("SET", "k", "old")
     number, _ = clients["a"]("SNAPSHOT", "OPEN")
@@ -318,7 +318,9 @@ def test_a_snapshot_shows_keys_that_went_since_and_none_that_were_on_their_way(n
     assert clients["b"]("SNAPSHOT", "GET", other, "k") == [None]
 
 
-def test_who_waits_for_a_key_is_sent_after_it_while_other_slots_are_leaving(net: Net) -> None:
+def test_a_blocked_client_is_redirected_with_its_key_while_other_slots_are_leaving(
+    net: Net,
+) -> None:
     clients = begin(net, "abc")
     waiter, cacher = net.worlds["a"].client(), net.worlds["a"].client(3)
     assert waiter("BLPOP", "k2", 0) is PENDING
@@ -335,7 +337,7 @@ def test_who_waits_for_a_key_is_sent_after_it_while_other_slots_are_leaving(net:
     assert [message.items[0] for message in cacher.messages] == [b"invalidate"]
 
 
-def test_a_script_writes_no_key_of_another_group(net: Net) -> None:
+def test_a_script_writes_no_key_of_another_shard(net: Net) -> None:
     clients = begin(net, "ab")
     move(net, clients["b"], "0-8191")
     net.advance(3000)
@@ -345,7 +347,7 @@ def test_a_script_writes_no_key_of_another_group(net: Net) -> None:
     assert clients["b"]("EVAL", script, 0) == OK
 
 
-def test_sort_looks_at_no_keys_that_may_be_elsewhere(net: Net) -> None:
+def test_sort_refuses_patterns_whose_keys_may_be_in_another_shard(net: Net) -> None:
     clients = begin(net, "ab")
     client = clients["a"]
     client("RPUSH", "{k}l", "2", "1")
@@ -367,7 +369,7 @@ def test_nothing_is_copied_to_a_database_that_nobody_can_select(net: Net) -> Non
     assert client("COPY", "k", "{k}2") == 1
 
 
-def test_publish_reaches_everybody_and_spublish_the_group_that_has_the_slot(net: Net) -> None:
+def test_publish_reaches_all_shards_and_spublish_the_one_with_the_slot(net: Net) -> None:
     clients = begin(net, "ab")
     net.world("c", cluster="b")
     move(net, clients["b"], "0-8191")
@@ -397,7 +399,7 @@ def test_publish_reaches_everybody_and_spublish_the_group_that_has_the_slot(net:
     assert listeners["b"].messages[-1].items == [b"sunsubscribe", here.encode(), 0]
 
 
-def test_a_group_that_gave_all_away_can_go(net: Net) -> None:
+def test_a_shard_without_slots_can_be_removed(net: Net) -> None:
     clients = begin(net, "abc")
     move(net, clients["b"], "0-9999")
     left = shard(net, "b").shard_id.hex()
@@ -422,7 +424,7 @@ HITCHES: dict[str, Callable[[Net], Any]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hitch", HITCHES)
-def test_at_whatever_step_of_a_move_something_happens_all_keys_are_there(hitch: str) -> None:
+def test_a_fault_at_any_step_of_a_move_loses_no_key(hitch: str) -> None:
     steps = move_with(HITCHES[hitch], 1 << 30)
     assert steps > 20
     for at in range(SEED % 7, steps, max(1, steps // deep(20))):
@@ -686,7 +688,7 @@ FOUND = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(deep(10)), *FOUND])
-def test_whatever_fails_each_key_is_once_where_its_slot_is(net: Net, seed: int) -> None:
+def test_under_any_fault_each_key_exists_once_in_the_shard_of_its_slot(net: Net, seed: int) -> None:
     check_story(net, seed)
 
 
@@ -749,7 +751,7 @@ def test_a_planted_mistake_is_found(monkeypatch: pytest.MonkeyPatch, plant: Any)
     raise AssertionError("a hundred stories did not find it")
 
 
-def test_a_stranger_at_the_address_of_a_group_is_told_nothing(net: Net) -> None:
+def test_a_foreign_server_at_a_shards_address_gets_no_gossip(net: Net) -> None:
     clients = begin(net, "ab")
     move(net, clients["b"], "0-8191")
     net.stop("b")
@@ -760,7 +762,7 @@ def test_a_stranger_at_the_address_of_a_group_is_told_nothing(net: Net) -> None:
     assert len(shard(net, "a").slot_map.present) == 1
 
 
-def test_a_neighbour_that_goes_before_it_has_told_anything_is_asked_again(net: Net) -> None:
+def test_a_neighbour_that_fails_before_its_first_gossip_is_asked_again(net: Net) -> None:
     net.world("a", cluster="new")
     net.advance(1000)
     net.delay_ms = lambda: 30
@@ -777,7 +779,7 @@ def test_a_neighbour_that_goes_before_it_has_told_anything_is_asked_again(net: N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("newest", "bcd")
-def test_groups_that_all_come_back_elsewhere_find_each_other(net: Net, newest: str) -> None:
+def test_shards_that_all_restart_at_other_addresses_find_each_other(net: Net, newest: str) -> None:
     clients = begin(net, "ab")
     for name in "cd":
         net.world(name, cluster="b")

@@ -43,7 +43,7 @@ def end(world: World, pressed: Pressed) -> None:
     world.advance(LOOK_MS)
 
 
-def test_the_store_itself_holds_nobody_back(world: World) -> None:
+def test_the_store_does_not_block_the_servers_thread(world: World) -> None:
     assert world.store.writer.may_block is False
 
 
@@ -60,7 +60,7 @@ def test_writes_wait_and_reads_go_on(world: World, pressed: Pressed) -> None:
     assert reader("GET", "k") == b"new"
 
 
-def test_below_one_nobody_waits(world: World, pressed: Pressed) -> None:
+def test_writes_do_not_wait_below_the_stall_threshold(world: World, pressed: Pressed) -> None:
     pressed.level = 0.99
     world.node.tick()
     assert world.client()("SET", "k", "v") == OK
@@ -95,7 +95,9 @@ def test_publishing_does_not_wait(world: World, pressed: Pressed) -> None:
     assert world.client()("PUBLISH", "c", "m") == 0
 
 
-def test_who_left_meanwhile_writes_nothing(world: World, pressed: Pressed) -> None:
+def test_a_client_that_disconnects_during_a_stall_writes_nothing(
+    world: World, pressed: Pressed
+) -> None:
     gone = world.client()
     begin(world, pressed)
     assert gone("SET", "k", "v") is PENDING
@@ -151,7 +153,7 @@ def test_unpause_ends_the_pause_and_not_the_stall(world: World, pressed: Pressed
     assert writer.result() == OK
 
 
-def test_what_cannot_be_flushed_is_refused_and_not_waited_for(
+def test_writes_are_refused_and_not_stalled_if_the_flush_fails(
     world: World, pressed: Pressed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = world.client()
@@ -193,7 +195,7 @@ def test_stalls_are_counted_with_their_time(world: World, pressed: Pressed) -> N
     assert stalls.figures() == {"count": 0, "ms": 0}
 
 
-def test_closing_the_node_answers_who_waits(world: World, pressed: Pressed) -> None:
+def test_closing_the_node_answers_stalled_clients(world: World, pressed: Pressed) -> None:
     writer = world.client()
     begin(world, pressed)
     assert writer("SET", "k", "v") is PENDING

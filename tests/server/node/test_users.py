@@ -135,7 +135,7 @@ def test_a_file_that_cannot_be_followed_is_refused(text: bytes, why: str) -> Non
 # -- checking --------------------------------------------------------------------------------------
 
 
-def test_the_patterns_of_sort_need_the_right_to_read_every_key(world: World) -> None:
+def test_the_patterns_of_sort_need_permission_to_read_every_key(world: World) -> None:
     world.client()("RPUSH", "list", "a")
     ann = as_user(world, "+sort", "~list", "~out", "%R~*")
     assert ann("SORT", "list", "BY", "weight*", "GET", "#") == [b"a"]
@@ -192,6 +192,6 @@ def test_the_log_keeps_as_many_entries_as_config_says(world: World, client: Clie
     assert [each[b"object"] for each in client("ACL", "LOG")] == [b"last", b"8", b"7"]
 
 
-def test_what_redis_py_sends_when_it_connects_is_no_denial(world: World, client: Client) -> None:
+def test_redis_pys_handshake_causes_no_denial(world: World, client: Client) -> None:
     assert "not supported" in as_user(world).error("CLIENT", "MAINT_NOTIFICATIONS", "ON")
     assert client("ACL", "LOG") == []

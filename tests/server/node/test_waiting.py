@@ -9,7 +9,7 @@ from marram.server.node.features.blocked import NO_MORE_WRITES
 from tests.server.node.harness import PENDING, World
 
 
-def test_what_is_taken_or_shown_waits_for_whoever_wrote_it(world: World) -> None:
+def test_a_blocked_clients_reply_waits_for_the_write_that_served_it(world: World) -> None:
     taker, reader, writer = world.client(), world.client(), world.client()
     assert taker("BLPOP", "k", 0) is PENDING
     assert reader("XREAD", "BLOCK", 0, "STREAMS", "s", "0") is PENDING
@@ -21,7 +21,7 @@ def test_what_is_taken_or_shown_waits_for_whoever_wrote_it(world: World) -> None
     assert world.store.committed == 0
 
 
-def test_who_has_left_or_waited_long_enough_takes_nothing(world: World) -> None:
+def test_a_disconnected_or_timed_out_client_pops_nothing(world: World) -> None:
     gone, late, writer = world.client(), world.client(), world.client()
     assert gone("BLPOP", "k", "j", 0) is PENDING
     assert late("BLPOP", "k", 0.5) is PENDING
@@ -35,7 +35,7 @@ def test_who_has_left_or_waited_long_enough_takes_nothing(world: World) -> None:
     assert not world.node.waiting.by_key
 
 
-def test_a_client_whose_end_is_not_reported_yet_takes_nothing(world: World) -> None:
+def test_a_client_whose_disconnect_is_not_reported_yet_pops_nothing(world: World) -> None:
     ended, held, next_one, writer = (world.client() for _ in range(4))
     assert ended("BLPOP", "k", 0) is PENDING
     assert next_one("BLPOP", "k", 0) is PENDING
@@ -60,7 +60,7 @@ def test_nothing_waits_for_a_client_that_has_left(world: World, command: str) ->
     assert waiting is not None and waiting.done
 
 
-def test_ending_another_s_wait_takes_nothing_from_what_a_reply_waits_for(world: World) -> None:
+def test_client_unblock_in_exec_keeps_the_position_that_the_reply_waits_for(world: World) -> None:
     writer, waiter, killer = world.client(), world.client(), world.client()
     assert waiter("BLPOP", "q", 0) is PENDING
     writer("SET", "k", "v")
@@ -72,11 +72,11 @@ def test_ending_another_s_wait_takes_nothing_from_what_a_reply_waits_for(world: 
 
 
 @pytest.mark.parametrize("timeout", ["-1", "x", "nan", "1e300"])
-def test_a_timeout_is_a_time(world: World, timeout: str) -> None:
+def test_an_invalid_timeout_is_refused(world: World, timeout: str) -> None:
     assert world.client().error("BLPOP", "k", timeout).startswith("ERR timeout is")
 
 
-def test_a_new_replica_takes_nothing_more_and_still_reads(world: World) -> None:
+def test_becoming_a_replica_ends_blocked_pops_and_keeps_blocked_reads(world: World) -> None:
     taker, reader = world.client(), world.client()
     assert taker("BLPOP", "k", 0) is PENDING
     assert reader("XREAD", "BLOCK", 0, "STREAMS", "s", "0") is PENDING

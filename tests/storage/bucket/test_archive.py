@@ -386,7 +386,9 @@ def test_a_store_that_was_rolled_back_begins_a_series_and_the_old_one_stays(worl
     assert len(world.archive.series()[0]) == 2 and verify(world.archive, "/scratch").ok
 
 
-def test_a_writer_that_slept_while_its_next_name_was_freed_is_replaced(world: World) -> None:
+def test_a_paused_writer_whose_next_segment_was_pruned_sees_that_it_is_replaced(
+    world: World,
+) -> None:
     old = world.open()
     old.write()
     old.upload()
@@ -759,7 +761,7 @@ def test_objects_in_a_directory_survive_a_power_cut_and_are_not_overwritten(worl
     assert world.restored() == writer.state
 
 
-def test_a_url_that_is_no_place_for_backups_is_refused_without_showing_secrets() -> None:
+def test_a_url_that_cannot_hold_backups_is_refused_without_showing_secrets() -> None:
     assert locate("s3://bucket/a/b/") == "s3://bucket/a/b"
     wrong = [
         "",
@@ -814,7 +816,7 @@ def write_golden(world: World, kinds: dict[str, bytes | None]) -> None:
                 tar.addfile(member, BytesIO(data))
 
 
-def test_a_folder_among_the_files_of_an_archive_is_no_object(tmp_path):
+def test_a_folder_among_the_files_of_an_archive_is_not_listed_as_an_object(tmp_path):
     objects = DirectoryObjects(posix_env(), str(tmp_path))
     objects.create("log/a", b"12")
     (tmp_path / "log" / "@eaDir").mkdir()

@@ -33,13 +33,13 @@ def numbered(text: bytes, *limit: int) -> list[tuple[int, Row]]:
 
 @settings(max_examples=deep(300))
 @given(ROWS)
-def test_a_row_survives_the_way_there_and_back(row):
+def test_a_row_round_trips(row):
     assert parse_line(dump_line(row), 1) == row
 
 
 @settings(max_examples=deep(100))
 @given(st.lists(ROWS | st.builds(lambda row: (0, *row[1:3], 0, 0), ROWS)))
-def test_many_rows_survive_it_together(rows):
+def test_many_rows_round_trip_together(rows):
     assert numbered(dump_lines(rows)) == list(enumerate(rows, 1))
 
 
@@ -106,7 +106,7 @@ def test_a_type_without_a_name_is_refused():
         (b'{"key": "a", "value": "", "deadline_ms": ' + b"9" * 5000 + b"}", "line 7: "),
     ],
 )
-def test_a_line_that_is_no_record_is_refused_with_its_number(line, message):
+def test_a_line_that_is_not_a_record_is_refused_with_its_number(line, message):
     with pytest.raises(InvalidArgument, match=r"^line 7: ") as caught:
         parse_line(line, 7)
     assert message in str(caught.value)

@@ -59,7 +59,7 @@ def sealed(body: bytes, version: int = VERSION) -> bytes:
 
 
 @pytest.mark.parametrize("type_", VALUES)
-def test_a_value_comes_back(type_: int) -> None:
+def test_a_value_round_trips(type_: int) -> None:
     payload = payload_of(type_, VALUES[type_])
     assert value_of(payload) == (type_, VALUES[type_])
     for damaged in (payload[:-1], payload[:5], payload[:-8] + bytes(8), b"\xff" + payload[1:]):
@@ -114,7 +114,7 @@ def test_what_a_group_of_redis_6_has_read_is_estimated(last: int, read: int) -> 
 
 @pytest.mark.parametrize("type_", VALUES)
 @given(data=st.data())
-def test_a_forgery_is_a_value_or_refused(type_: int, data: st.DataObject) -> None:
+def test_a_mutated_payload_is_decoded_or_refused(type_: int, data: st.DataObject) -> None:
     body = bytearray(payload_of(type_, VALUES[type_])[:-10])
     for _ in range(data.draw(st.integers(1, 4))):
         body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))
@@ -125,7 +125,7 @@ def test_a_forgery_is_a_value_or_refused(type_: int, data: st.DataObject) -> Non
 @example(form=5, rest=b"\1\1a" + struct.pack("<d", float("nan")))
 @example(form=1, rest=b"\0")
 @example(form=2, rest=b"\x81" + b"\xff" * 8)
-def test_anything_is_a_value_or_refused(form: int, rest: bytes) -> None:
+def test_arbitrary_bytes_are_decoded_or_refused(form: int, rest: bytes) -> None:
     read(bytes((form,)) + rest)
 
 

@@ -18,7 +18,7 @@ from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put
 
 
-def test_committed_is_what_is_durable_and_within_the_bound() -> None:
+def test_the_committed_position_is_durable_and_within_the_bound() -> None:
     store = open_store(MemoryEnv())
     put(store, b"a")
     assert not store.group_commit.set_bound(1)
@@ -134,7 +134,7 @@ def test_a_reader_does_not_see_a_write_before_its_bound() -> None:
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_what_needs_only_this_disk_does_not_wait_for_replicas(engine: str) -> None:
+def test_sync_checkpoint_and_close_do_not_wait_for_replicas(engine: str) -> None:
     env = MemoryEnv()
     store = open_store(env, engine)
     put(store, b"a")
@@ -155,7 +155,7 @@ def test_what_needs_only_this_disk_does_not_wait_for_replicas(engine: str) -> No
     store.close()
 
 
-def test_after_a_failure_what_was_durable_can_still_be_committed_and_nothing_else() -> None:
+def test_after_a_failure_only_durable_batches_can_still_be_committed() -> None:
     inner = MemoryEnv()
     env = FaultyEnv(inner)
     db = marram.open(DIRECTORY, env=env, **options_of("memory"))

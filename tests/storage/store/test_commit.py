@@ -62,7 +62,7 @@ def test_positions_are_consecutive() -> None:
     assert [write(writer, b"k") for _ in range(5)] == [1, 2, 3, 4, 5]
 
 
-def test_what_is_refused_changes_nothing() -> None:
+def test_a_refused_batch_changes_nothing() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("allocate", "*/logfile.0", error=28, nth=2, times=None))
     writer = make_writer(env)  # type: ignore[arg-type]
     write(writer, b"a")
@@ -73,7 +73,7 @@ def test_what_is_refused_changes_nothing() -> None:
     assert write(writer, b"c") == 2
 
 
-def test_what_arrives_during_a_sync_shares_the_next_group() -> None:
+def test_writes_during_a_sync_share_the_next_group() -> None:
     env = MemoryEnv()
     writer = make_writer(env)
     sync = HeldSync(env)
@@ -133,7 +133,7 @@ def test_a_range_change_unsettles_every_key() -> None:
     assert writer.positions.committed_at(b"some other key") == 0
 
 
-def test_a_batch_that_changes_a_key_twice_says_so_before_it_is_applied() -> None:
+def test_a_batch_that_changes_a_key_twice_is_marked_stepwise() -> None:
     writer = make_writer()
     write(writer, b"a")
     writer.write(Batch(None, [put(0, b"b", b"1"), put(0, b"c", b"1")]))
@@ -196,7 +196,7 @@ def test_a_reader_finds_the_group_that_an_interrupted_writer_gives_back() -> Non
 
 
 @pytest.mark.skipif(state() == "compiled", reason="compiled, it is a struct")
-def test_the_point_is_replaced_in_one_step() -> None:
+def test_the_commit_point_is_one_object_until_a_commit_replaces_it() -> None:
     writer = make_writer()
     before = writer.positions.point
     assert writer.positions.point is before
@@ -265,7 +265,7 @@ def test_a_batch_written_at_once_is_in_the_log_before_it_is_committed() -> None:
 
 
 @pytest.mark.parametrize("why", ["open", "writing", "taken", "synced", "no window", "bound"])
-def test_no_batch_is_written_at_once_past_another(why: str) -> None:
+def test_a_direct_write_never_overtakes_an_earlier_batch(why: str) -> None:
     env = MemoryEnv()
     writer = mapped_writer(env)
     sync = HeldSync(env)
@@ -295,7 +295,7 @@ def test_no_batch_is_written_at_once_past_another(why: str) -> None:
         thread.join(10)
 
 
-def test_what_is_not_synced_was_written_within_the_limit() -> None:
+def test_unsynced_direct_writes_are_no_older_than_the_sync_interval() -> None:
     env = MemoryEnv()
     writer = mapped_writer(env, 100 * 10**6)
     env.advance(100)
@@ -360,7 +360,7 @@ def test_a_unit_counts_in_the_size_of_its_frame() -> None:
     assert counts == [1, 1], "no frame grows without end"
 
 
-def test_a_unit_without_a_write_is_nothing() -> None:
+def test_a_unit_without_a_write_logs_nothing() -> None:
     writer = make_writer()
     writer.begin_unit(100)
     assert writer.end_unit() == 0
@@ -368,7 +368,7 @@ def test_a_unit_without_a_write_is_nothing() -> None:
     assert (writer.positions.last, write(writer, b"a")) == (0, 1)
 
 
-def test_nobody_comes_into_a_unit_and_no_group_takes_half_of_it() -> None:
+def test_no_other_write_enters_a_unit_and_no_group_takes_half_of_it() -> None:
     env = MemoryEnv()
     writer = make_writer(env)
     writer.begin_unit(100)
@@ -469,7 +469,7 @@ def test_frames_that_an_interrupted_writer_wrote_are_not_written_again() -> None
     assert logged_keys(env) == [b"a", b"b", b"c"]
 
 
-def test_who_takes_the_log_first_writes_what_an_interrupted_writer_left() -> None:
+def test_the_next_thread_to_take_the_log_writes_what_an_interrupted_writer_left() -> None:
     env = MemoryEnv()
     writer = make_writer(env)
     interrupt_at(env, "sync_data")
@@ -483,7 +483,7 @@ def test_who_takes_the_log_first_writes_what_an_interrupted_writer_left() -> Non
     assert logged_keys(env) == [b"a"]
 
 
-def test_who_waits_while_the_writer_is_interrupted_writes_the_rest() -> None:
+def test_a_waiter_finishes_the_group_of_an_interrupted_writer() -> None:
     env = MemoryEnv()
     writer = make_writer(env)
     entered, release = threading.Event(), threading.Event()
@@ -567,7 +567,7 @@ def test_a_write_within_the_writing_of_a_group_is_made_and_cannot_wait(operation
     assert logged_keys(env) == [b"a", b"inner"]
 
 
-def test_a_refusal_that_nobody_catches_ends_the_call_and_not_the_store() -> None:
+def test_an_uncaught_refusal_ends_the_call_and_not_the_store() -> None:
     env = MemoryEnv()
     writer = make_writer(env)
     meddle_at(env, "sync_data", lambda: writer.group_commit.wait(write(writer, b"inner")))
@@ -576,7 +576,7 @@ def test_a_refusal_that_nobody_catches_ends_the_call_and_not_the_store() -> None
     assert logged_keys(env) == [b"a", b"inner"]
 
 
-def test_who_holds_the_lock_may_write_and_not_wait() -> None:
+def test_the_locks_holder_may_write_but_not_wait() -> None:
     writer = make_writer()
     with writer.group_commit.lock:
         position = write(writer, b"a")
@@ -589,7 +589,9 @@ def test_who_holds_the_lock_may_write_and_not_wait() -> None:
 
 @pytest.mark.parametrize("in_main", [True, False])
 @pytest.mark.parametrize("is_handed", [True, False], ids=["before", "after"])
-def test_a_call_within_one_that_sleeps_is_served(in_main: bool, is_handed: bool) -> None:
+def test_a_nested_call_is_served_while_the_outer_call_sleeps(
+    in_main: bool, is_handed: bool
+) -> None:
     """The outer call's thread is busy with the inner one: handed the log, it would keep it.
 
     is_handed: that happens before the inner call waits.
@@ -631,7 +633,7 @@ def test_a_call_within_one_that_sleeps_is_served(in_main: bool, is_handed: bool)
     assert (writer.positions.committed, writer.group_commit.wait_queue.waiters) == (3, [])
 
 
-def test_all_look_where_the_main_thread_wants_the_log() -> None:
+def test_all_waiters_are_woken_when_the_main_thread_wants_the_log() -> None:
     """Were it handed to a writer, there would always be another one."""
     wait_queue = WaitQueue()
     wait_queue.add(Waiter(0, True))
@@ -666,7 +668,7 @@ def test_the_main_thread_gets_the_log_from_busy_writers() -> None:
     assert writer.positions.committed == writer.positions.last
 
 
-def test_who_could_write_a_group_waits_for_those_who_shared_the_last() -> None:
+def test_the_commit_delay_waits_for_the_writers_of_the_last_group() -> None:
     wait_queue, figures, now_ns = WaitQueue(), Figures(), 5000
     figures.recent_sync_ns = 1000
 
@@ -749,7 +751,7 @@ def interrupts() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("interrupts")
-def test_an_interrupted_sleeper_is_waited_for_by_nobody() -> None:
+def test_an_interrupted_waiter_does_not_block_the_others() -> None:
     """The main thread and two others sleep; it is interrupted, and they are woken all the same."""
     env = MemoryEnv()
     writer = make_writer(env)
@@ -786,7 +788,7 @@ def test_an_interrupted_sleeper_is_waited_for_by_nobody() -> None:
     assert writer.positions.committed == position
 
 
-def test_who_waits_for_replicas_is_not_handed_the_log() -> None:
+def test_a_thread_that_waits_for_replicas_is_not_handed_the_log() -> None:
     env = MemoryEnv()
     writer = make_writer(env)
     writer.group_commit.set_bound(0)
@@ -821,7 +823,7 @@ def test_who_waits_for_replicas_is_not_handed_the_log() -> None:
     assert (writer.positions.committed, writer.group_commit.wait_queue.waiters) == (held, [])
 
 
-def test_who_gives_up_is_waited_for_by_nobody() -> None:
+def test_a_waiter_that_times_out_does_not_block_the_others() -> None:
     env = MemoryEnv()
     writer = make_writer(env)
     sync = HeldSync(env)

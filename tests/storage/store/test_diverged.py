@@ -71,7 +71,7 @@ def install_from_another(store) -> None:  # type: ignore[no-untyped-def]
     assert set(state_of(store)) == {(0, b"both"), (0, b"also"), (0, b"theirs")}
 
 
-def test_what_the_log_has_no_more_is_left_out_and_that_is_said(
+def test_batches_that_the_log_no_longer_has_are_reported_as_left_out(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     env = MemoryEnv()
@@ -90,7 +90,7 @@ def test_what_the_log_has_no_more_is_left_out_and_that_is_said(
     assert "not in the log any more" in caplog.text
 
 
-def test_it_is_checked_while_it_is_copied() -> None:
+def test_diverged_batches_are_checked_while_they_are_copied() -> None:
     env = MemoryEnv()
     store = open_store(env)
     put(store, b"a", b"b", b"c")

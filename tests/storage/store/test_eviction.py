@@ -78,7 +78,7 @@ def test_lru_of_few_keys_is_exact_and_replays_find_the_same() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("policy", EVICTIONS)
-def test_the_bound_holds_after_each_write_and_only_keys_of_the_policy_go(
+def test_the_bound_holds_after_each_write_and_only_keys_of_the_policy_are_evicted(
     engine: str, policy: str
 ) -> None:
     rng = random.Random(f"{SEED} {policy}")
@@ -127,7 +127,7 @@ def test_a_large_write_takes_the_room_of_many_small_keys_though_others_stay(
             assert set(jobs) <= set(db)
 
 
-def test_what_memtables_hold_is_counted_exactly() -> None:
+def test_the_bytes_in_memtables_are_counted_exactly() -> None:
     rng = random.Random(SEED)
     with open_db(MemoryEnv(), engine="lsm") as db:
         for _ in range(500):
@@ -197,7 +197,7 @@ def test_lru_of_many_keys_is_nearly_as_good_as_exact(monkeypatch: pytest.MonkeyP
     assert hits["lru"] > 0.95 * hits["exact"]
 
 
-def test_one_write_evicts_so_many_keys_and_the_next_goes_on(
+def test_one_write_evicts_a_bounded_number_of_keys_and_the_next_continues(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(eviction, "KEYS_MAX", 10)
@@ -212,7 +212,7 @@ def test_one_write_evicts_so_many_keys_and_the_next_goes_on(
         assert db.store.engine.bounded_bytes() <= 10_000
 
 
-def test_what_has_expired_goes_first_and_locks_never() -> None:
+def test_expired_keys_are_evicted_first_and_locks_never() -> None:
     env = MemoryEnv()
     assert (LOCKS.encode(), QUEUES.encode()) == eviction._KEPT
     with open_db(env, max_bytes=10 * (KEY_BYTES + 30), eviction="lru") as db:
@@ -231,7 +231,7 @@ def test_what_has_expired_goes_first_and_locks_never() -> None:
         assert lock in db
 
 
-def test_few_keys_that_may_go_are_found_among_many_that_stay() -> None:
+def test_few_evictable_keys_are_found_among_many_others() -> None:
     with open_db(MemoryEnv(), eviction="lru") as db:
         for number in range(5000):
             db.put(QUEUES.encode() + b"%d" % number, b"")
@@ -245,7 +245,7 @@ def test_few_keys_that_may_go_are_found_among_many_that_stay() -> None:
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-def test_a_snapshot_keeps_what_is_evicted_and_a_transaction_notices(engine: str) -> None:
+def test_a_snapshot_keeps_evicted_keys_and_a_transaction_notices(engine: str) -> None:
     with open_db(MemoryEnv(), engine=engine, max_bytes=2000, eviction="lru") as db:
         db.put(b"a", bytes(900))
         with db.snapshot() as snapshot, pytest.raises(Conflict), db.transaction() as transaction:
@@ -256,7 +256,7 @@ def test_a_snapshot_keeps_what_is_evicted_and_a_transaction_notices(engine: str)
             assert snapshot.get(b"a") == bytes(900)
 
 
-def test_who_follows_evicts_nothing_and_who_leads_then_does() -> None:
+def test_a_replica_evicts_nothing_until_it_is_promoted() -> None:
     primary = open_store(MemoryEnv())
     put(primary, *(b"%d" % number for number in range(5)), value=bytes(500))
     store = open_store(MemoryEnv(), max_bytes=1000, eviction="lru")
@@ -272,7 +272,7 @@ def test_who_follows_evicts_nothing_and_who_leads_then_does() -> None:
     store.close()
 
 
-def test_a_unit_may_pass_the_bound_and_what_is_too_much_goes_after_it() -> None:
+def test_a_unit_may_exceed_the_limit_and_the_excess_is_evicted_after_it() -> None:
     store = open_store(MemoryEnv(), max_bytes=5000, eviction="lru")
     for _ in range(2):
         store.writer.begin_unit(1000)

@@ -43,7 +43,7 @@ def test_deadlines_of_fields_outlive_a_restart(engine: str, checkpoint: bool) ->
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_field_that_was_seen_as_gone_stays_gone(engine: str) -> None:
+def test_a_field_seen_as_expired_stays_expired_when_the_clock_steps_back(engine: str) -> None:
     env = MemoryEnv()
     start = env.wall_ms()
     fields = {b"%d" % number: b"v" for number in range(3 * PAID_KEYS)}
@@ -60,7 +60,7 @@ def test_a_field_that_was_seen_as_gone_stays_gone(engine: str) -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_checkpoints_and_who_sets_deadlines_remove_fields_that_nobody_reads(
+def test_checkpoints_and_new_deadlines_remove_expired_fields_that_are_not_read(
     engine: str,
 ) -> None:
     env = MemoryEnv()
@@ -76,7 +76,7 @@ def test_checkpoints_and_who_sets_deadlines_remove_fields_that_nobody_reads(
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_keys_that_are_gone_are_not_waited_for(engine: str) -> None:
+def test_removed_fields_leave_the_expiry_queue(engine: str) -> None:
     with marram.open("data", env=MemoryEnv(), engine=engine) as db:
         for line in ("DEL h", "HDEL h a", "HPERSIST h FIELDS 1 a", "RENAME h i"):
             run(db, "HSETEX h EX 1000000 FIELDS 1 a v")
@@ -88,7 +88,7 @@ def test_keys_that_are_gone_are_not_waited_for(engine: str) -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_however_many_fields_a_hash_had_it_goes_with_the_last_one(engine: str) -> None:
+def test_a_hash_of_any_size_is_deleted_with_its_last_field(engine: str) -> None:
     env = MemoryEnv()
     fields = " ".join(map(str, range(3 * PAID_KEYS)))
     with marram.open("data", env=env, engine=engine) as db:
@@ -102,7 +102,7 @@ def test_however_many_fields_a_hash_had_it_goes_with_the_last_one(engine: str) -
         assert db.ttl(b"h") is None, "it is another key"
 
 
-def test_keys_that_expired_in_tables_keep_no_field_from_going() -> None:
+def test_keys_that_expired_in_tables_do_not_block_the_expiry_of_fields() -> None:
     env = MemoryEnv()
     with marram.open("data", env=env, engine="lsm") as db:
         for key in range(4):

@@ -93,7 +93,7 @@ def test_a_copy_stays_equal_from_any_position_on(engine: str, seed: int) -> None
     store.close()
 
 
-def test_nothing_is_told_before_it_is_committed() -> None:
+def test_no_event_is_delivered_before_it_is_committed() -> None:
     store = open_store(MemoryEnv())
     feed = Feed(store, Scope(0), None)
     store.group_commit.set_bound(0)
@@ -107,7 +107,7 @@ def test_nothing_is_told_before_it_is_committed() -> None:
         feed.read(9)
 
 
-def test_a_feed_of_slots_ends_where_one_of_them_came() -> None:
+def test_a_feed_of_slots_raises_log_gone_where_one_of_them_arrived() -> None:
     """What changed in it before was told elsewhere."""
     store = open_store(MemoryEnv())
     taken = put(OWN_KEYSPACE, TAKEN_KEY, b"a0 1-1 10-20")
@@ -122,7 +122,7 @@ def test_a_feed_of_slots_ends_where_one_of_them_came() -> None:
     store.close()
 
 
-def test_all_keys_exchanged_is_no_change_that_could_be_told() -> None:
+def test_a_feed_raises_log_gone_at_swapdb_or_restarts_with_a_copy() -> None:
     store = open_store(MemoryEnv())
     store.wait(store.write(Batch(None, [put(1, b"k", b"v"), swap(0, 1)])))
     with pytest.raises(LogGone, match="SWAPDB"):
@@ -133,7 +133,7 @@ def test_all_keys_exchanged_is_no_change_that_could_be_told() -> None:
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_a_copy_that_is_read_late_has_what_was_kept_from_expiring(engine: str) -> None:
+def test_a_copy_that_is_read_late_has_a_key_whose_deadline_was_removed(engine: str) -> None:
     env = MemoryEnv()
     store = open_store(env, engine)
     store.wait(store.write(Batch(None, [put(0, b"k", b"v", store.now_ms() + 10)])))
@@ -147,7 +147,7 @@ def test_a_copy_that_is_read_late_has_what_was_kept_from_expiring(engine: str) -
     store.close()
 
 
-def test_logs_that_are_gone_are_refused_and_a_copy_holds_what_it_needs() -> None:
+def test_removed_logs_are_refused_and_a_copy_holds_the_logs_it_needs() -> None:
     store = open_store(MemoryEnv(), replica_log_bytes=0)
     for number in range(600):
         store.wait(store.write(Batch(None, [put(0, b"k%03d" % number, b"v")])))

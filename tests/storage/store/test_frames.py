@@ -142,7 +142,7 @@ def test_batches_of_differing_epochs_never_share_a_frame() -> None:
     assert [store.history.mark(n).epoch for n in range(1, 5)] == [1, 1, 4, 4]  # type: ignore[union-attr]
 
 
-def test_the_past_of_a_new_reign_is_taken_though_the_epoch_was_raised() -> None:
+def test_batches_of_an_older_epoch_are_accepted_after_the_epoch_was_raised() -> None:
     """A replica has heard of the new primary before it has the batches of the old one."""
     env = MemoryEnv()
     store = open_store(env)
@@ -210,7 +210,7 @@ def test_a_frame_is_taken_apart_into_few_batches(
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_a_frame_that_changes_a_key_twice_says_so(engine: str) -> None:
+def test_a_frame_that_changes_a_key_twice_is_marked_stepwise(engine: str) -> None:
     store = open_store(MemoryEnv(), engine)
     store.write_frame(frame_of(1, b"a", b"b"))
     assert store.positions.stepwise == 0
@@ -223,7 +223,7 @@ def test_a_frame_that_changes_a_key_twice_says_so(engine: str) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 300, 5000, 70_000])
-def test_a_checksum_that_is_known_makes_the_log_it_would_be_without(size: int) -> None:
+def test_a_precomputed_checksum_gives_the_same_log(size: int) -> None:
     """Of any piece of it: before the first, at the third, of a history that is not this one."""
     frames = [frame_of(first, b"k%d" % first, value=b"v" * size) for first in range(1, 9)]
     marks = [0]
@@ -464,7 +464,7 @@ def test_the_log_of_a_replica_is_read_like_any_other() -> None:
     ]  # fmt: skip
 
 
-def test_who_reads_beside_very_many_keys_waits_whatever_the_key() -> None:
+def test_with_very_many_uncommitted_keys_every_read_waits() -> None:
     store = open_store(MemoryEnv())
     keys = [b"%06d" % number for number in range(20_000)]
     assert store.write_frame(frame_of(1, *keys)) == 20_000

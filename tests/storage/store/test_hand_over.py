@@ -130,7 +130,7 @@ def test_every_later_call_raises_moved_and_changes_no_file(
     assert dict(open_db().scan()) == ROWS
 
 
-def test_it_closes_cleanly_and_without_a_warning(path: pathlib.Path, engine: str) -> None:
+def test_a_hand_over_closes_cleanly_and_without_a_warning(path: pathlib.Path, engine: str) -> None:
     db = marram.open(path, engine=engine, durability="none")
     db.put(b"a", b"1")
     db.store.hand_over()
@@ -146,7 +146,7 @@ def test_it_closes_cleanly_and_without_a_warning(path: pathlib.Path, engine: str
     assert not caught
 
 
-def test_it_is_refused_within_a_call_of_the_store(open_db: Open) -> None:
+def test_a_hand_over_is_refused_within_a_call_of_the_store(open_db: Open) -> None:
     db = open_db()
     with db.store.lock, pytest.raises(Reentered):
         db.store.hand_over()
@@ -192,7 +192,7 @@ def test_a_writer_that_comes_to_wait_afterwards_gets_its_answer(open_db: Open) -
     assert open_db()[b"a"] == b"1"
 
 
-def test_a_read_that_overlaps_it_is_right_or_raises_moved(
+def test_a_read_that_overlaps_a_hand_over_is_right_or_raises_moved(
     open_db: Open, pool: ThreadPoolExecutor
 ) -> None:
     def read(db: marram.DB, is_right: Callable[[marram.DB, bytes], bool]) -> None:

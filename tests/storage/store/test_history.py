@@ -89,7 +89,7 @@ def test_a_store_without_a_batch_has_the_mark_of_no_history() -> None:
     assert store.history.newest() == Mark(0, 0, 0), "the epoch of a mark is its batch's"
 
 
-def test_the_start_of_a_generation_is_known_when_the_log_before_it_is_gone() -> None:
+def test_the_start_of_a_generation_is_known_when_the_log_before_it_is_removed() -> None:
     env = MemoryEnv()
     store = open_store(env)
     put(store, b"a", b"b", b"c")
@@ -174,7 +174,7 @@ def test_a_tail_skips_forward_to_any_batch_of_any_log() -> None:
             assert frame.chain == store.history.mark(frame.last_sequence).chain
 
 
-def test_the_open_frame_is_what_the_log_gets_next() -> None:
+def test_the_open_frame_equals_the_next_frame_in_the_log() -> None:
     store = open_store(MemoryEnv())
     put(store, b"a")
     assert store.history.open_frame(7) is None
@@ -231,7 +231,7 @@ def test_a_tail_from_the_newest_batch_on_reads_nothing(monkeypatch: pytest.Monke
         assert [frame.first_sequence for frame in tail.read(1000)] == [501]
 
 
-def test_what_is_beyond_the_newest_is_refused_and_what_is_gone_is_told() -> None:
+def test_a_tail_refuses_positions_beyond_the_newest_or_in_removed_logs() -> None:
     env = MemoryEnv()
     store = open_store(env)
     put(store, b"a", b"b")
@@ -338,7 +338,7 @@ def test_logs_are_kept_up_to_the_bytes_and_not_one_more() -> None:
     assert (logs_of(env), store.history.oldest) == ([4], 4)
 
 
-def test_old_logs_go_unless_a_follower_needs_them() -> None:
+def test_old_logs_are_removed_unless_a_follower_needs_them() -> None:
     env = MemoryEnv()
     store = open_store(env, replica_log_bytes=KEEP, replica_log_age_s=100)
     generations(store, 2)
@@ -364,7 +364,7 @@ def test_old_logs_go_unless_a_follower_needs_them() -> None:
     assert read_all(store, 3) == []
 
 
-def test_what_a_follower_goes_on_from_stays_for_as_long_as_the_disk_has_room() -> None:
+def test_logs_that_a_follower_holds_are_kept_while_the_disk_has_room() -> None:
     env = MemoryEnv()
     store = open_store(env)  # which keeps nothing for those who are away
     store.history.hold("copying", 0)
@@ -379,7 +379,7 @@ def test_what_a_follower_goes_on_from_stays_for_as_long_as_the_disk_has_room() -
     assert logs_of(env) == [4]
 
 
-def test_what_is_needed_goes_where_the_disk_has_no_room_and_that_is_warned_of(
+def test_held_logs_are_removed_with_a_warning_when_the_disk_is_full(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     env = MemoryEnv()
@@ -458,7 +458,7 @@ def read_base(env: MemoryEnv, number: int) -> int:
     return header.base_sequence
 
 
-def test_a_kept_log_of_another_course_of_the_store_is_dropped(
+def test_a_kept_log_of_another_history_of_the_store_is_dropped(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """As after a copy of the directory went on separately: number, sizes, sequences are right."""
@@ -491,7 +491,7 @@ def test_a_kept_log_of_another_course_of_the_store_is_dropped(
 
 
 @pytest.mark.parametrize("part", ["header", "payload"])
-def test_damage_in_a_kept_log_is_told_with_its_place_and_never_given_out(
+def test_damage_in_a_kept_log_is_reported_with_its_offset_and_never_served(
     part: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     env = MemoryEnv()
@@ -518,7 +518,7 @@ def test_damage_in_a_kept_log_is_told_with_its_place_and_never_given_out(
     assert logs_of(env) == [1, 2]
 
 
-def test_damage_in_the_present_log_is_told_every_time() -> None:
+def test_damage_in_the_present_log_is_reported_every_time() -> None:
     env = MemoryEnv()
     store = open_store(env, replica_log_bytes=KEEP)
     put(store, b"a", b"b", b"c")
@@ -545,7 +545,7 @@ def frame_starts(data: bytes) -> list[int]:
 
 
 @pytest.mark.slow
-def test_every_flipped_byte_of_a_kept_log_is_found_by_verify_and_by_who_reads_it() -> None:
+def test_every_flipped_byte_of_a_kept_log_is_found_by_verify_and_by_a_tail() -> None:
     env = MemoryEnv()
     store = open_store(env, replica_log_bytes=KEEP)
     put(store, b"a", b"b", b"c")
@@ -598,7 +598,7 @@ def test_logs_that_do_not_belong_together_are_not_replayed() -> None:
     assert verify_directory(one, DIRECTORY).problems
 
 
-def test_live_logs_of_two_courses_are_not_replayed_one_behind_the_other() -> None:
+def test_live_logs_of_two_histories_are_not_replayed_one_behind_the_other() -> None:
     """A checkpoint found no room, so both logs are needed; sizes and numbers fit."""
     inner = MemoryEnv()
     store = open_store(inner)
@@ -654,7 +654,7 @@ def test_a_tail_does_not_go_on_in_a_log_that_does_not_follow() -> None:
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_copies_go_on_with_the_history_of_what_they_are_copies_of(engine: str) -> None:
+def test_copies_continue_the_history_of_their_original(engine: str) -> None:
     from marram.storage.tools.backup import backup
     from marram.storage.tools.restore import restore
 
@@ -675,7 +675,7 @@ def test_copies_go_on_with_the_history_of_what_they_are_copies_of(engine: str) -
     copy.close()
 
 
-def test_a_directory_that_lost_its_version_keeps_what_was_set_aside() -> None:
+def test_a_directory_that_lost_its_version_keeps_its_diverged_logs() -> None:
     env = MemoryEnv()
     env.make_dir(DIRECTORY)
     path = layout.diverged_path(DIRECTORY, 3, 10, 20)
@@ -685,7 +685,9 @@ def test_a_directory_that_lost_its_version_keeps_what_was_set_aside() -> None:
     assert env.contents(path) == b"kept"
 
 
-def test_logging_of_nothing_is_not_needed(caplog: pytest.LogCaptureFixture) -> None:
+def test_checkpoints_and_reopenings_with_kept_logs_log_no_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     caplog.set_level(logging.WARNING)
     env = MemoryEnv()
     for _ in range(3):

@@ -103,7 +103,7 @@ def test_an_empty_store_becomes_a_copy_under_the_other_s_id(
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_another_history_takes_the_place_of_the_one_there_was(engine: str) -> None:
+def test_a_full_sync_replaces_another_history(engine: str) -> None:
     source = source_store()
     store, env = follower_of(source, engine)
     ahead = store.last
@@ -138,7 +138,7 @@ def files_of(env: MemoryEnv, folder: str = DIRECTORY) -> list[bytes]:
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_who_reads_meanwhile_sees_the_old_state_whole(engine: str) -> None:
+def test_a_reader_during_a_full_sync_sees_the_old_state_whole(engine: str) -> None:
     source = source_store()
     store, _ = follower_of(source, engine)
     db = DB(store)
@@ -246,7 +246,7 @@ def names_of(env: MemoryEnv) -> set[str]:
     return names
 
 
-def test_what_is_no_state_of_this_store_is_refused_before_anything_is_done() -> None:
+def test_an_invalid_origin_is_refused_before_anything_is_done() -> None:
     source = source_store()
     store, env = follower_of(source, "memory")
     origin, _ = rows_of(source)
@@ -279,7 +279,7 @@ def test_what_is_no_state_of_this_store_is_refused_before_anything_is_done() -> 
         [(0, b"a", b"", 0, 255)],
     ],
 )
-def test_rows_that_no_store_has_end_the_installation(
+def test_invalid_rows_abort_a_full_sync(
     engine: str, rows: list[tuple[int, bytes, bytes, int, int]]
 ) -> None:
     source = source_store()
@@ -348,7 +348,7 @@ def test_p4_a_switch_that_fails_leaves_a_store_that_is_reopened_whole(engine: st
     assert True in seen
 
 
-def test_nobody_writes_while_the_state_is_switched() -> None:
+def test_no_write_is_accepted_while_the_state_is_switched() -> None:
     source = source_store()
     env = MemoryEnv(seed=6)
     store, _ = follower_of(source, "memory", env)
@@ -367,7 +367,7 @@ def test_nobody_writes_while_the_state_is_switched() -> None:
     put(store, b"x")
 
 
-def test_what_waits_for_a_position_that_is_no_more_is_told() -> None:
+def test_a_waiter_for_a_discarded_position_gets_an_error() -> None:
     source = source_store(count=5)
     env = MemoryEnv(seed=6, threads=True)
     store, _ = follower_of(source, "memory", env)
@@ -391,7 +391,7 @@ def test_what_waits_for_a_position_that_is_no_more_is_told() -> None:
     assert "another history" in str(outcomes[0])
 
 
-def test_who_comes_late_to_a_position_of_the_old_state_need_not_wait() -> None:
+def test_a_late_wait_for_a_position_of_the_old_state_returns_at_once() -> None:
     store = open_store(MemoryEnv(seed=6), "memory")
     install(source_store(count=50), store)
     position = store.last
@@ -403,7 +403,7 @@ def test_who_comes_late_to_a_position_of_the_old_state_need_not_wait() -> None:
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_generations_go_on_behind_an_installation(engine: str) -> None:
+def test_checkpoints_go_on_during_a_full_sync(engine: str) -> None:
     """Its number leaves room for those that begin while its rows arrive."""
     source = source_store()
     store, env = follower_of(source, engine)
@@ -426,7 +426,7 @@ def test_generations_go_on_behind_an_installation(engine: str) -> None:
     store.close()
 
 
-def test_a_copy_of_nothing_is_a_copy() -> None:
+def test_a_full_sync_of_an_empty_store_works() -> None:
     source = open_store(MemoryEnv(seed=5))
     for engine in VARIANTS:
         env = MemoryEnv(seed=6)

@@ -59,7 +59,7 @@ def _no_room(*_: object) -> None:
 
 @pytest.mark.parametrize("engine", VARIANTS)
 @pytest.mark.parametrize("after", [KEPT, 13, 15, 24, 25, 26, 27, 33, LAST - 1])
-def test_a_store_goes_back_to_any_position_since_its_checkpoint(
+def test_a_store_rolls_back_to_any_position_since_its_checkpoint(
     engine: str, after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     env = MemoryEnv(seed=after)
@@ -93,7 +93,7 @@ def test_a_store_goes_back_to_any_position_since_its_checkpoint(
     store.close()
 
 
-def test_what_cannot_be_taken_back_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_impossible_rollback_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     store, states = written("memory", MemoryEnv(), monkeypatch)
     with pytest.raises(LogGone, match="at 12 already"):
         truncate(store, KEPT - 1)
@@ -104,7 +104,9 @@ def test_what_cannot_be_taken_back_is_refused(monkeypatch: pytest.MonkeyPatch) -
     store.close()
 
 
-def test_who_waits_for_a_batch_that_is_taken_back_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_waiter_for_a_batch_that_is_rolled_back_gets_an_error(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     store, _ = written("memory", MemoryEnv(), monkeypatch)
     store.group_commit.set_bound(LAST)
     position = store.write(put_of(None, 0, b"k", b"v"))

@@ -136,13 +136,13 @@ def test_a_directory_of_other_files_is_never_made_a_store(tmp_path: pathlib.Path
     assert [p.name for p in tmp_path.iterdir()] == ["thesis.tex"]
 
 
-def test_a_file_is_no_directory(tmp_path: pathlib.Path) -> None:
+def test_a_file_is_refused_as_a_directory(tmp_path: pathlib.Path) -> None:
     (tmp_path / "file").write_text("x")
     with pytest.raises(NotAStore, match="is not a directory"):
         marram.open(tmp_path / "file")
 
 
-def test_files_and_directory_are_the_owners_alone(tmp_path: pathlib.Path) -> None:
+def test_files_and_directory_are_private_to_their_owner(tmp_path: pathlib.Path) -> None:
     with marram.open(tmp_path / "db") as db:
         db.put(b"a", b"1")
         db.checkpoint()
@@ -307,7 +307,7 @@ def test_a_log_of_bulk_loads_is_due_for_a_checkpoint_only_once_keys_are_overwrit
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("error", [RuntimeError("a bug"), MemoryError()])
-def test_a_background_checkpoint_that_fails_is_tried_again_after_longer_and_longer(
+def test_a_background_checkpoint_that_fails_is_retried_with_backoff(
     engine: str,
     error: Exception,
     monkeypatch: pytest.MonkeyPatch,
@@ -621,7 +621,7 @@ def test_a_wall_clock_step_expires_nothing_and_revives_nothing() -> None:
         assert db.get(b"k") is None
 
 
-def test_an_expired_key_stays_gone_over_a_restart_with_the_clock_set_back() -> None:
+def test_an_expired_key_stays_expired_over_a_restart_with_the_clock_set_back() -> None:
     env = MemoryEnv()
     start = env.wall_ms()
     db = marram.open(DIRECTORY, env=env)
@@ -656,7 +656,7 @@ def test_expire_due_deletes_in_the_log() -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_who_sets_deadlines_pays_for_the_deletion_of_keys_that_are_due(engine: str) -> None:
+def test_setting_deadlines_also_deletes_keys_that_are_due(engine: str) -> None:
     env = MemoryEnv()
     with marram.open(DIRECTORY, env=env, engine=engine) as db:
         store, most = db.store, 0
@@ -673,7 +673,7 @@ def test_who_sets_deadlines_pays_for_the_deletion_of_keys_that_are_due(engine: s
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_checkpoint_deletes_what_is_past_its_deadline(engine: str) -> None:
+def test_a_checkpoint_deletes_expired_keys(engine: str) -> None:
     env = MemoryEnv()
     with marram.open(DIRECTORY, env=env, engine=engine) as db:
         db.put_many({b"%d" % number: b"v" for number in range(1000)}, ttl=1)
@@ -718,7 +718,7 @@ def test_a_closed_handle_says_so_everywhere(tmp_path: pathlib.Path) -> None:
     snapshot.close()
 
 
-def test_a_snapshot_may_be_let_go_after_the_store(tmp_path: pathlib.Path) -> None:
+def test_a_snapshot_may_be_released_after_the_store(tmp_path: pathlib.Path) -> None:
     store = open_store(MemoryEnv())
     snapshot = store.snapshot()
     store.close()
@@ -775,7 +775,7 @@ class Farewell:
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("durability", ["sync", "none"])
-def test_a_finalizer_that_writes_is_served_or_refused_and_nobody_hangs(
+def test_a_finalizer_that_writes_is_served_or_refused_and_nothing_hangs(
     engine: str, durability: str
 ) -> None:
     env = MemoryEnv(threads=True)
@@ -813,7 +813,7 @@ def test_a_finalizer_that_writes_is_served_or_refused_and_nobody_hangs(
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-def test_what_had_expired_before_a_transaction_is_no_conflict_once_it_is_deleted(
+def test_deleting_a_key_that_had_expired_before_a_transaction_is_no_conflict(
     engine: str,
 ) -> None:
     env = MemoryEnv()

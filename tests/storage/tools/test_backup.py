@@ -81,7 +81,7 @@ def written(request: pytest.FixtureRequest) -> Iterator[Written]:
     made.store.close()
 
 
-def test_every_moment_since_the_backup_began_can_be_restored(written: Written) -> None:
+def test_every_point_in_time_since_the_backup_began_can_be_restored(written: Written) -> None:
     written.write(3)
     backup(written.store, "/copy")
     first, begun_ms = written.store.last, written.machine.wall_ms()
@@ -115,7 +115,7 @@ def test_every_moment_since_the_backup_began_can_be_restored(written: Written) -
             written.restored("/copy", to)
 
 
-def test_a_moment_is_by_the_wall_clock_that_people_read(written: Written) -> None:
+def test_a_point_in_time_is_by_the_wall_clock(written: Written) -> None:
     written.write(1)
     written.machine.set_wall_ms(written.machine.wall_ms() - 3_600_000)  # it was wrong
     written.store.watch_clocks()
@@ -173,7 +173,7 @@ def test_a_backup_of_another_history_is_not_added_to(written: Written) -> None:
             extend(db._store, "/copy")
 
 
-def test_a_position_after_the_backup_is_none_of_the_restored_store(written: Written) -> None:
+def test_a_restored_store_refuses_a_position_from_after_its_backup(written: Written) -> None:
     written.write(2)
     backup(written.store, "/copy")
     kept = written.store.position
@@ -188,7 +188,7 @@ def test_a_position_after_the_backup_is_none_of_the_restored_store(written: Writ
             next(db.watch(after=lost))
 
 
-def test_a_series_restores_every_moment_of_the_days_it_keeps(written: Written) -> None:
+def test_a_series_restores_every_point_in_time_of_the_days_it_keeps(written: Written) -> None:
     series = BackupSeries(written.store, "/backups", keep_s=2 * DAY_MS // 1000)
     for _ in range(16):
         written.write(2, every_ms=DAY_MS // 8)
@@ -272,7 +272,7 @@ def test_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Writte
         choose(machine, "/backups", None)
 
 
-def test_what_is_restored_is_the_newest_state_not_the_newest_copy(written: Written) -> None:
+def test_restore_picks_the_newest_state_and_not_the_newest_copy(written: Written) -> None:
     # Once: a copy made by hand hid what was written after it.
     series = BackupSeries(written.store, "/backups", keep_s=DAY_MS)
     written.write(1)
@@ -303,7 +303,7 @@ def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
         assert written.restored(newest.path, None) == written.state
 
 
-def test_what_is_written_during_a_first_backup_is_kept_for_the_next_run(
+def test_writes_during_a_first_backup_are_kept_for_the_next_run(
     written: Written, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def overtaken(store: Store, target: str, previous: str | None) -> None:
@@ -378,7 +378,9 @@ def test_a_backup_leaves_room_for_the_store(written: Written) -> None:
     now=st.integers(50, 70),
     keep=st.integers(0, 70),
 )
-def test_pruning_keeps_each_moment_that_is_to_stay(begun: list[int], now: int, keep: int) -> None:
+def test_pruning_keeps_every_point_in_time_within_the_retention(
+    begun: list[int], now: int, keep: int
+) -> None:
     # Each ends where the next one begins, the last one now.
     ends = [*begun[1:], now]
     backups = [
@@ -393,7 +395,7 @@ def test_pruning_keeps_each_moment_that_is_to_stay(begun: list[int], now: int, k
     assert sum(each.stop_ms <= now - keep for each in kept) <= 1, "no more than that needs"
 
 
-def test_moments_are_times_or_positions() -> None:
+def test_restore_points_are_times_or_positions() -> None:
     assert parse_restore_point("3-1234") == RestorePoint(epoch=3, sequence=1234)
     assert parse_restore_point("1234") == RestorePoint(sequence=1234)
     assert parse_restore_point("2023-11-14T23:13:20.5+01:00") == RestorePoint(1_700_000_000_500)
@@ -405,7 +407,7 @@ def test_moments_are_times_or_positions() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
-def test_under_load_a_moment_has_what_was_acknowledged_before_it(
+def test_under_load_a_restore_has_all_writes_acknowledged_before_its_time(
     engine: str, tmp_path: Path
 ) -> None:
     """On a real disk, by real clocks: the store's is within 50 ms of the wall clock (clock.py)."""

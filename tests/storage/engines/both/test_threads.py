@@ -344,7 +344,7 @@ def backup(workshop: Workshop, random: Random) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", OPTIONS)
-def test_readers_writers_and_upkeep_do_not_see_each_other(name: str, tmp_path: Path) -> None:
+def test_readers_writers_and_upkeep_do_not_disturb_each_other(name: str, tmp_path: Path) -> None:
     workshop = Workshop(tmp_path, OPTIONS[name], SEED)
 
     getters = [Getter() for _ in range(READERS)]

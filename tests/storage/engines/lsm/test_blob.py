@@ -72,7 +72,7 @@ def test_the_golden_blob_is_readable_for_ever() -> None:
     assert blob.verify() == 4
 
 
-def test_the_worked_example_of_the_document() -> None:
+def test_the_documents_example_is_what_the_code_writes() -> None:
     env, ref, pointers = made([b"hello" * 20])
     data = env.contents(blob_path(DIR, 7))
 
@@ -139,7 +139,7 @@ def test_a_blob_cut_short_or_longer_is_refused() -> None:
         opened(env, ref)
 
 
-def test_a_blob_of_another_store_number_or_course_is_refused() -> None:
+def test_a_blob_of_another_store_number_or_history_is_refused() -> None:
     env, ref, _ = made([b"value" * 20])
     other, other_ref, _ = made([b"VALUE" * 20], seed=2)
     path = blob_path(DIR, 7)
@@ -166,12 +166,12 @@ def test_a_wrong_pointer_finds_no_value(change: dict[str, int]) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"x" * 23, b"x" * 25, bytes(24)])
-def test_what_is_no_pointer_is_corruption(data: bytes) -> None:
+def test_an_invalid_pointer_is_corruption(data: bytes) -> None:
     with pytest.raises(Corruption):
         pointer_of(data)
 
 
-def test_a_blob_without_values_is_no_file() -> None:
+def test_a_blob_without_values_creates_no_file() -> None:
     env = MemoryEnv()
     env.make_dir(tables_path(DIR))
     writer = BlobWriter(env, DIR, lambda: 7, STORE_ID, PLAIN)
@@ -231,7 +231,7 @@ def test_a_type_that_leaves_no_room_for_the_mark_is_refused() -> None:
         separated([row(b"a", b"v" * 99, 200)], BlobWriter(env, DIR, lambda: 8, STORE_ID, PLAIN), 10)
 
 
-def test_a_collector_moves_what_points_into_its_blobs_alone() -> None:
+def test_a_collector_moves_only_values_in_its_own_blobs() -> None:
     env, ref, packed = made([b"one" * 50, b"two" * 50])
     kept = packed[1].replace(b"\x07", b"\x09", 1)  # as if into blob 9
     rows = [row(b"a", packed[0], POINTER), row(b"b", kept, POINTER), row(b"c", b"plain")]

@@ -91,7 +91,7 @@ def ref(number: int, rows: int, live_bytes: int, size_bytes: int = 1112) -> Blob
     return BlobRef(number, size_bytes, number * 3, rows, live_bytes)
 
 
-def test_a_version_sums_up_what_its_tables_point_into() -> None:
+def test_a_version_sums_up_its_tables_references_to_blobs() -> None:
     first = meta(1, ref(8, 2, 100), ref(9, 1, 10))
     second = meta(2, ref(8, 3, 300), key=b"z")
     version = Version().apply(VersionEdit(((6, first), (6, second))))
@@ -133,7 +133,7 @@ def test_a_table_and_a_blob_have_different_numbers() -> None:
         (ref(1, 1, 1),),
     ],
 )
-def test_a_table_that_cannot_point_so_is_refused(blobs: tuple[BlobRef, ...]) -> None:
+def test_a_table_with_impossible_blob_references_is_refused(blobs: tuple[BlobRef, ...]) -> None:
     with pytest.raises(InvalidArgument):
         meta(1, *blobs)
 
@@ -160,7 +160,7 @@ def test_an_edit_comes_back_with_its_blobs(refs: list[BlobRef]) -> None:
     assert decode_edit(encode_edit(edit)) == edit
 
 
-def test_a_blob_numbered_after_what_comes_next_is_refused() -> None:
+def test_a_blob_numbered_beyond_the_next_file_number_is_refused() -> None:
     tables = VersionEdit(((6, meta(1, ref(8, 2, 100))),))
     counts = (None,) * KEYSPACES
 
@@ -273,7 +273,7 @@ def test_values_are_read_every_way(store: tuple[MemoryEnv, DB]) -> None:
     assert len(db) == len(data)
 
 
-def test_what_is_changed_in_place_comes_from_its_blob(store: tuple[MemoryEnv, DB]) -> None:
+def test_a_partial_write_reads_the_old_value_from_its_blob(store: tuple[MemoryEnv, DB]) -> None:
     env, db = store
     data = fill(db)
     assert db.expire(b"0003", 500)
@@ -522,7 +522,7 @@ def test_deleted_values_free_their_blobs(store: tuple[MemoryEnv, DB]) -> None:
     assert not blobs_on(env)
 
 
-def test_a_store_is_read_on_where_the_option_is_off() -> None:
+def test_a_store_with_blobs_is_readable_with_the_option_off() -> None:
     env = MemoryEnv(seed=5)
     with marram.open(DIR, env=env, **SMALL) as db:
         data = fill(db)
@@ -585,7 +585,7 @@ def test_verify_reads_every_value_and_recounts_the_pointers() -> None:
         marram.open(DIR, env=env, **SMALL)
 
 
-def test_verify_recounts_what_rows_point_to(store: tuple[MemoryEnv, DB]) -> None:
+def test_verify_recounts_blob_references(store: tuple[MemoryEnv, DB]) -> None:
     env, db = store
     fill(db)
     (meta_,) = engine_of(db).tree.version.levels[0].tables

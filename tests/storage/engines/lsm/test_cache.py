@@ -66,7 +66,7 @@ def test_ids_tell_tables_and_blocks_apart() -> None:
         st.tuples(st.sampled_from("gpppd"), st.integers(0, 3), st.integers(0, 9)), max_size=120
     ),
 )
-def test_no_steps_lead_beyond_the_capacity(
+def test_the_cache_never_exceeds_its_capacity(
     capacity_bytes: int, steps: list[tuple[str, int, int]]
 ) -> None:
     cache = BlockCache(capacity_bytes)
@@ -87,7 +87,7 @@ def test_no_steps_lead_beyond_the_capacity(
         cache._check()
 
 
-def test_sizes_are_what_blocks_take() -> None:
+def test_the_cache_counts_the_real_size_of_blocks() -> None:
     cache = BlockCache(64 * MIB)
     tracemalloc.start()
     try:
@@ -102,7 +102,7 @@ def test_sizes_are_what_blocks_take() -> None:
     assert 0.9 < (after - before) / cache.stats().bytes < 1.03
 
 
-def test_what_is_used_again_outlives_a_scan() -> None:
+def test_a_reused_block_outlives_a_scan() -> None:
     block = make_block()
     cache = BlockCache(20 * block.memory_bytes)
     hot = range(5)
@@ -118,7 +118,7 @@ def test_what_is_used_again_outlives_a_scan() -> None:
     assert cache.get(100) is None
 
 
-def test_what_is_no_longer_used_goes() -> None:
+def test_an_unused_block_is_evicted() -> None:
     block = make_block()
     cache = BlockCache(20 * block.memory_bytes)
     for number in range(5):
@@ -130,7 +130,7 @@ def test_what_is_no_longer_used_goes() -> None:
     assert not any(cache.get(number) for number in range(5))
 
 
-def test_if_all_was_used_the_oldest_goes() -> None:
+def test_if_all_blocks_were_used_the_oldest_is_evicted() -> None:
     block = make_block()
     cache = BlockCache(10 * (block.memory_bytes + 200))
     for number in range(10):
@@ -172,7 +172,7 @@ def test_of_two_threads_that_read_a_block_the_first_is_kept() -> None:
     cache._check()
 
 
-def test_keys_are_listed_when_a_block_is_hit() -> None:
+def test_a_block_gives_the_same_rows_after_a_cache_hit() -> None:
     block = make_block()
     rows = block.versions(0, block.count)
     cache = BlockCache(MIB)
@@ -199,7 +199,7 @@ def run_together(work: Callable[[int], None]) -> None:
         sys.setswitchinterval(interval)
 
 
-def test_threads_that_race_keep_it_whole() -> None:
+def test_threads_that_race_keep_the_cache_consistent() -> None:
     cache = BlockCache(12 * make_block().memory_bytes)
     blocks = {number: make_block() for number in range(40)}
     failures: list[BaseException] = []
@@ -348,7 +348,7 @@ def test_a_short_scan_sees_what_a_long_one_does(
         assert [row for rows in short for row in rows] == long
 
 
-def test_a_table_is_kept_ahead_as_far_as_there_is_room() -> None:
+def test_a_tables_blocks_are_preloaded_as_far_as_there_is_room() -> None:
     disk = Disk(range(1))
     large = BlockCache(8 * MIB)
     table = tables_of(disk, large).get(0)
@@ -370,7 +370,7 @@ def test_a_table_is_kept_ahead_as_far_as_there_is_room() -> None:
         assert not BlockCache(MIB).has_room(MIB // 8)  # it would be read in vain
 
 
-def test_blocks_may_take_what_tables_leave() -> None:
+def test_the_block_cache_borrows_what_the_table_cache_leaves() -> None:
     disk, blocks = Disk(range(2)), BlockCache(0)
     tables = tables_of(disk, blocks, capacity_bytes=MIB)
     for number in range(2):
@@ -419,7 +419,7 @@ def test_a_table_is_opened_once() -> None:
     tables._check()
 
 
-def test_tables_say_what_they_take() -> None:
+def test_tables_report_their_memory_use() -> None:
     disk = Disk(range(8))
     tables = tables_of(disk)
     tracemalloc.start()
@@ -473,7 +473,7 @@ def test_a_table_that_is_used_again_outlives_others() -> None:
     assert tables.stats().misses == 10
 
 
-def test_whoever_reads_a_table_goes_on_when_it_is_let_go_of() -> None:
+def test_a_reader_goes_on_when_its_table_is_evicted() -> None:
     disk = Disk(range(3))
     tables = tables_of(disk, max_tables=1)
     table = tables.get(0)
@@ -490,7 +490,7 @@ def test_whoever_reads_a_table_goes_on_when_it_is_let_go_of() -> None:
     assert len(disk.open_files) == 1
 
 
-def test_a_dropped_table_is_gone_with_its_blocks() -> None:
+def test_a_dropped_table_is_evicted_with_its_blocks() -> None:
     disk = Disk(range(2))
     blocks = BlockCache(8 * MIB)
     tables = tables_of(disk, blocks)

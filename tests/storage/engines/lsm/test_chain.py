@@ -108,7 +108,7 @@ def test_a_reader_that_stops_early_has_read_little(reverse: bool) -> None:
 
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("first", [1, 3, 256])
-def test_a_memtable_says_what_it_did_at_a_position(first: int, reverse: bool) -> None:
+def test_a_memtable_gives_its_rows_as_of_a_position(first: int, reverse: bool) -> None:
     space = MemtableSpace()
     for n in range(600):
         space.put(b"%03d" % n, b"old", 1, -1)

@@ -272,7 +272,7 @@ def check_outputs(env: MemoryEnv, job: Job, outcome: MergeResult, inputs: list[s
     assert outcome.bytes_read >= outcome.rows_read
 
 
-def test_what_expired_beyond_the_limit_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rows_that_expired_after_the_limit_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     assert EXPIRED_KEYS_LIMIT > 1000
     monkeypatch.setattr("marram.storage.engines.lsm.compaction.merge.EXPIRED_KEYS_LIMIT", 2)
     env = MemoryEnv()
@@ -284,7 +284,7 @@ def test_what_expired_beyond_the_limit_stays(monkeypatch: pytest.MonkeyPatch) ->
     assert [found[1] for found in rows_of(env, outcome.tables)] == [b"2", b"3", b"4"]
 
 
-def test_where_nothing_is_left_there_is_no_output() -> None:
+def test_a_merge_that_drops_all_rows_has_no_output() -> None:
     env = MemoryEnv()
     table = write_table(env, 1, [gone(b"a", 5)], [RangeDeletion(0, b"b", b"c", 5)])
 
@@ -336,7 +336,7 @@ def test_outputs_end_at_boundaries_near_the_target() -> None:
     assert all(found.rows == 480 for found in tables[:-1])
 
 
-def test_outputs_meet_little_of_the_level_below() -> None:
+def test_outputs_overlap_little_of_the_level_below() -> None:
     env = MemoryEnv()
     keys = [stored_key(0, b"%06d" % n) for n in range(0, 1000, 100)]
     job = merge_job(
@@ -371,7 +371,7 @@ def test_a_range_deletion_without_rows_is_cut_as_well() -> None:
     assert all(len(part) == 1 and part[0].sequence == 9 for part in parts)
 
 
-def test_range_deletions_that_start_between_rows_part_no_output_from_its_rows() -> None:
+def test_range_deletions_that_start_between_rows_separate_no_output_from_its_rows() -> None:
     env = MemoryEnv()
     ranges = [RangeDeletion(0, b"%06d" % n, b"%06d" % (n + 1), 3) for n in range(2, 995, 7)]
     old = write_table(env, 1, [], [*ranges[::2], RangeDeletion(1, b"", None, 3)])
@@ -410,7 +410,7 @@ def test_a_large_row_does_not_swell_the_output_by_its_neighbours() -> None:
     assert max(found.size_bytes for found in tables[1:]) < 65_000
 
 
-def test_the_last_number_takes_all_the_rest() -> None:
+def test_the_last_reserved_file_number_takes_all_remaining_rows() -> None:
     env = MemoryEnv()
     job = merge_job(write_table(env, 1, many(3000)), target_bytes=50_000)
 
@@ -587,7 +587,7 @@ def test_a_fault_at_any_call_leaves_no_output_and_no_open_file() -> None:
     assert nth > 40
 
 
-def test_who_was_abandoned_touches_no_file_of_the_next_owner() -> None:
+def test_an_abandoned_merge_touches_no_file_of_the_next_owner() -> None:
     disk = MemoryEnv()
     job = merge_job(*two_tables(disk), target_bytes=700)
     env = FaultyEnv(disk, Fault("write", f"*/{FIRST + 1}.sst", error=errno.EIO))
@@ -599,7 +599,7 @@ def test_who_was_abandoned_touches_no_file_of_the_next_owner() -> None:
     assert names(disk) == ["1.sst", f"{FIRST}.sst", f"{FIRST + 1}.sst", "2.sst"]
 
 
-def test_what_cannot_be_removed_does_not_hide_the_error() -> None:
+def test_a_failed_cleanup_does_not_hide_the_error() -> None:
     disk = MemoryEnv()
     new, old = two_tables(disk)
     sync = Fault("sync", error=errno.ENOSPC)
@@ -622,7 +622,7 @@ def test_a_file_that_was_there_is_not_touched() -> None:
     assert env.contents("/db/tables/100.sst") == b"somebody's"
 
 
-def test_cancelled_at_any_read_it_leaves_nothing() -> None:
+def test_a_merge_cancelled_at_any_read_leaves_nothing() -> None:
     disk = MemoryEnv()
     new, old = two_tables(disk)
     job = merge_job(new, old, target_bytes=700)
@@ -639,7 +639,7 @@ def test_cancelled_at_any_read_it_leaves_nothing() -> None:
     assert stops > 5
 
 
-def test_what_progress_raises_ends_the_merge() -> None:
+def test_an_exception_in_the_progress_callback_ends_the_merge() -> None:
     env = MemoryEnv()
     new, old = two_tables(env)
 
@@ -709,7 +709,9 @@ def test_a_merge_that_waits_can_be_cancelled() -> None:
     assert env.waited_s < 6
 
 
-def test_a_clock_that_stands_is_waited_for_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_throttling_does_not_wait_repeatedly_if_the_clock_stands_still(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     env = Watch()
     monkeypatch.setattr(env, "advance", lambda ms: None)
     table = write_table(env, 1, many(1000))

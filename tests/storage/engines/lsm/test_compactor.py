@@ -35,7 +35,7 @@ def due(env: MemoryEnv, store_env: FaultyEnv | MemoryEnv | None = None) -> DB:
     return db
 
 
-def test_what_is_due_is_merged_in_the_background() -> None:
+def test_a_due_compaction_runs_in_the_background() -> None:
     env = MemoryEnv()
     db = due(env)
 
@@ -72,7 +72,7 @@ def test_many_pokes_start_one_task() -> None:
     assert env.started == 1
 
 
-def test_a_poke_while_it_works_is_not_lost() -> None:
+def test_a_poke_during_a_compaction_is_not_lost() -> None:
     env = MemoryEnv()
     db = due(env)
     compactor = compactor_of(db)
@@ -91,7 +91,7 @@ def test_a_poke_while_it_works_is_not_lost() -> None:
     assert len(looked) == 3, "the job, none, and once more for the poke"
 
 
-def test_inputs_go_only_after_the_edit_is_durable() -> None:
+def test_inputs_are_deleted_only_after_the_edit_is_durable() -> None:
     env = MemoryEnv()
     db = due(env)
     before = db.store.store_id
@@ -111,7 +111,7 @@ def test_inputs_go_only_after_the_edit_is_durable() -> None:
     assert lost == [set()] * TRIGGER, "whoever opens it then reads the outputs"
 
 
-def test_for_want_of_room_it_is_tried_again_later_and_not_sooner() -> None:
+def test_a_compaction_without_disk_space_is_retried_after_its_delay() -> None:
     env = MemoryEnv()
     faulty = FaultyEnv(env)
     db = due(env, faulty)
@@ -137,7 +137,7 @@ def test_for_want_of_room_it_is_tried_again_later_and_not_sooner() -> None:
     assert db.store.failure is None
 
 
-def test_damage_ends_compactions_and_is_told_while_reading_and_writing_go_on() -> None:
+def test_damage_ends_compactions_and_is_reported_while_reading_and_writing_go_on() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"damaged", z=b"0")
@@ -174,7 +174,7 @@ def test_p4_an_edit_that_cannot_be_made_durable_is_final() -> None:
             assert again.get(b"a") == b"3"
 
 
-def test_a_row_that_expired_is_taken_away_and_off_the_count() -> None:
+def test_an_expired_row_is_dropped_and_subtracted_from_the_count() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     db.put(b"t", b"1", ttl=1)
@@ -193,7 +193,7 @@ def test_a_row_that_expired_is_taken_away_and_off_the_count() -> None:
         assert len(again.store.engine.spaces[0]) == 2
 
 
-def test_an_expired_row_under_a_newer_one_is_not_taken_off() -> None:
+def test_an_expired_row_under_a_newer_one_is_not_subtracted() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     db.put(b"t", b"1", ttl=1)
@@ -245,7 +245,7 @@ def test_a_row_that_a_replay_needs_outlives_its_deadline(change: Change, after: 
         assert (again.get(b"k"), len(again)) == (after, 3)
 
 
-def test_what_expires_before_that_row_goes_and_what_does_later_waits_for_a_flush() -> None:
+def test_rows_that_expire_after_one_that_replay_needs_are_kept_until_a_flush() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     for ttl in (1, 2, 3):
@@ -262,7 +262,7 @@ def test_what_expires_before_that_row_goes_and_what_does_later_waits_for_a_flush
     assert (db.get(b"2"), len(db.store.engine.spaces[0])) == (b"1", 3)
 
 
-def test_a_change_that_is_being_flushed_needs_the_row_still() -> None:
+def test_a_row_is_kept_while_a_change_that_needs_it_is_being_flushed() -> None:
     env = MemoryEnv()
     faulty = FaultyEnv(env)
     db = open_lsm(faulty)
@@ -284,7 +284,7 @@ def test_a_change_that_is_being_flushed_needs_the_row_still() -> None:
         assert again.get(b"k") == b"1"
 
 
-def test_a_change_that_comes_late_ends_the_job_that_took_its_row() -> None:
+def test_a_late_change_cancels_the_job_that_dropped_its_row() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     db.put(b"k", b"1", ttl=1)
@@ -308,7 +308,7 @@ def test_a_change_that_comes_late_ends_the_job_that_took_its_row() -> None:
 # -- being told to stop ----------------------------------------------------------------------------
 
 
-def test_nothing_runs_while_it_is_paused() -> None:
+def test_no_compaction_runs_during_a_pause() -> None:
     env = MemoryEnv()
     db = due(env)
     compactor = compactor_of(db)
@@ -358,7 +358,7 @@ def test_a_merge_that_runs_is_cancelled_by_a_pause_and_leaves_nothing() -> None:
     assert compactor_of(db).totals.failures == 0, "that is no failure"
 
 
-def test_who_needs_the_files_stops_compactions_and_sets_them_going_again() -> None:
+def test_holding_the_files_pauses_compactions_until_they_are_released() -> None:
     env = MemoryEnv()
     db = due(env)
 
@@ -418,7 +418,7 @@ def test_compact_of_a_range_leaves_other_tables_as_they_are() -> None:
     assert not {"2.sst", "3.sst"} & set(listed(db))
 
 
-def test_compact_tells_its_progress_to_the_end() -> None:
+def test_compact_reports_its_progress_to_the_end() -> None:
     db = open_lsm()
     flush(db, a=b"1", z=b"1")
     flush(db, a=b"2", z=b"2")
@@ -429,7 +429,7 @@ def test_compact_tells_its_progress_to_the_end() -> None:
     assert told[-1][0] == told[-1][1] > 0
 
 
-def test_the_pressure_it_remembers_keeps_no_version_alive() -> None:
+def test_the_cached_pressure_keeps_no_version_alive() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1", z=b"1")

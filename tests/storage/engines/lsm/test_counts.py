@@ -52,7 +52,7 @@ def no_look_up(number: int, key: bytes) -> Stored | None:
     raise AssertionError("nothing has to be looked up")
 
 
-def test_what_nobody_held_before_adds_to_the_base() -> None:
+def test_a_new_key_adds_to_the_base_count() -> None:
     memtables = [memtable_with(a=b"1"), memtable_with(b=TIMED, c=b"1")]
 
     found = counts.resolve(memtables, base_of((10, 2)), 0, behind_of({}, {}), no_scan)
@@ -69,21 +69,21 @@ def test_each_unsure_key_is_looked_up_behind_its_own_memtable() -> None:
     assert (older.tallies[0].keys, older.tallies[0].volatile) == (0, 1)
 
 
-def test_a_deletion_takes_off_what_is_behind_and_nothing_where_nothing_is() -> None:
+def test_a_deletion_lowers_the_count_only_if_the_key_existed() -> None:
     memtable = memtable_with(there=DELETED, never=DELETED, gone=DELETED)
     behind = behind_of({b"there": TIMED, b"gone": DELETED})
 
     assert counts.resolve([memtable], base_of((5, 1)), 0, behind, no_scan) == (4, 0)
 
 
-def test_what_was_looked_up_is_not_looked_up_again() -> None:
+def test_a_key_is_looked_up_only_once() -> None:
     memtable = memtable_with(k=b"2")
     counts.resolve([memtable], base_of((1, 0)), 0, behind_of({b"k": b"1"}), no_scan)
 
     assert counts.resolve([memtable], base_of((1, 0)), 0, no_look_up, no_scan) == (1, 0)
 
 
-def test_a_cleared_tally_hides_all_behind_it() -> None:
+def test_a_cleared_memtable_hides_the_counts_of_older_ones() -> None:
     newest, cleared, oldest = memtable_with(a=b"1"), memtable_with(), memtable_with(b=b"1")
     clear(cleared)
     write(cleared, b"c", b"1")
@@ -95,7 +95,7 @@ def test_a_cleared_tally_hides_all_behind_it() -> None:
     assert oldest.tallies[0].unsure() == [b"b"], "nobody asked for it"
 
 
-def test_what_is_not_known_is_counted_once() -> None:
+def test_an_unknown_count_is_scanned_once() -> None:
     scans: list[int] = []
 
     def count_from(number: int) -> tuple[int, int]:
@@ -124,7 +124,7 @@ def test_a_count_is_settled_only_where_nothing_is_unsure() -> None:
 
 
 @pytest.mark.parametrize("known", [(-1, -1), (1, 2), (1, -1)])
-def test_numbers_that_cannot_be_are_not_known(known: tuple[int, int]) -> None:
+def test_impossible_counts_become_unknown(known: tuple[int, int]) -> None:
     assert counts.exact_or_none([], base_of(known), 0) is None
 
 
@@ -134,7 +134,7 @@ def test_keyspaces_are_counted_apart() -> None:
     assert counts.exact_or_none([memtable], base_of((4, 0)), 1) == (4, 0)
 
 
-def test_a_key_hidden_by_a_range_of_its_memtable_is_not_taken_off_again() -> None:
+def test_a_key_hidden_by_a_range_of_its_memtable_is_not_subtracted_again() -> None:
     # The range was counted off whole: resolve() counted what it leaves.
     memtable = memtable_with(k=b"1")
     memtable.ranges = RangeSet((RangeDeletion(0, b"a", b"z", 1),))
@@ -153,7 +153,7 @@ def settled_with(**behind: Stored) -> Callable[[Memtable], Memtable]:
     return settle
 
 
-def test_an_expired_row_that_a_compaction_took_away_leaves_the_base() -> None:
+def test_an_expired_row_that_a_compaction_dropped_is_subtracted_from_the_base() -> None:
     table_counts = base_of((5, 2))
 
     counts.take_expired([memtable_with(other=b"1")], table_counts, stored_key(0, b"k"))
@@ -162,7 +162,7 @@ def test_an_expired_row_that_a_compaction_took_away_leaves_the_base() -> None:
     assert table_counts[1] == (5, 2)
 
 
-def test_who_took_the_row_off_already_gives_it_back() -> None:
+def test_dropping_an_expired_row_that_a_memtable_subtracted_keeps_the_count() -> None:
     memtable = settled_with(k=TIMED)(memtable_with(k=b"new"))
     table_counts = base_of((1, 1))
     before = counts.exact_or_none([memtable], table_counts, 0)
@@ -175,7 +175,7 @@ def test_who_took_the_row_off_already_gives_it_back() -> None:
     )
 
 
-def test_who_did_not_take_it_off_yet_finds_nothing_to_take_off() -> None:
+def test_dropping_an_expired_row_under_an_unsure_key_keeps_the_count() -> None:
     memtable, table_counts = memtable_with(k=b"new"), base_of((1, 1))
 
     counts.take_expired([memtable], table_counts, stored_key(0, b"k"))
@@ -183,7 +183,7 @@ def test_who_did_not_take_it_off_yet_finds_nothing_to_take_off() -> None:
     assert counts.resolve([memtable], table_counts, 0, behind_of({}), no_scan) == (1, 0)
 
 
-def test_only_the_oldest_memtable_with_the_key_had_the_row_behind_it() -> None:
+def test_dropping_an_expired_row_adjusts_only_the_oldest_memtable_with_its_key() -> None:
     older = settled_with(k=TIMED)(memtable_with(k=b"1"))
     newer = settled_with(k=b"1")(memtable_with(k=b"2"))
     table_counts = base_of((1, 1))
@@ -195,7 +195,7 @@ def test_only_the_oldest_memtable_with_the_key_had_the_row_behind_it() -> None:
     assert counts.exact_or_none([newer, older], table_counts, 0) == (1, 0)
 
 
-def test_behind_a_cleared_memtable_nothing_changes_in_front() -> None:
+def test_dropping_an_expired_row_does_not_adjust_a_cleared_memtable() -> None:
     cleared = memtable_with()
     clear(cleared)
     write(cleared, b"k", b"new")
@@ -206,7 +206,9 @@ def test_behind_a_cleared_memtable_nothing_changes_in_front() -> None:
 
 
 @pytest.mark.parametrize("since", [{}, {"k": b"new"}], ids=["nothing since", "written again"])
-def test_a_range_that_took_the_row_off_gives_it_back(since: dict[str, Stored]) -> None:
+def test_dropping_an_expired_row_under_a_range_deletion_keeps_the_count(
+    since: dict[str, Stored],
+) -> None:
     memtable = memtable_with(**since)
     memtable.ranges = RangeSet((RangeDeletion(0, b"a", b"z", 1),))
     memtable.tallies[0].keys -= 1

@@ -23,7 +23,7 @@ def newest(ranges: list[RangeDeletion], keyspace: int, key: bytes) -> int:
 
 @settings(max_examples=deep(150))
 @given(range_lists(9))
-def test_the_newest_counts(ranges: list[RangeDeletion]) -> None:
+def test_the_newest_range_deletion_over_a_key_counts(ranges: list[RangeDeletion]) -> None:
     coverage = Coverage(ranges)
 
     for keyspace, key in EVERY_KEY:
@@ -51,7 +51,7 @@ def test_segments_are_disjoint_and_cover_the_same(ranges: list[RangeDeletion]) -
 
 @settings(max_examples=deep(150))
 @given(range_lists(9), st.sampled_from(KEYSPACES), st.sampled_from(BOUNDS), st.sampled_from(BOUNDS))
-def test_the_segments_over_some_keys_are_those_that_meet_them(
+def test_the_segments_over_some_keys_are_those_that_overlap_them(
     ranges: list[RangeDeletion], keyspace: int, first: bytes, last: bytes
 ) -> None:
     first, last = sorted((first, last))

@@ -37,7 +37,7 @@ def freeze(db: DB) -> LsmGeneration:
         )
 
 
-def test_the_newest_place_that_says_anything_is_believed() -> None:
+def test_the_newest_source_with_an_entry_for_a_key_wins() -> None:
     db = open_lsm()
     flush(db, a=b"table", b=b"table", c=b"table")
     db.put_many([(b"b", b"frozen"), (b"c", b"frozen")])
@@ -52,7 +52,7 @@ def test_the_newest_place_that_says_anything_is_believed() -> None:
     assert db.get(b"b") is None
 
 
-def test_who_has_a_tree_reads_on_in_it_whatever_is_frozen_and_flushed() -> None:
+def test_a_readers_tree_stays_valid_through_freezes_and_flushes() -> None:
     db = open_lsm()
     db.put(b"a", b"1")
     engine = engine_of(db)
@@ -67,7 +67,7 @@ def test_who_has_a_tree_reads_on_in_it_whatever_is_frozen_and_flushed() -> None:
     assert engine.get(0, b"a") == b"2"
 
 
-def test_a_batch_that_needs_what_cannot_be_read_is_refused_whole() -> None:
+def test_a_batch_that_needs_an_unreadable_table_is_refused_whole() -> None:
     env = FaultyEnv(MemoryEnv())
     db = open_lsm(env, max_open_tables=1)
     flush(db, k=b"1")
@@ -149,7 +149,7 @@ def test_counts_are_exact_though_writes_do_not_look() -> None:
     assert engine.about(0) == (2, 0)
 
 
-def test_what_a_range_deletion_hides_is_counted_anew() -> None:
+def test_keys_are_recounted_after_a_range_deletion() -> None:
     db = open_lsm()
     flush(db, a=b"1", b=b"1", c=b"1")
     assert len(db) == 3
@@ -177,7 +177,7 @@ def test_a_count_that_was_known_is_right_after_any_batch(changes: list[Change]) 
         space._check()
 
 
-def test_the_listing_is_of_the_last_generation_and_its_places() -> None:
+def test_the_listing_has_the_last_generations_keyspace_order() -> None:
     db = open_lsm()
     flush(db, a=b"1")
     db.commit([swap(0, 4)])
@@ -191,7 +191,7 @@ def test_the_listing_is_of_the_last_generation_and_its_places() -> None:
         assert listing.counts[0] == (1, 0)
 
 
-def test_only_the_newest_row_of_a_key_counts_where_a_compaction_takes_it_away() -> None:
+def test_only_the_newest_row_of_a_key_counts_where_a_compaction_drops_it() -> None:
     db = open_lsm()
     flush(db, a=b"1", covered=b"1", k=b"1", only=b"1")
     db.put(b"k", b"2")
@@ -208,7 +208,7 @@ def test_only_the_newest_row_of_a_key_counts_where_a_compaction_takes_it_away() 
     assert newer == [stored_key(0, b"k")]
 
 
-def test_numbers_that_cannot_be_are_not_written_down() -> None:
+def test_impossible_counts_are_not_persisted() -> None:
     assert plausible((2, 1)) == (2, 1)
     assert plausible((1, 2)) is None
     assert plausible((-1, -2)) is None
@@ -263,7 +263,7 @@ def test_writers_wait_where_frozen_memtables_fill_the_budget() -> None:
     assert engine.throttle() == 1.0
 
 
-def test_a_deadline_moves_with_its_value_from_behind() -> None:
+def test_a_new_deadline_copies_the_value_from_the_table_into_the_memtable() -> None:
     db = open_lsm()
     flush(db, k=b"v")
 

@@ -89,7 +89,7 @@ def test_all_rows_and_ranges_have_the_number_of_the_last_batch() -> None:
     assert list(table_of(env).ranges) == [RangeDeletion(1, b"x", None, 9)]
 
 
-def test_where_nothing_is_behind_only_values_are_written() -> None:
+def test_tombstones_are_left_out_where_there_are_no_older_tables() -> None:
     env = env_with_folder()
 
     meta = flushed(env, frozen(), bottom=True)
@@ -158,7 +158,7 @@ def varied() -> Memtable:
     return memtable
 
 
-def test_it_is_durable_with_its_name_when_flush_returns() -> None:
+def test_the_table_and_its_name_are_durable_when_flush_returns() -> None:
     env = MemoryEnv()
     env.put_file(f"{layout.tables_path(DIRECTORY)}/kept", b"")  # the folder itself is durable
 
@@ -170,7 +170,7 @@ def test_it_is_durable_with_its_name_when_flush_returns() -> None:
     )
 
 
-def test_check_ends_it_between_slices() -> None:
+def test_a_flush_can_be_cancelled_between_slices() -> None:
     env = env_with_folder()
 
     def closing() -> None:
@@ -180,7 +180,7 @@ def test_check_ends_it_between_slices() -> None:
         flushed(env, frozen(), check=closing)
 
 
-def test_it_tells_how_many_rows_it_wrote() -> None:
+def test_a_flush_reports_how_many_rows_it_wrote() -> None:
     counted: list[int] = []
 
     flushed(env_with_folder(), frozen(), on_rows=counted.append)

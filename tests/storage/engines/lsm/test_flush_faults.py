@@ -34,7 +34,7 @@ def damage(env: MemoryEnv, table: int, text: bytes) -> None:
     env.mutate(path, env.contents(path).index(text), bytes(len(text)))
 
 
-def test_a_flush_does_not_need_the_tables_that_are_there_damaged() -> None:
+def test_a_flush_succeeds_although_existing_tables_are_damaged() -> None:
     # Once: LsmGeneration._settle() reads them, for the count alone; Corruption ends every flush
     # from then on, each retry costs a log file and a table, and the memtables are never let go of.
     env = MemoryEnv()
@@ -50,7 +50,7 @@ def test_a_flush_does_not_need_the_tables_that_are_there_damaged() -> None:
     assert db.stats()["lsm"]["memtable"]["frozen"] == 0
 
 
-def test_a_flush_does_not_need_the_tables_that_are_there_unreadable() -> None:
+def test_a_flush_succeeds_although_existing_tables_are_unreadable() -> None:
     # Once, as above, with EIO: Generations.checkpoint() takes it for the log's, and latches the
     # store.
     env = FaultyEnv(MemoryEnv())
@@ -85,7 +85,7 @@ class Written(Exception):
     """A manifest was about to be written."""
 
 
-def test_counts_are_not_written_down_while_a_key_is_being_settled(
+def test_counts_are_not_persisted_while_a_key_is_being_settled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Once: LsmGeneration.switching() asks counts.exact_or_none() without the store's lock: in

@@ -47,7 +47,7 @@ def pass_time(env: MemoryEnv, ms: int) -> None:
     env.run_background()
 
 
-def test_level_0_is_taken_down_once_nobody_wrote_for_a_pause(env: MemoryEnv, db: DB) -> None:
+def test_level_0_is_compacted_after_a_pause_without_writes(env: MemoryEnv, db: DB) -> None:
     pass_time(env, PAUSE_MS - 1)
     assert depth(db) == 2
 
@@ -88,7 +88,7 @@ def test_a_burst_ends_the_job_and_the_next_pause_is_longer(env: MemoryEnv, db: D
     assert depth(db) == 0
 
 
-def test_pauses_have_a_longest(env: MemoryEnv, db: DB) -> None:
+def test_the_idle_pause_has_a_maximum(env: MemoryEnv, db: DB) -> None:
     rest = engine_of(db).compactor._idle  # type: ignore[union-attr]
 
     for _ in range(20):
@@ -97,7 +97,7 @@ def test_pauses_have_a_longest(env: MemoryEnv, db: DB) -> None:
     assert rest._pause_s == LONGEST_PAUSE_S
 
 
-def test_nothing_is_waited_for_where_nothing_is_to_do(env: MemoryEnv, db: DB) -> None:
+def test_no_timer_runs_if_there_is_nothing_to_compact(env: MemoryEnv, db: DB) -> None:
     pass_time(env, PAUSE_MS)
 
     assert not env.timers
@@ -113,7 +113,7 @@ def test_a_store_that_was_closed_meanwhile_is_left_alone(env: MemoryEnv, db: DB)
     assert env.list_dir("/data/db/tables") == names
 
 
-def test_a_memtable_that_is_no_small_one_is_flushed_and_taken_down(env: MemoryEnv) -> None:
+def test_a_large_memtable_is_flushed_and_compacted_when_idle(env: MemoryEnv) -> None:
     db = open_lsm(env, memory_limit=16 * MIB)
     part = engine_of(db).budget.memtable_bytes // 8
     db.put(b"small", bytes(part // 2))
@@ -130,7 +130,7 @@ def test_a_memtable_that_is_no_small_one_is_flushed_and_taken_down(env: MemoryEn
     assert (bool(tree.active), len(tree.version.levels[0]), len(tree.version)) == (False, 0, 1)
 
 
-def test_what_would_rewrite_too_much_waits_until_it_is_due() -> None:
+def test_an_idle_store_skips_compactions_that_rewrite_too_much() -> None:
     options = LevelOptions()
 
     def tree(below_bytes: int) -> Version:

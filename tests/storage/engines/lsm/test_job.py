@@ -66,7 +66,7 @@ def test_outputs_stay_within_their_job() -> None:
             job_of(kind).edit([table(9, b"b", b"c")])
 
 
-def test_what_may_be_below_is_what_the_ranges_say() -> None:
+def test_may_be_below_follows_the_jobs_ranges() -> None:
     job = job_of(MERGE)
     found = {key: may_be_below(job, key) for key in (b"b", b"c", b"c\xff", b"d", b"n", b"o", b"z")}
     assert [key for key, may_be in found.items() if may_be] == [b"c", b"c\xff", b"n"]
@@ -122,7 +122,7 @@ def test_an_output_goes_on_to_twice_the_target_for_a_boundary_but_not_further() 
     assert [output[0] for output in outputs] == [0, 20, 30]
 
 
-def test_an_output_is_cut_before_it_meets_too_much_of_the_level_below() -> None:
+def test_an_output_is_cut_before_it_overlaps_too_much_of_the_level_below() -> None:
     # Each key lies in a table of 400 bytes below: a third one would be more than 1000.
     job = job_of(MERGE, [(number, 400) for number in range(50)])
     assert [len(output) for output in outputs_of(job, list(range(10)))] == [2, 2, 2, 2, 2]
@@ -134,7 +134,7 @@ key_sets = st.sets(st.integers(0, 400), min_size=1, max_size=200)
 
 @settings(max_examples=EXAMPLES)
 @given(boundary_sets, key_sets)
-def test_outputs_have_two_thirds_to_twice_the_target_and_meet_no_more_than_they_may(
+def test_outputs_have_two_thirds_to_twice_the_target_and_a_bounded_overlap(
     boundaries: dict[int, int], key_set: set[int]
 ) -> None:
     below = sorted(boundaries.items())
@@ -160,7 +160,7 @@ def test_outputs_have_two_thirds_to_twice_the_target_and_meet_no_more_than_they_
 
 @settings(max_examples=EXAMPLES)
 @given(boundary_sets, key_sets)
-def test_asking_only_where_there_is_need_gives_the_same_outputs(
+def test_skipping_needless_cut_checks_gives_the_same_outputs(
     boundaries: dict[int, int], key_set: set[int]
 ) -> None:
     job, keys = job_of(MERGE, sorted(boundaries.items())), sorted(key_set)

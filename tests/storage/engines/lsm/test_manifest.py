@@ -142,7 +142,7 @@ def frame_starts(data: bytes) -> list[int]:
 # -- round trips -----------------------------------------------------------------------------------
 
 
-def test_what_was_appended_is_loaded_and_every_byte_is_accounted_for() -> None:
+def test_appended_edits_are_loaded_and_every_byte_is_accounted_for() -> None:
     for count in range(len(EDITS) + 1):
         env = make(EDITS[:count])
 
@@ -425,7 +425,7 @@ def test_zeros_after_the_end_are_cut_too() -> None:
     assert env.crash_clone(0, 0).contents(PATH) == data
 
 
-def test_a_whole_manifest_is_resumed_without_a_word(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_whole_manifest_is_resumed_without_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     env = make(EDITS)
     data = env.contents(PATH)
 
@@ -499,7 +499,7 @@ def test_a_failed_append_leaves_a_file_that_loads(
 
 
 @pytest.mark.parametrize("fault", faults(), ids=str)
-def test_a_failed_create_is_told_and_can_be_tried_again(
+def test_a_failed_create_is_reported_and_can_be_tried_again(
     fault: tuple[str, int, int | None],
 ) -> None:
     inner = new_env()
@@ -541,7 +541,7 @@ def test_a_failed_resume_loses_nothing(fault: tuple[str, int, int | None]) -> No
 # -- what is not taken -----------------------------------------------------------------------------
 
 
-def test_what_belongs_elsewhere_is_not_loaded() -> None:
+def test_a_manifest_of_another_store_or_generation_is_not_loaded() -> None:
     env = make(EDITS)
     other = make(EDITS)
     other.put_file(checkpoint_path("/db", 8), other.contents(PATH))
@@ -576,7 +576,7 @@ def test_a_log_and_a_manifest_cannot_be_taken_for_each_other() -> None:
         load_it(env)
 
 
-def test_a_checkpoint_tells_its_engine() -> None:
+def test_a_checkpoint_names_its_engine() -> None:
     env = make([])
     assert engine_of(env, "/db", NUMBER) == "lsm"
     env.put_file(PATH, (ROOT / "tests" / "golden" / "sstable-v1.sst").read_bytes())
@@ -682,7 +682,7 @@ BAD_RECORDS = [
 
 
 @pytest.mark.parametrize(("record", "message"), BAD_RECORDS, ids=[m for _, m in BAD_RECORDS])
-def test_what_load_would_refuse_is_not_written(record: Record, message: str) -> None:
+def test_an_edit_that_load_would_refuse_is_not_written(record: Record, message: str) -> None:
     payload = module._encode(record, None)
     with pytest.raises(Corruption, match=message):
         load_bytes(lying((payload, KIND_EDIT, 1, 2, 3, ORIGIN.time_ms)))
@@ -719,14 +719,14 @@ def test_an_append_is_checked_against_those_before_it() -> None:
         LISTING._replace(edit=VersionEdit(removed=((0, 1),))),
     ],
 )
-def test_a_listing_that_cannot_be_is_not_written(record: Record) -> None:
+def test_an_impossible_listing_is_not_written(record: Record) -> None:
     env = new_env()
     with pytest.raises(InvalidArgument):
         Manifest.create(env, "/db", NUMBER, ORIGIN, SPACES, record)
     assert env.list_dir("/db") == []
 
 
-def test_an_origin_or_keyspaces_that_cannot_be_are_not_written() -> None:
+def test_an_impossible_origin_or_keyspace_order_is_not_written() -> None:
     env = new_env()
     for origin in (
         ORIGIN._replace(store_id=b"short"),
@@ -742,7 +742,7 @@ def test_an_origin_or_keyspaces_that_cannot_be_are_not_written() -> None:
     assert env.list_dir("/db") == []
 
 
-def test_a_listing_that_lies_is_corruption() -> None:
+def test_an_inconsistent_listing_is_corruption() -> None:
     def listing(payload: bytes, header: LogHeader) -> bytes:
         env = new_env()
         env.put_file(PATH, pack_header(header, MANIFEST))

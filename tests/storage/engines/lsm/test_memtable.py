@@ -41,11 +41,11 @@ def covered(ranges: tuple[RangeDeletion, ...], keyspace: int, key: bytes) -> boo
     )
 
 
-def test_a_key_that_was_not_written_says_nothing() -> None:
+def test_a_key_that_was_not_written_has_no_entry() -> None:
     assert Memtable(7).get(0, b"k") is None
 
 
-def test_a_deleted_key_and_a_covered_one_are_gone() -> None:
+def test_a_deleted_key_and_a_covered_one_read_as_deleted() -> None:
     memtable = Memtable(0)
     memtable.spaces[0].put(b"k", DELETED, 1, -1)
     memtable.ranges = RangeSet((RangeDeletion(0, b"m", b"n", 2),))
@@ -56,7 +56,7 @@ def test_a_deleted_key_and_a_covered_one_are_gone() -> None:
     assert memtable.get(1, b"m") is None
 
 
-def test_what_was_put_into_a_deleted_range_afterwards_is_there() -> None:
+def test_a_key_put_into_a_deleted_range_afterwards_exists() -> None:
     memtable = Memtable(0)
     memtable.ranges = RangeSet((RangeDeletion(0, b"a", None, 1),))
     memtable.spaces[0].put(b"k", b"new", 2, -1)
@@ -74,7 +74,7 @@ def test_a_memtable_is_empty_until_it_has_a_row_or_a_range() -> None:
     assert deleted
 
 
-def test_its_size_is_data_and_overhead_of_each_key() -> None:
+def test_a_memtables_size_is_data_and_overhead_of_each_key() -> None:
     memtable = Memtable(0)
     memtable.spaces[0].put(b"key", b"value", 1, -1)
     memtable.spaces[3].put(b"k", DELETED, 1, -1)
@@ -130,7 +130,7 @@ def test_a_range_makes_those_within_it_superfluous_and_no_others() -> None:
     assert ranges.deletions == (across, endless, elsewhere, added)
 
 
-def test_a_range_meets_another_where_they_share_a_key_and_it_came_later() -> None:
+def test_a_range_overlaps_another_where_they_share_a_key_and_it_came_later() -> None:
     ranges = RangeSet((RangeDeletion(0, b"b", b"d", 5),))
 
     assert ranges.cover_since(0, b"c", b"z", 4)
@@ -199,7 +199,7 @@ def test_a_short_scan_looks_at_few_keys_first() -> None:
 # -- tallies ---------------------------------------------------------------------------------------
 
 
-def test_a_key_that_comes_is_counted_and_unsure_once() -> None:
+def test_a_new_key_is_counted_and_marked_unsure_once() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
 
@@ -209,7 +209,7 @@ def test_a_key_that_comes_is_counted_and_unsure_once() -> None:
     assert (tally.keys, tally.volatile, tally.unsure()) == (1, 1, [b"k"])
 
 
-def test_a_deletion_takes_off_what_the_memtable_itself_added() -> None:
+def test_a_deletion_subtracts_what_the_memtable_itself_added() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
 
@@ -223,7 +223,7 @@ def test_a_deletion_takes_off_what_the_memtable_itself_added() -> None:
     assert set(tally.unsure()) == {b"k", b"gone"}, "what is behind them is still to be taken off"
 
 
-def test_behind_a_cleared_keyspace_there_is_nothing_to_be_unsure_of() -> None:
+def test_keys_in_a_cleared_keyspace_are_never_unsure() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held, cleared=True)
 
@@ -233,7 +233,7 @@ def test_behind_a_cleared_keyspace_there_is_nothing_to_be_unsure_of() -> None:
     assert not tally.is_unsure(b"k")
 
 
-def test_what_a_range_deletion_takes_out_is_taken_off_and_sure() -> None:
+def test_keys_that_a_range_deletion_removes_are_subtracted_and_no_longer_unsure() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
     change(tally, held, b"a", Entry(b"1", 50, 0))
@@ -245,7 +245,7 @@ def test_what_a_range_deletion_takes_out_is_taken_off_and_sure() -> None:
     assert (tally.keys, tally.volatile, tally.unsure_count, tally.unsure()) == (0, 0, 0, [])
 
 
-def test_what_came_since_all_were_sure_is_unsure() -> None:
+def test_only_keys_added_since_the_last_settling_are_unsure() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
     for key in (b"a", b"b", b"c"):

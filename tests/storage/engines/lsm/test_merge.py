@@ -116,7 +116,7 @@ gone_limits = st.sampled_from([1, 2, 5, 100])
 @pytest.mark.slow
 @settings(max_examples=EXAMPLES)
 @given(compactions(), sizes, gone_limits)
-def test_a_compaction_changes_what_no_reader_can_see(
+def test_a_compaction_changes_nothing_that_a_reader_can_see(
     made: tuple[History, list[VersionRow], Retention], sizes: list[int], gone_limit: int
 ) -> None:
     history, below_rows, retention = made
@@ -133,7 +133,7 @@ def test_a_compaction_changes_what_no_reader_can_see(
 
 @settings(max_examples=EXAMPLES)
 @given(compactions(), sizes, st.none() | gone_limits)
-def test_to_m7_a_compaction_keeps_and_reports_what_the_rules_say(
+def test_a_compaction_keeps_and_reports_what_the_rules_say(
     made: tuple[History, list[VersionRow], Retention], sizes: list[int], gone_limit: int | None
 ) -> None:
     history, _, retention = made
@@ -166,7 +166,7 @@ def sequence(found: VersionRow) -> int:
     return found[5]
 
 
-def test_what_cannot_be_reported_is_left_for_the_next_compaction() -> None:
+def test_expired_rows_beyond_the_report_limit_are_left_for_the_next_compaction() -> None:
     rows = [row(b"%04d" % n, 9, deadline_ms=50) for n in range(1000)]
     retention = Retention(expired_ms=50, below=())
     reported: list[bytes] = []
@@ -182,7 +182,7 @@ def test_what_cannot_be_reported_is_left_for_the_next_compaction() -> None:
     assert rounds == 4
 
 
-def test_a_key_is_reported_only_where_the_newest_of_it_expired() -> None:
+def test_a_key_is_reported_as_expired_only_if_its_newest_row_expired() -> None:
     old = [row(key, 5, deadline_ms=50) for key in (b"a", b"b", b"c", b"d", b"e")]
     new = [row(b"a", 9), gone(b"b", 9), row(b"c", 9, deadline_ms=60)]
     reported: list[bytes] = []
@@ -214,7 +214,7 @@ def test_at_the_bottom_nothing_but_the_newest_values_is_left(
     assert kept_ranges(history.ranges, retention) == []
 
 
-def test_a_range_deletion_goes_only_where_nothing_is_below_it() -> None:
+def test_a_range_deletion_is_dropped_only_where_nothing_is_below_it() -> None:
     deletion = RangeDeletion(3, b"c", b"f", 7)
 
     def kept(**facts: object) -> list[RangeDeletion]:
@@ -259,7 +259,7 @@ def test_an_expired_row_hides_what_is_below_it() -> None:
     assert kept == [gone(b"a", 9), row(b"b", 9, deadline_ms=51)]
 
 
-def test_tombstones_are_dropped_only_beside_what_is_below() -> None:
+def test_tombstones_are_dropped_only_outside_the_ranges_of_lower_levels() -> None:
     source = [gone(b"%d" % n, 9) for n in range(9)]
     below = ((b"\x00" + b"2", b"\x00" + b"4"), (b"\x00" + b"7", b"\x00" + b"77"))
 
@@ -282,7 +282,7 @@ def test_a_range_deletion_hides_from_its_start_to_before_its_stop() -> None:
         assert [found[1] for found in kept] == expected
 
 
-def test_lists_are_neither_long_nor_of_two_keyspaces() -> None:
+def test_merged_row_lists_are_bounded_and_of_one_keyspace() -> None:
     rows = [row(b"%05d" % n, 1, keyspace=space) for space in KEYSPACES for n in range(5000)]
 
     lists = list(

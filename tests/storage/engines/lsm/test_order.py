@@ -23,7 +23,7 @@ def small_order(ascending: Iterable[bytes] = ()) -> KeyOrder:
     return KeyOrder(ascending, block_keys=4)
 
 
-def test_the_docstring_examples() -> None:
+def test_the_docstring_examples_hold() -> None:
     assert doctest.testmod(order_module).failed == 0
 
 

@@ -69,7 +69,7 @@ def write_and_compact(db: DB) -> None:
 @pytest.mark.parametrize(
     "later", [overwrite, clear, delete_some, ranges_later, write_and_flush, write_and_compact]
 )
-def test_a_pin_shows_what_was_whatever_comes_later(later: Callable[[DB], None]) -> None:
+def test_a_pin_shows_its_state_despite_later_writes(later: Callable[[DB], None]) -> None:
     db = written()
     pin = db.store.snapshot()
 
@@ -185,7 +185,7 @@ def flushed_twice(db: DB) -> None:
 @pytest.mark.parametrize("after", [nothing, frozen, flushed, flushed_twice, compacted])
 @pytest.mark.parametrize("change", [put_b, delete_b, delete_range_of_b])
 @pytest.mark.parametrize("before", [nothing, frozen, flushed, flushed_twice, compacted])
-def test_a_change_is_seen_however_deep_it_and_the_pin_went_since(
+def test_a_pin_sees_a_change_after_flushes_and_compactions(
     before: Callable[[DB], None], change: Callable[[DB], None], after: Callable[[DB], None]
 ) -> None:
     db = written()

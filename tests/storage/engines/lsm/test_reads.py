@@ -132,7 +132,7 @@ def test_a_range_deletion_hides_only_what_is_older_wherever_it_is(db: DB) -> Non
         assert list(db.scan(start=b"0050", stop=b"0150", reverse=True)) == part[::-1]
 
 
-def test_a_kept_row_is_not_what_a_newer_version_says(db: DB) -> None:
+def test_the_row_cache_never_serves_a_row_that_a_newer_version_replaced(db: DB) -> None:
     db.put_many(dict.fromkeys(KEYS, b"old"))
     db.checkpoint()
     for _ in range(8):  # until it is kept

@@ -35,7 +35,9 @@ def some_puts(seed: int, count: int, domain: int) -> tuple[list[bytes], list[Sto
 @pytest.mark.parametrize("count", [1, 255, 256, 3000])
 @pytest.mark.parametrize("held", [0, 10, 8000])
 @pytest.mark.parametrize("pinned", [-1, 1])
-def test_put_many_is_put_one_by_one(domain: int, count: int, held: int, pinned: int) -> None:
+def test_put_many_equals_putting_one_by_one(
+    domain: int, count: int, held: int, pinned: int
+) -> None:
     """Few among many, many among few, over what is there, and beside a snapshot."""
     one_by_one, together = MemtableSpace(), MemtableSpace()
     for space in (one_by_one, together):

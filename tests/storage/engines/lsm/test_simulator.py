@@ -44,7 +44,7 @@ def test_reads_look_into_few_tables(figures: Figures) -> None:
     assert figures.probes_worst <= 4
 
 
-def test_every_key_is_found_where_a_read_looks_first(figures: Figures) -> None:
+def test_every_key_is_found_in_the_first_table_that_has_it(figures: Figures) -> None:
     assert figures.lost == 0
 
 
@@ -158,6 +158,6 @@ def test_a_late_trigger_costs_reads(figures: Figures) -> None:
     ],
     ids=str,
 )
-def test_a_workload_that_cannot_be_is_refused(values: dict[str, object]) -> None:
+def test_an_impossible_workload_is_refused(values: dict[str, object]) -> None:
     with pytest.raises(InvalidArgument):
         replace(LOAD, **values)  # type: ignore[arg-type]

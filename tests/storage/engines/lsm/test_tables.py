@@ -42,7 +42,7 @@ def layers(*, deletes_ranges: bool = True) -> tuple[Tables, Version]:
 # -- looking up ------------------------------------------------------------------------------------
 
 
-def test_the_newest_table_that_says_anything_is_believed() -> None:
+def test_the_newest_table_with_an_entry_for_a_key_wins() -> None:
     tables, version = layers()
 
     assert tables.find(version, 0, b"a") == b"old"
@@ -92,7 +92,7 @@ def test_the_newest_sequence_is_that_of_the_row_or_of_the_range_over_it() -> Non
     assert tables.newest_sequence(version, 0, b"nothing") == -1
 
 
-def test_a_table_says_something_of_rows_tombstones_and_ranges() -> None:
+def test_has_entry_is_true_for_rows_tombstones_and_range_deletions() -> None:
     tables, version = layers()
     newest, middle, _ = version.levels[0].tables
 
@@ -109,7 +109,7 @@ def test_a_row_is_held_as_the_engine_holds_it() -> None:
     assert stored_of((0, b"k", b"", 0, TOMBSTONE, 9)) is DELETED
 
 
-def test_what_was_just_written_is_there_before_anybody_asks() -> None:
+def test_a_flushed_table_is_cached_before_its_first_read() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1", b=b"2")
@@ -120,7 +120,7 @@ def test_what_was_just_written_is_there_before_anybody_asks() -> None:
     assert (blocks.entries, blocks.misses) == (1, 0)
 
 
-def test_a_table_that_no_version_had_yet_is_read_the_next_time() -> None:
+def test_warming_caches_a_table_only_once_a_version_has_it() -> None:
     db = open_lsm()
     engine = engine_of(db)
     before = engine.tree.version
@@ -157,7 +157,7 @@ def test_a_file_stays_while_any_version_that_names_it_lives() -> None:
     assert not tables.has_obsolete()
 
 
-def test_a_scan_under_way_keeps_its_files() -> None:
+def test_a_scan_in_progress_keeps_its_files() -> None:
     env = MemoryEnv()
     db = open_lsm(env, max_open_tables=1)
     for n in range(3):
@@ -182,7 +182,7 @@ def test_a_file_that_is_in_a_live_version_is_not_removed_though_it_is_retired() 
     assert tables.obsolete() == {1}
 
 
-def test_what_cannot_be_removed_is_left_for_the_next_opening(
+def test_a_file_that_cannot_be_removed_is_left_for_the_next_opening(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     inner = MemoryEnv()
@@ -278,7 +278,7 @@ def test_orphans_are_tables_that_the_version_does_not_name_and_no_other_files() 
     assert calls[-1] == ("sync_dir", TABLES), "its number is used again: the name must be gone"
 
 
-def test_an_edit_adds_its_tables_before_anybody_can_ask_for_them() -> None:
+def test_an_edit_adds_its_tables_before_a_reader_can_see_them() -> None:
     tables, version = layers()
     moved = version.levels[0].tables[0]
     later = version.apply(VersionEdit(((1, moved),), ((0, moved.number),)))

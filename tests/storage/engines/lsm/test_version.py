@@ -188,7 +188,7 @@ def test_weak_references_find_the_versions_that_are_alive() -> None:
         ),
     ],
 )
-def test_an_edit_that_breaks_them_is_refused(edit: VersionEdit, message: str) -> None:
+def test_an_edit_that_breaks_the_invariants_is_refused(edit: VersionEdit, message: str) -> None:
     version = version_of((6, table(1, b"a", b"d")), (0, table(2, b"a", b"z")))
     with pytest.raises(InvalidArgument, match=message):
         version.apply(edit)
@@ -233,7 +233,7 @@ def test_level_0_is_newest_first_whatever_the_order_of_the_edits() -> None:
     ],
     ids=str,
 )
-def test_a_table_that_cannot_be_is_refused(values: dict[str, int]) -> None:
+def test_an_impossible_table_is_refused(values: dict[str, int]) -> None:
     good = table(5, b"a", b"b", min_sequence=5, max_sequence=5)
     with pytest.raises(InvalidArgument):
         replace(good, **values)  # type: ignore[arg-type]
@@ -337,7 +337,7 @@ def test_an_edit_of_a_newer_format_is_not_called_garbage() -> None:
         (GOLDEN[:23] + b"\1" + GOLDEN[24:], "a table with flags"),
     ],
 )
-def test_garbage_is_refused_as_what_it_is(data: bytes, message: str) -> None:
+def test_garbage_is_refused_as_corruption(data: bytes, message: str) -> None:
     with pytest.raises(ValueError, match=message):
         decode_edit(data)
 

@@ -163,7 +163,9 @@ def a_task(env: Env, directory: str = DIR, count: int = 60, **fields: Any) -> Me
 # -- the same result as inline ---------------------------------------------------------------------
 
 
-def test_the_helper_does_as_inline(runner: Callable[[Env], MergeRunner]) -> None:
+def test_the_helper_gives_the_same_result_as_an_inline_merge(
+    runner: Callable[[Env], MergeRunner],
+) -> None:
     disk, inline = Machine(), MemoryEnv()
     told: list[tuple[int, int]] = []
 
@@ -234,7 +236,7 @@ def test_errors_are_raised_as_they_were(
     assert disk.spawned == 1
 
 
-def test_what_only_a_bug_raises_comes_with_its_name(
+def test_an_unexpected_exception_is_reported_with_its_name(
     runner: Callable[[Env], MergeRunner], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> MergeResult:
@@ -322,7 +324,7 @@ def test_deaths_that_are_not_in_a_row_do_not_count(runner: Callable[[Env], Merge
 
 
 @pytest.mark.parametrize("hello", [b'{"hello":"0.0.9"}', b"{}", b"[]", b"usage: ..."])
-def test_a_stranger_gets_no_task(
+def test_a_helper_of_another_version_gets_no_task(
     runner: Callable[[Env], MergeRunner], hello: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Another version, after an upgrade on disk; or no marram at all."""
@@ -381,7 +383,9 @@ def test_a_cancelled_merge_leaves_nothing(runner: Callable[[Env], MergeRunner]) 
     assert runs.run(task).tables
 
 
-def test_what_progress_raises_leaves_nothing(runner: Callable[[Env], MergeRunner]) -> None:
+def test_an_exception_in_the_progress_callback_leaves_no_file(
+    runner: Callable[[Env], MergeRunner],
+) -> None:
     def progress(read_bytes: int, written_bytes: int) -> None:
         raise KeyboardInterrupt
 
@@ -472,7 +476,7 @@ def start(runs: MergeRunner, task: MergeTask) -> tuple[threading.Thread, list[ob
     return thread, ends
 
 
-def test_a_real_process_does_as_inline(
+def test_a_real_process_gives_the_same_result_as_an_inline_merge(
     runner: Callable[[Env], MergeRunner], tmp_path: Path
 ) -> None:
     one, other = str(tmp_path / "1"), str(tmp_path / "2")
@@ -491,7 +495,7 @@ def test_a_real_process_does_as_inline(
         assert rows_of(ENV, [there], one) == rows_of(ENV, [here], other)
 
 
-def test_errors_of_a_real_process_travel(
+def test_errors_of_a_real_process_reach_the_caller(
     runner: Callable[[Env], MergeRunner], tmp_path: Path
 ) -> None:
     task = a_task(ENV, str(tmp_path))
@@ -537,7 +541,7 @@ def test_close_ends_a_real_process(runner: Callable[[Env], MergeRunner], tmp_pat
 
 
 @pytest.mark.slow
-def test_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
+def test_a_stopped_helper_is_logged_and_does_not_delay_a_cancel(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     stopped = threading.Event()
@@ -608,7 +612,7 @@ def test_the_parents_death_ends_a_merge(tmp_path: Path, way: signal.Signals) -> 
 
 
 @linux_only("the simulation of macOS imports these")
-def test_it_loads_little() -> None:
+def test_the_helper_imports_few_modules() -> None:
     code = "import sys, marram.storage.engines.lsm.compaction.worker; print(*sys.modules)"
     out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     loaded = set(out.stdout.split())

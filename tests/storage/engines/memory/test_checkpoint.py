@@ -60,7 +60,7 @@ def test_rows_of_all_kinds_in_several_keyspaces_come_back() -> None:
     assert found == rows
 
 
-def test_a_keyspace_that_there_is_not_is_corruption() -> None:
+def test_an_unknown_keyspace_is_corruption() -> None:
     env = write([[(15, b"k", b"v", 0, 0), (17, b"k", b"v", 0, 0)]])
 
     with pytest.raises(Corruption, match="keyspace 17"):
@@ -203,7 +203,7 @@ def test_columns_of_different_lengths_are_refused() -> None:
         writer.add_columns(0, [b"a", b"b"], [b"1"])
 
 
-def test_a_column_of_nothing_is_no_row() -> None:
+def test_an_empty_column_adds_no_row() -> None:
     env = MemoryEnv()
     writer = TableWriter(env.open("/t", write=True, create=True), 1, STORE_ID)
 

@@ -132,7 +132,7 @@ def test_an_empty_table_has_its_properties_and_no_rows() -> None:
     assert (table.properties["sequence"], table.properties["engine"]) == (42, b"memory")
 
 
-def test_the_writer_says_what_it_wrote() -> None:
+def test_the_writer_reports_what_it_wrote() -> None:
     rows: list[Row] = [(0, b"%06d" % (n // 2), b"v" * (n % 3), 0, 0) for n in range(4000)]
     deadlines = {1: 900, 2000: 500, 2001: 700, 3999: 600}
     rows = [(*row[:3], deadlines.get(n, 0), 0) for n, row in enumerate(rows)]
@@ -243,7 +243,7 @@ def test_numbers_out_of_range_are_refused(row: Row, sequence: int) -> None:
         make_table([row], [sequence])
 
 
-def test_what_a_writer_is_made_with_is_checked() -> None:
+def test_the_writer_validates_its_arguments() -> None:
     env = MemoryEnv()
     file = env.open("/t", write=True, create=True)
     for number, store_id in ((-1, STORE_ID), (2**64, STORE_ID), (1, STORE_ID[:15])):
@@ -453,7 +453,7 @@ def test_compressible_blocks_shrink_and_others_stay_plain(compression: str) -> N
     st.sampled_from([0, 10]),
     st.lists(st.tuples(st.integers(0, 255), small_keys)),
 )
-def test_a_tree_looks_up_the_newest_version_as_find_does(
+def test_look_many_agrees_with_find(
     model: list[Version], block_bytes: int, filter_bits: int, absent: list[tuple[int, bytes]]
 ) -> None:
     table = build(model, block_bytes=block_bytes, filter_bits_per_key=filter_bits)
@@ -471,7 +471,7 @@ def test_a_tree_looks_up_the_newest_version_as_find_does(
     assert table.look_many(wanted[1::2], probes[1::2]) == expected[1::2]
 
 
-def test_the_place_is_part_of_the_table() -> None:
+def test_a_table_opens_with_the_file_id_that_it_was_written_with() -> None:
     rows = [(0, b"k", b"v", 0, 0)]
     elsewhere = FileId(2**64 - 1, b"\xff" * 16)
 
