@@ -166,7 +166,7 @@ def kill_all(group: Group) -> None:
 
 
 def test_a_cluster_keeps_one_series_through_failovers_and_its_own_loss(tmp_path: Path) -> None:
-    load, lives = Load("s3://bucket/kills/cluster"), KILLS * 30 // 100 // 3
+    load, lives = Load("s3://bucket/kills/cluster"), max(1, KILLS * 30 // 100 // 3)
     for life in range(lives + 1):
         group = Group(tmp_path / "cluster", *load.options, is_relayed=False)
         group.program = {"program": PROGRAM}

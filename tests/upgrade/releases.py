@@ -68,7 +68,12 @@ def released(what: str = os.environ.get("UPGRADE_FROM", LAST)) -> Release:
         checkout = _ROOT / "build/releases" / what
         if not checkout.exists():
             _extract(what, checkout)
-    return Release(what, sys.executable, {"PYTHONPATH": f"{checkout}/src", "MARRAM_PURE": "1"})
+    variables = {
+        "PYTHONPATH": f"{checkout}/src",
+        "MARRAM_PURE": "1",
+        "MARRAM_REQUIRE_COMPILED": "0",
+    }
+    return Release(what, sys.executable, variables)
 
 
 def _extract(commit: str, checkout: Path) -> None:
