@@ -109,6 +109,25 @@ def test_without_room_the_memtable_is_read_on_and_flushed_by_the_next_generation
         assert len(again) == 3
 
 
+def test_writes_are_taken_again_as_soon_as_the_disk_has_room_for_the_flush() -> None:
+    inner = MemoryEnv()
+    env = FaultyEnv(inner)
+    db = open_lsm(env, memtable_bytes=50_000)
+    env.add(Fault("write", "*.sst", error=ENOSPC, times=None))
+    inner.free = 1 << 30
+    with pytest.raises(StoreFull, match="the last flush has failed"):
+        for number in range(1000):
+            db.put(b"%d" % number, bytes(1000))
+            inner.run_background()
+
+    env.clear()
+    inner.free = 1 << 31
+    for number in range(1000):  # the clock stands still, so the pause after the failure goes on
+        db.put(b"%d" % number, bytes(1000))
+        inner.run_background()
+    assert db.stats()["checkpoint"]["last_error"] == ""
+
+
 def test_what_was_cleared_before_its_flush_is_not_written() -> None:
     inner, env, db = faulty()
     env.add(Fault("write", "*/tables/2.sst", error=ENOSPC))

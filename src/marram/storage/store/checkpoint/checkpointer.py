@@ -5,8 +5,9 @@ thread. If the engine cannot keep up with the writes, writers are slowed down, a
 The engine sizes all of that by the store's limit, if there is one.
 
 A checkpoint that finds no room (contract.SPACE_ERRORS), or that a bug ends, leaves the old
-generation in use, and is tried again after a pause that doubles each time. An interrupt leaves the
-old generation too, without a pause. Any other error of the operating system stops the store (P4).
+generation in use, and is tried again after a pause that doubles each time, or as soon as the disk
+has gained room for it. An interrupt leaves the old generation too, without a pause. Any other error
+of the operating system stops the store (P4).
 
 Not here: the steps of a checkpoint (generations.py).
 Threading: any thread. One checkpoint runs at a time, with Generations.held().
@@ -95,6 +96,7 @@ class Checkpointer:
         self._last_error = ""
         self._pause_s = 0
         self._retry_at_ns = 0
+        self._room_bytes = 0  # the least that was free on the disk, at its start or its end
 
     def open(self, delete_expired: Callable[[], None]) -> None:
         """Allow checkpoints. Each first calls `delete_expired`.
@@ -108,7 +110,8 @@ class Checkpointer:
     def is_due(self) -> bool:
         """Whether a checkpoint should start now.
 
-        After a failure that is so only when the pause is over, or the data has shrunk by half.
+        After a failure that is so only when the pause is over, the data has shrunk by half, or the
+        disk has gained room.
         """
         try:
             return self._is_due()
@@ -133,7 +136,18 @@ class Checkpointer:
             not self._pause_s
             or 2 * self.engine.generation_bytes() < self._tried_bytes
             or self._env.monotonic_ns() >= self._retry_at_ns
+            or self._has_gained_room()
         )
+
+    def _has_gained_room(self) -> bool:
+        """Whether as much was freed since the last failure as that checkpoint had to write."""
+        return self._free_bytes() > self._room_bytes + self._tried_bytes
+
+    def _free_bytes(self) -> int:
+        try:
+            return self._env.free_bytes(self.context.directory)
+        except OSError:
+            return 0
 
     def _stored_limit(self) -> int:
         """Return the limit under LIMIT_KEY; 0 if there is none, or it cannot be read."""
@@ -194,14 +208,14 @@ class Checkpointer:
                 raise ReadOnly(f"{self.context.directory} was opened for reading")
             started_ns = self._env.monotonic_ns()
             self._delete_expired()
-            self._tried_bytes = self.engine.generation_bytes()
+            self._tried_bytes, room_bytes = self.engine.generation_bytes(), self._free_bytes()
             try:
                 with self._logs.disk.lent(self._tried_bytes):
                     self._write_making_room(progress)
             except Closed:
                 raise
             except Exception as error:
-                self._note_failure(error)
+                self._note_failure(error, room_bytes)
                 if not isinstance(error, OSError):
                     raise
                 if error.errno not in SPACE_ERRORS:
@@ -249,8 +263,9 @@ class Checkpointer:
         finally:
             disk.is_last_resort = False
 
-    def _note_failure(self, error: Exception) -> None:
+    def _note_failure(self, error: Exception, room_bytes: int) -> None:
         self._failures += 1
+        self._room_bytes = min(room_bytes, self._free_bytes())
         self._last_error = str(error) or type(error).__name__
         self._pause_s = min(2 * self._pause_s or _FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         self._retry_at_ns = self._env.monotonic_ns() + self._pause_s * 10**9
@@ -284,7 +299,7 @@ class Checkpointer:
     def refusal(self) -> str:
         """Return why the engine can take no more data, however long a writer waits; else ""."""
         error = self._last_error
-        if error and self.engine.throttle() >= 1.0:
+        if error and self.engine.throttle() >= 1.0 and not self._has_gained_room():
             return f"no room in memory, because the last flush has failed: {error}"
         return ""
 
