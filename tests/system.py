@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from marram.foundation.env import system
+from marram.foundation.env.current import system
 
 IS_LINUX = sys.platform == "linux"
 

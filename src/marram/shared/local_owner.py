@@ -58,7 +58,7 @@ from marram.shared.moved_lock import LOCKED, MovedLock
 from marram.shared.watcher import watch
 from marram.storage.engines.choice import MEMORY
 from marram.storage.store.store import Store
-from marram.storage.store.write.write_lock import Ticket, write_lock_of
+from marram.storage.store.write.write_lock import Ticket
 
 _logger = logging.getLogger("marram.store")
 
@@ -351,7 +351,7 @@ class LocalOwner:
         store = self.store
         if store is None:
             return True
-        lock, ticket = write_lock_of(store.env, store.writer), Ticket(True)
+        lock, ticket = store.writer.get_write_lock(), Ticket(True)
         try:
             lock.acquire(ticket, _TRANSACTION_S)
             self.give_up()
@@ -367,7 +367,7 @@ class LocalOwner:
         if store is None:
             return False
         self._moved_lock = MovedLock(self._directory, own_end)
-        write_lock_of(store.env, store.writer).successor = self._moved_lock
+        store.writer.get_write_lock().successor = self._moved_lock
         self.give_up()
         return store.has_moved and store.writer.is_locked
 

@@ -20,7 +20,8 @@ import marram
 from marram.api.client.aio_connection import Stream
 from marram.api.client.connection import Connection, Unsent
 from marram.api.client.url import Target
-from marram.foundation.env import linux, macos, posix, processes, system
+from marram.foundation.env import linux, macos, posix, processes
+from marram.foundation.env.current import system
 from marram.foundation.protocol.resp_client import encode_command
 from marram.server.app import Server
 from marram.server.listeners import connection
@@ -35,7 +36,8 @@ SET = encode_command([b"SET", b"k", b"v"])
 PROGRAM = """
 import multiprocessing, os, signal, sys
 import marram
-from marram.foundation.env import posix_env, system
+from marram.foundation.env import posix_env
+from marram.foundation.env.current import system
 from marram.server.node.reports.process import usage
 
 def count(path):

@@ -51,7 +51,7 @@ from marram.foundation.env.api import Env
 from marram.storage.engines.contract import Progress
 from marram.storage.store.read.counting import Counted, type_number
 from marram.storage.store.store import Store
-from marram.storage.store.write.write_lock import Ticket, WriteLock, write_lock_of
+from marram.storage.store.write.write_lock import Ticket, WriteLock
 from marram.storage.tools.verify import Report
 
 T = TypeVar("T")
@@ -141,7 +141,7 @@ class _AsyncWrapper:
         return await self._read(method, *args, **kwargs)
 
     async def _write_in_turn(self, timeout_s: float, write: Callable[[], T]) -> T:
-        lock, ticket = write_lock_of(self._store.env, self._store.writer), Ticket(False)
+        lock, ticket = self._store.writer.get_write_lock(), Ticket(False)
 
         def write_and_give_back() -> T:
             try:

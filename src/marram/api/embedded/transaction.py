@@ -35,7 +35,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.storage.engines.contract import Rows
 from marram.storage.store.store import Store
-from marram.storage.store.write.write_lock import Ticket, write_lock_of
+from marram.storage.store.write.write_lock import Ticket
 
 
 def changes_of(
@@ -180,7 +180,7 @@ class HeldLock:
         self._db = db
         self._store = db._store
         self.ticket = Ticket(True)
-        self.lock = write_lock_of(db._store.env, db._store.writer)
+        self.lock = db._store.writer.get_write_lock()
 
     @property
     def _env(self) -> Env:

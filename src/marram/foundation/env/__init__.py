@@ -2,8 +2,9 @@
 
     api.py            the Env interface, and what every implementation promises
     posix.py          the implementation for Linux and macOS
-    linux.py          what Linux does in its own way; imported as `system` there
+    linux.py          what Linux does in its own way
     macos.py          the same for macOS. A port to another system begins with such a file
+    current.py        `system`: one of these two
     file.py           an open file of that implementation
     wrappers.py       base classes for a File or an Env that changes a few methods of another
     children.py       its child processes
@@ -37,17 +38,15 @@ Threading: posix_env() from any thread; each file says what holds for it.
 
 from __future__ import annotations
 
-import sys
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from marram.foundation.env.api import Env, File, LockedDirectory, Task
 
 if TYPE_CHECKING:
-    from marram.foundation.env import linux as system
     from marram.foundation.env.posix import PosixEnv
 
-__all__ = ["Env", "File", "LockedDirectory", "PosixEnv", "Task", "posix_env", "system"]
+__all__ = ["Env", "File", "LockedDirectory", "PosixEnv", "Task", "posix_env"]
 
 
 @cache
@@ -61,10 +60,6 @@ def posix_env() -> Env:
 if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any name
 
     def __getattr__(name: str) -> Any:
-        if name == "system":
-            from importlib import import_module
-
-            return import_module(f"{__name__}.{'macos' if sys.platform == 'darwin' else 'linux'}")
         if name != "PosixEnv":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from marram.foundation.env import posix

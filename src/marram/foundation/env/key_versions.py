@@ -35,8 +35,8 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from marram.foundation.coding.checksum import crc32
-from marram.foundation.env import system
 from marram.foundation.env.api import Env
+from marram.foundation.env.current import system
 from marram.foundation.env.file import NO_FD, writes_in_place
 from marram.foundation.env.kernel import mark_thread_end
 from marram.foundation.env.layout import OWNER_TOUCHES

@@ -1,4 +1,4 @@
-"""What Linux does in its own way. macos.py has the same names, and `env.system` is one of the two.
+"""What Linux does in its own way. macos.py has the same names, and current.py chooses one of them.
 
 Not here: calls that all POSIX systems share (posix.py, processes.py), and services of Linux that
 marram can do without (kernel.py).

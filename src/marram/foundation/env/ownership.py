@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from marram.foundation.env import system
+from marram.foundation.env.current import system
 from marram.foundation.env.layout import TABLES
 
 _FILE_MODE: Final = 0o600

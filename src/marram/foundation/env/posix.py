@@ -40,7 +40,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram import compiled
 from marram.errors import Forked, UnsupportedSystem
-from marram.foundation.env import children, forks, system
+from marram.foundation.env import children, forks
 from marram.foundation.env.api import (
     Child,
     DirectoryBusy,
@@ -50,6 +50,7 @@ from marram.foundation.env.api import (
     Task,
     Timer,
 )
+from marram.foundation.env.current import system
 from marram.foundation.env.file import NO_FD, PosixFile
 from marram.foundation.env.green import GreenTask, is_patched
 from marram.foundation.env.ownership import explain, make_directory, open_file

@@ -26,7 +26,7 @@ from typing import Any, Final
 import marram
 from marram.errors import Error
 from marram.foundation.coding.slots import slot_of
-from marram.foundation.env import system as operating_system
+from marram.foundation.env.current import system as operating_system
 from marram.foundation.protocol.replies import ErrorReply, Verbatim
 from marram.lab.prove.clients import (
     TIMEOUT_S,

@@ -19,7 +19,7 @@ import os
 import socket
 from contextlib import suppress
 
-from marram.foundation.env import system
+from marram.foundation.env.current import system
 from marram.foundation.env.processes import owner_of, peer_of
 from marram.foundation.protocol.replies import CLOSING_PUSH
 from marram.foundation.protocol.resp import RespLimits, encode

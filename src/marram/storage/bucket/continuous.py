@@ -136,7 +136,7 @@ class ContinuousBackup:
         if store.closed is None:
             with store.lock:
                 store.writer.refuse(CLOSING)
-            with suppress(StoreFailed):  # the writers that wait are told
+            with suppress(StoreFailed):  # the writers that wait get this error themselves
                 store.wait(store.last)
         return self.close()
 

@@ -93,6 +93,8 @@ class Backup(Protocol):
 class Store(StoreAccess):
     """An open store."""
 
+    _is_built = False  # __init__() has ended
+
     def __init__(
         self,
         directory: str,
@@ -135,6 +137,7 @@ class Store(StoreAccess):
         self.backup: Backup | None = None
         """A backup that belongs to the store: it is in stats(), and close() finishes it."""
         self._directory_lock = lock
+        self._is_built = True
 
     def serve(self, slots: bytes | None, arrives_since_ms: int) -> None:
         """Show only the keys of these slots; None shows all.
@@ -488,7 +491,7 @@ class Store(StoreAccess):
     def __del__(self) -> None:
         # No background work refers to the Store itself. So a store without a handle gets here,
         # even in the middle of a checkpoint.
-        if not hasattr(self, "_directory_lock") or self.closed is not None:
+        if not self._is_built or self.closed is not None:
             return
         if self._forks != fork_count():  # the parent's; as garbage, it is not in _open_stores
             return

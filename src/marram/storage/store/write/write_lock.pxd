@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.storage.store.write.writer cimport Writer
+from marram.storage.store.write.group_commit cimport GroupCommit
 
 @cython.final
 cdef class Ticket:
@@ -9,12 +9,12 @@ cdef class Ticket:
 
 @cython.final
 cdef class WriteLock:
-    cdef readonly object _env, _queue
+    cdef readonly object _env, _on_change, _queue
     cdef public object successor
     cdef set _granted
-    cdef Writer _writer
+    cdef GroupCommit _group_commit
+    cdef bint _is_held
 
     @cython.locals(ticket=Ticket)
     cdef _grant(self)
-
-cpdef write_lock_of(env, Writer writer)
+    cdef _set_held(self, bint is_held)

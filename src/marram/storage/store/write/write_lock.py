@@ -26,7 +26,7 @@ from marram.errors import Locked
 from marram.foundation.arguments import WRITE_LOCKED
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
-from marram.storage.store.write.writer import Writer
+from marram.storage.store.write.group_commit import GroupCommit
 
 
 class Ticket:
@@ -61,15 +61,27 @@ class Successor(Protocol):
 class WriteLock:
     """The write lock of one store.
 
+    on_change: told, under the store's lock, whenever an exclusive ticket gets it or gives it back.
     successor: set before a hand-over during which the lock may be held.
     """
 
-    __slots__ = ("_env", "_granted", "_queue", "_writer", "successor")
+    __slots__ = (
+        "_env",
+        "_granted",
+        "_group_commit",
+        "_is_held",
+        "_on_change",
+        "_queue",
+        "successor",
+    )
 
-    def __init__(self, env: Env, writer: Writer) -> None:
-        """Use write_lock_of()."""
-        self._env = env
-        self._writer = writer
+    def __init__(
+        self, env: Env, group_commit: GroupCommit, on_change: Callable[[bool], None]
+    ) -> None:
+        self._env = env  # for shielded_if_plain
+        self._group_commit = group_commit
+        self._on_change = on_change
+        self._is_held = False
         self.successor: Successor | None = None
         self._queue: deque[Ticket] = deque()
         self._granted: set[Ticket] = set()  # one exclusive ticket, or any number of others
@@ -77,7 +89,7 @@ class WriteLock:
     @shielded_if_plain
     def request(self, ticket: Ticket) -> bool:
         """Queue a ticket; return whether it is granted at once. Call give_back() in any case."""
-        with self._writer.lock:
+        with self._group_commit.lock:
             self._queue.append(ticket)
             self._grant()
         return ticket.is_granted
@@ -96,19 +108,19 @@ class WriteLock:
 
     def timed_out(self) -> Locked:
         """Return the error for a wait that took too long. Raises Moved if a move was the cause."""
-        if self.successor is None or not self._writer.is_locked:
-            self._writer.group_commit.check_open()
+        if self.successor is None or not self._is_held:
+            self._group_commit.check_open()
         return Locked(WRITE_LOCKED)
 
     @shielded_if_plain
     def give_back(self, ticket: Ticket) -> None:
         """End a ticket, whether it is granted or still waits; idempotent."""
-        with self._writer.lock:
+        with self._group_commit.lock:
             if ticket in self._granted:
                 self._granted.remove(ticket)
                 if ticket.is_exclusive:
-                    self._writer.set_locked(False)
-                    if self.successor is not None and self._writer.group_commit.closed is not None:
+                    self._set_held(False)
+                    if self.successor is not None and self._group_commit.closed is not None:
                         self.successor.release()
             elif ticket in self._queue:
                 self._queue.remove(ticket)
@@ -120,7 +132,7 @@ class WriteLock:
         The caller has the store's lock, which is released meanwhile. If it has entered that twice,
         the write is part of a longer section that has waited already, or is the store's own.
         """
-        lock, ticket = self._writer.lock, Ticket(False)
+        lock, ticket = self._group_commit.lock, Ticket(False)
         lock.release()
         try:
             if not lock.is_mine():
@@ -131,21 +143,17 @@ class WriteLock:
 
     def _grant(self) -> None:
         queue = self._queue
-        while queue and not self._writer.is_locked:
+        while queue and not self._is_held:
             if queue[0].is_exclusive and self._granted:
                 return
             ticket = queue.popleft()
             self._granted.add(ticket)
             ticket.is_granted = True
             if ticket.is_exclusive:
-                self._writer.set_locked(True)
+                self._set_held(True)
             if ticket.wake is not None:
                 ticket.wake()
 
-
-def write_lock_of(env: Env, writer: Writer) -> WriteLock:
-    """Return a store's write lock, creating it on first use."""
-    if writer.write_lock is None:
-        with writer.lock:
-            writer.write_lock = writer.write_lock or WriteLock(env, writer)
-    return writer.write_lock
+    def _set_held(self, is_held: bool) -> None:
+        self._is_held = is_held
+        self._on_change(is_held)

@@ -37,7 +37,7 @@ Threading: any thread. The methods take the store's lock themselves, unless they
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from marram.compiled import state
 from marram.errors import Closed, ReadOnly, Reentered, StoreFull
@@ -71,9 +71,7 @@ from marram.storage.store.write.group_commit import GroupCommit
 from marram.storage.store.write.invalidation import invalidate
 from marram.storage.store.write.memory import check_memory
 from marram.storage.store.write.positions import LogPositions
-
-if TYPE_CHECKING:
-    from marram.storage.store.write.write_lock import WriteLock
+from marram.storage.store.write.write_lock import WriteLock
 
 # These are C constants when compiled: no look-up by name.
 _RESERVE, _LARGE_BYTES = RESERVE, LARGE_BYTES
@@ -381,6 +379,14 @@ class Writer:
         self.eviction.recount()
         self.usage = self.eviction.usage
         self.set_locked(self.is_locked)
+
+    def get_write_lock(self) -> WriteLock:
+        """Return the write lock, which is made on first use."""
+        if self.write_lock is None:
+            with self.lock:
+                if self.write_lock is None:
+                    self.write_lock = WriteLock(self._env, self.group_commit, self.set_locked)
+        return self.write_lock
 
     def set_locked(self, is_locked: bool) -> None:
         """Record whether the write lock is held."""
