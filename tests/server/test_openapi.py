@@ -15,6 +15,7 @@ from starlette.responses import Response
 
 from marram.server.listeners.ack_headers import ACK_LEVEL, ACKS, CONSISTENCY, MIN_POSITION, WAIT_MS
 from marram.server.listeners.http import app
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.app import ROUTES
 from marram.server.listeners.http.openapi import document
 from marram.server.listeners.http.query import read_query
@@ -69,7 +70,7 @@ def test_one_declaration_is_served_checked_and_described(
         parameters=[query_parameter("text", "What to echo.")],
         responses={200: ("The text.", echo)},
     )  # fmt: skip
-    async def get_echo(api: app.Api, request: Request) -> Response:
+    async def get_echo(api: Api, request: Request) -> Response:
         return json_response({"text": read_query(request)["text"].decode()})
 
     monkeypatch.setattr(app, "ROUTES", (*ROUTES, *routes))

@@ -467,7 +467,8 @@ class Server:
 
     async def _start_http(self, sock: socket.socket) -> None:
         # Imported here, so that a server without HTTP does not need these packages.
-        from marram.server.listeners.http.app import Api
+        from marram.server.listeners.http.api import Api
+        from marram.server.listeners.http.app import application
         from marram.server.listeners.http.listener import HttpListener
         from marram.server.metrics import Metrics
 
@@ -477,7 +478,7 @@ class Server:
         )  # fmt: skip
         self._metrics = Metrics(self.store, self.node, self.clients, api.requests, self.env)
         api.metrics = self._metrics.text
-        listener = HttpListener(api.application(), self.config, self.tls)
+        listener = HttpListener(application(api, self.config), self.config, self.tls)
         self._request_listeners.append(listener)
         await listener.start(sock)
 

@@ -1,7 +1,9 @@
 """The HTTP API and the web console. docs/protocols/http.md is the reference for clients.
 
     route.py        how a route is declared; read this to add one
-    app.py          the starlette application: the checks before every handler, and error responses
+    api.py          what a handler is given, to read a body and to run commands
+    app.py          the starlette application: the checks before every handler, error responses,
+                    and /openapi.json
 
 The routes, each declared above its handler:
 
@@ -9,7 +11,7 @@ The routes, each declared above its handler:
     command.py      /v1/command: any Redis command
     shards.py       /v1/shards: a cluster's shards, and commands relayed to one of them
     watch.py        /v1/watch: the change feed as server-sent events
-    admin.py        health checks, statistics, checkpoint, compaction, /openapi.json
+    admin.py        health checks, statistics, checkpoint, compaction
     console.py      the files of the web console
 
 What they use:

@@ -1,4 +1,4 @@
-"""The routes for operators: health checks, statistics, maintenance, and the OpenAPI document.
+"""The routes for operators: health checks, statistics and maintenance.
 
 Not here: collecting the statistics (server/app.py, metrics.py, server/recent.py).
 Threading: the event loop's thread.
@@ -6,12 +6,12 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-from marram.server.listeners.http.openapi import document
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.query import read_after, read_for_reads
 from marram.server.listeners.http.replies import SAFE_HEADERS, json_response
 from marram.server.listeners.http.route import (
@@ -26,9 +26,6 @@ from marram.server.listeners.http.route import (
 )
 from marram.server.listeners.refused import Refused
 from marram.server.recent import COLUMNS, EVERY_S
-
-if TYPE_CHECKING:
-    from marram.server.listeners.http.app import Api
 
 routes: Final = Routes()
 
@@ -147,14 +144,3 @@ async def _post_compact(api: Api, request: Request) -> Response:
     await api.read_no_body(request)
     reply, _ = await api.run(request, b"COMPACT")
     return json_response({"ok": True, "engine": api.store.engine.name, "message": reply.text})
-
-
-# -- the API's description -------------------------------------------------------------------------
-
-
-@routes.add(
-    "GET", "/openapi.json", name="openapi", summary="Describes this API.", lists_ack_headers=False,
-    responses={200: ("This document.", {"type": "object"})},
-)  # fmt: skip
-async def _get_openapi(api: Api, request: Request) -> Response:
-    return json_response(document(api.routes))

@@ -11,22 +11,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from marram.foundation.protocol.replies import NULL_ARRAY
 from marram.server.listeners.calls import Call, Calls
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.bodies import Commands, read_commands
 from marram.server.listeners.http.json_steps import in_turns
 from marram.server.listeners.http.listener import CLIENT_EOF
 from marram.server.listeners.http.replies import json_of, json_response
 from marram.server.listeners.http.route import CHECK_FAILED, Body, NamedSchema, Routes
 from marram.server.listeners.refused import Refused, bad_request
-
-if TYPE_CHECKING:
-    from marram.server.listeners.http.app import Api
 
 T = TypeVar("T")
 

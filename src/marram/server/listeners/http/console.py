@@ -16,16 +16,14 @@ import gzip
 import hashlib
 from functools import cache
 from importlib.resources import files
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import Response
 
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.route import ERROR, Routes
 from marram.server.listeners.refused import Refused
-
-if TYPE_CHECKING:
-    from marram.server.listeners.http.app import Api
 
 routes: Final = Routes()
 

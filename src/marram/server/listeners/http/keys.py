@@ -8,11 +8,12 @@ Threading: the event loop's thread.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from starlette.requests import Request
 from starlette.responses import Response
 
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.bodies import (
     ENCODINGS,
     key_members,
@@ -44,9 +45,6 @@ from marram.server.listeners.http.route import (
 )
 from marram.server.listeners.operations import OPS_MAX, Check, commitif
 from marram.server.listeners.refused import Refused
-
-if TYPE_CHECKING:
-    from marram.server.listeners.http.app import Api
 
 routes: Final = Routes()
 

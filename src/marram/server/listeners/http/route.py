@@ -20,15 +20,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-if TYPE_CHECKING:
-    from marram.server.listeners.http.app import Api
+from marram.server.listeners.http.api import Api
 
-Handler = Callable[["Api", Request], Awaitable[Response]]
+Handler = Callable[[Api, Request], Awaitable[Response]]
 
 Parameter = dict[str, Any]
 """An OpenAPI parameter object; query_parameter() and header_parameter() make them."""

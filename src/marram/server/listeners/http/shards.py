@@ -17,11 +17,12 @@ from __future__ import annotations
 import asyncio
 import re
 import ssl
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
 
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.command import BODY, RESPONSES, until_disconnect
 from marram.server.listeners.http.listener import TLS
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER, SAFE_HEADERS, json_response
@@ -30,9 +31,6 @@ from marram.server.listeners.refused import Refused
 from marram.server.replication.address import read_addresses
 from marram.server.replication.descriptions import ShardMembers
 from marram.server.replication.figures import shards
-
-if TYPE_CHECKING:
-    from marram.server.listeners.http.app import Api
 
 routes: Final = Routes()
 

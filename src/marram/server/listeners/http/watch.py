@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
@@ -23,6 +23,7 @@ from starlette.types import Receive, Scope, Send
 
 from marram.foundation.coding.event import Event, read_feed_position
 from marram.server.listeners.feed import Changes, read_changes
+from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.bodies import key_members, value_members
 from marram.server.listeners.http.json_pieces import Piece, pieces_of
 from marram.server.listeners.http.json_steps import Steps, in_turns
@@ -30,9 +31,6 @@ from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, r
 from marram.server.listeners.http.replies import SAFE_HEADERS, error_members, parts_of
 from marram.server.listeners.http.route import ERROR, Routes, header_parameter, query_parameter
 from marram.server.listeners.refused import Refused, bad_request
-
-if TYPE_CHECKING:
-    from marram.server.listeners.http.app import Api
 
 routes: Final = Routes()
 

@@ -1,0 +1,135 @@
+"""Api: what every handler of the HTTP API is given, to read a body and to run commands.
+
+* No response reveals uncommitted data. The response to a write names the write's position.
+* A body is read up to its limit and no further, whatever the headers claim.
+
+Not here: the routes (route.py says how they are declared), the checks before a handler (app.py),
+and what a command does (the node).
+Threading: the event loop's thread. A request is a coroutine that awaits its body and its commit.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, TypeVar
+
+from starlette.requests import Request
+
+from marram.server.commit import Committer
+from marram.server.config import ServerConfig
+from marram.server.listeners.calls import Call, Calls
+from marram.server.listeners.http.bodies import Limits, read_nothing
+from marram.server.listeners.http.json_steps import PIECE, Document, Steps
+from marram.server.listeners.http.listener import CONNECTED
+from marram.server.listeners.http.replies import JSON, POSITION_HEADER
+from marram.server.listeners.refused import Refused, bad_request
+from marram.server.node.node import Node
+from marram.server.recent import Recent
+from marram.storage.store.store import Store
+
+T = TypeVar("T")
+
+
+class Api:
+    """What all handlers share.
+
+    figures: returns the statistics that STATS replies with.
+    ready(for_reads): returns why requests fail, or only why reads do; None if they don't.
+    """
+
+    metrics: Callable[[], bytes]
+    """Returns the text for Prometheus. The server sets it before the first request."""
+
+    def __init__(
+        self,
+        node: Node,
+        store: Store,
+        committer: Committer,
+        config: ServerConfig,
+        *,
+        figures: Callable[[], dict[str, Any]],
+        ready: Callable[[bool], str | None],
+        recent: Recent,
+    ) -> None:
+        self.store = store
+        self.replication = node.replication
+        self.calls: Calls = Calls("http", node, committer)
+        self.limits: Limits = Limits(config.max_key_bytes, config.max_value_bytes)
+        self.figures = figures
+        self.ready = ready
+        self.recent = recent
+        self.requests: dict[tuple[str, int], int] = {}  # counts, by (route name, status)
+        self._max_body_bytes = config.http_max_body_bytes
+
+    def open(self, request: Request) -> AbstractContextManager[Call]:
+        """Open a session in which the request runs its commands. Raises Refused."""
+        scope, state = request.scope, request.state
+        peer, local = (
+            f"{end[0]}:{end[1]}" if end else "?:0" for end in (request.client, scope["server"])
+        )
+        return self.calls.open(
+            scope["client"], peer, local, state.ack_headers, state.user, scope[CONNECTED]
+        )
+
+    async def run(self, request: Request, *args: bytes) -> tuple[Any, int]:
+        """Run one command, and wait until what it wrote or read is committed.
+
+        Returns its reply, and the position that it waited for. Raises Refused.
+        """
+        with self.open(request) as call:
+            (reply,) = await call.execute(list(args))
+        await self.calls.wait_committed(call, reply)
+        return reply, call.position
+
+    def position_header(self, position: int) -> dict[str, str]:
+        """Return the response header that says where a write is in the commit order."""
+        return {POSITION_HEADER: str(self.store.position_at(position))}
+
+    async def read_body(self, request: Request, reader: Callable[[Document], Steps[T]]) -> T:
+        """Return what a reader (bodies.py) makes of a body declared as JSON. Raises Refused."""
+        return await Document(await self.read_json_bytes(request)).read(reader)
+
+    async def read_json_bytes(self, request: Request) -> deque[bytes]:
+        """Return a body declared as JSON, in chunks and unparsed. Raises Refused."""
+        content_type = request.headers.get("content-type")
+        kind = (content_type or "").partition(";")[0].strip().lower()
+        if kind != JSON:
+            # This also keeps a form on another site from writing: forms cannot send JSON.
+            given = "no content type" if content_type is None else f"content type '{kind[:60]}'"
+            raise Refused(
+                415, "unsupported_media_type",
+                f"{given}; send the body as JSON, with the header 'Content-Type: application/json'",
+            )  # fmt: skip
+        return await _read_all(request, self._max_body_bytes)
+
+    async def read_no_body(self, request: Request) -> None:
+        """Raise Refused unless the body is missing, or is an empty JSON object."""
+        if "content-type" in request.headers:
+            await self.read_body(request, read_nothing)
+        elif any(await _read_all(request, self._max_body_bytes)):
+            raise bad_request("this request takes no body")
+
+
+async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
+    """Return the body in chunks."""
+    length = request.headers.get("content-length", "0")
+    too_large = Refused(
+        413, "body_too_large", f"a body has at most {max_bytes} bytes; see --http-max-body-bytes",
+        headers={"Connection": "close"},
+    )  # fmt: skip
+    if not length.isdecimal() or len(length) > 18 or int(length) > max_bytes:
+        raise too_large
+    chunks: deque[bytes] = deque()
+    last, size_bytes = bytearray(), 0  # a client may send single bytes, which need joining
+    async for chunk in request.stream():
+        size_bytes += len(chunk)
+        if size_bytes > max_bytes:
+            raise too_large
+        last += chunk
+        if len(last) >= PIECE:
+            chunks.append(bytes(last))
+            last.clear()
+    chunks.append(bytes(last))
+    return chunks
