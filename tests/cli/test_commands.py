@@ -13,7 +13,7 @@ import pytest
 import marram
 from marram import __version__, compiled
 from marram.cli.commands import COMMANDS
-from tests.cli.running import Cli
+from tests.cli.running import Cli, process
 from tests.server.serving import Running, serving
 
 
@@ -414,10 +414,17 @@ def test_the_shell_makes_no_store_where_it_is_told_not_to(cli, tmp_path):
     assert "does not exist" in done.error
 
 
-def test_the_help_of_serve_is_short_and_names_the_long_one(cli):
-    text = cli.ok("serve", "--help")
-    assert len(re.findall(r"^  --", text, re.MULTILINE)) == 15
-    assert ("--help-all" in text, "--maxclients" in text) == (True, False)
+def test_the_help_of_serve_is_short_and_names_every_flag(cli, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    short, whole = cli.ok("serve", "--help"), cli.ok("serve", "--help-all")
+    assert len(short.splitlines()) < 95
+    flag = re.compile(r"(?<!\S)--[a-z-]*[a-z](?![a-z-])")  # not one that a line break cuts
+    assert set(flag.findall(short)) == set(flag.findall(whole))
+
+
+def test_the_help_lists_the_options_that_need_no_extra():
+    assert "\n  --version " in process("--help").text
+    assert "\n  --json " in process("version", "--help").text
 
 
 def test_a_script_for_the_shell_may_begin_with_a_byte_order_mark(cli, store):

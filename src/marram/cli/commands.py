@@ -91,7 +91,20 @@ _ABOUT: Final = """Usage: marram COMMAND [OPTIONS]
 A durable key/value store: a library, a server and these tools.
 `marram COMMAND --help` describes a command.
 
+Options:
+  -h, --help    Show this message and exit.
+  --version     Print the version number and exit.
+
 Commands:"""
+
+VERSION_HELP: Final = f"""Usage: marram version [OPTIONS]
+
+{COMMANDS["version"].summary}
+
+Options:
+  --json        Print JSON.
+  -h, --help    Show this message and exit."""
+"""The text of `marram version --help`."""
 
 
 def overview() -> str:

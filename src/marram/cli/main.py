@@ -76,7 +76,7 @@ def _run(arguments: list[str]) -> int:
         print(commands.version_line(as_json="--json" in arguments))
         return 0
     if arguments in (["version", "-h"], ["version", "--help"]):
-        print(f"Usage: marram version [--json]\n\n{commands.COMMANDS['version'].summary}")
+        print(commands.VERSION_HELP)
         return 0
     if arguments[0] not in commands.COMMANDS and not arguments[0].startswith("-"):
         problem = commands.no_such_command(arguments[0])

@@ -54,7 +54,7 @@ _USUAL: Final = (
     "dir", "engine", "durability", "max_bytes", "host", "resp_port", "http_port", "password_file",
     "tls_cert", "tls_key", "backup_to", "cluster",
 )  # fmt: skip
-"""The options that --help shows. --help-all shows every one."""
+"""The options that --help describes; it only names the others. --help-all describes every one."""
 
 _ABOUT: Final = """Usage: marram serve [OPTIONS]
 
@@ -181,7 +181,7 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
     parser = _Parser(
         usage=SUPPRESS, description=_ABOUT, add_help=False, allow_abbrev=False,
         formatter_class=RawDescriptionHelpFormatter,
-        epilog=None if shows_all else f"--help-all shows all {len(OPTIONS)} options.",
+        epilog=None if shows_all else _other_flags(),
     )  # fmt: skip
     parser.add_argument("-h", "--help", action="store_true", help="Show this message and exit.")
     parser.add_argument("--help-all", action="store_true", help="Show every option and exit.")
@@ -193,7 +193,7 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
     for title, options in grouped_options().items():
         group = parser.add_argument_group(title)
         for option in options:
-            flags = (option.flag, *_ALIASES.get(option.name, ()))
+            flags = _flags(option)
             is_shown = shows_all or option.name in _USUAL
             text = _help(option).replace("%", "%%") if is_shown else SUPPRESS
             if option.kind is SWITCH:
@@ -201,6 +201,28 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
             else:
                 group.add_argument(*flags, dest=option.name, metavar=_metavar(option), help=text)
     return parser
+
+
+def _flags(option: Option) -> tuple[str, ...]:
+    return (option.flag, *_ALIASES.get(option.name, ()))
+
+
+def _other_flags() -> str:
+    """Return the end of the short help: the names of the flags that it does not describe."""
+    from shutil import get_terminal_size
+    from textwrap import fill
+
+    flags: list[str] = []
+    for option in OPTIONS:
+        if option.name not in _USUAL:
+            flags += _flags(option)
+            flags += [f"--no-{option.flag[2:]}"] if option.kind is SWITCH else []
+    flags.sort(key=lambda flag: flag.removeprefix("--").removeprefix("no-"))
+    names = fill(
+        " ".join(flags), get_terminal_size().columns, initial_indent="  ", subsequent_indent="  ",
+        break_long_words=False, break_on_hyphens=False,
+    )  # fmt: skip
+    return f"Other options, which --help-all describes:\n{names}"
 
 
 def grouped_options() -> dict[str, list[Option]]:
