@@ -16,9 +16,11 @@ import pytest
 
 import marram
 from marram.cli.load import _Report
+from marram.cli.sink import StoreSink
 from marram.errors import InvalidArgument
 from marram.storage.interchange import json_records as json_reader
 from marram.storage.interchange.csv_records import csv_records
+from marram.storage.interchange.dump import Row
 from marram.storage.interchange.json_records import json_records
 from marram.storage.interchange.records import unique_slices
 from marram.storage.interchange.text_stream import HEAD_BYTES, PIECE_BYTES
@@ -170,6 +172,22 @@ def test_a_late_error_says_how_much_was_loaded(cli):
     error = cli("load", "--key", "id", stdin=lines + b"oops").error
     assert error.startswith("Error: line 2501: not JSON")
     assert error.endswith(f"; {len(stored())} records were loaded")
+
+
+@pytest.mark.parametrize("options", [(), ("--key", "key")], ids=["dump", "records"])
+def test_an_interrupted_load_says_how_much_it_loaded(cli, monkeypatch, options):
+    lines = b"".join(b'{"key": "%d", "value": "1"}\n' % number for number in range(2500))
+    apply = StoreSink.apply
+
+    def interrupt_the_last(sink: StoreSink, rows: list[Row]) -> None:
+        if len(rows) < 1000:
+            raise KeyboardInterrupt
+        apply(sink, rows)
+
+    monkeypatch.setattr(StoreSink, "apply", interrupt_the_last)
+    done = cli("load", *options, stdin=lines)
+    assert (done.code, done.out, len(stored())) == (130, b"", 2000)
+    assert done.err.strip() == b"interrupted; 2000 records loaded, and possibly the next 500"
 
 
 def test_records_go_to_a_keyspace_of_a_server(cli, tmp_path):

@@ -224,7 +224,9 @@ def test_a_collection_may_be_longer_than_each_of_its_elements(tmp_path):
         db.hash(b"hash").update({b"%d" % number: b"v" * 90 for number in range(9)})
         lines = b"".join(map(dump_lines, transfer._store_rows(db, None, None)))
         db.clear()
-        assert load._write_dump(read_rows(io.BytesIO(lines)), sink.StoreSink(db)) == (1, 0)
+        report = load._Report()
+        load._write_dump(read_rows(io.BytesIO(lines)), sink.StoreSink(db), report)
+        assert (report.loaded, report.expired) == (1, 0)
         assert len(db.hash(b"hash")) == 9
 
 

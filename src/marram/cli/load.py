@@ -2,7 +2,8 @@
 
 It streams, and writes in batches. A line that can't be read stops it before any row of that line's
 batch is written, and the error says what was loaded. A record without a usable key is skipped and
-reported. A new store is created only when its first batch is written.
+reported. After Ctrl-C the command says how much it has loaded. A new store is created only when its
+first batch is written.
 
 Not here: the formats (storage/interchange/), and writing the batches (sink.py).
 Threading: the main thread, which also reports the progress.
@@ -16,7 +17,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain, islice
@@ -74,8 +75,13 @@ class _Report:
     """The counts of a load. It prints notes, and the first skipped records, on stderr."""
 
     def __init__(self) -> None:
-        self.loaded = self.expired = self.skipped = 0
+        self.expired = self.skipped = 0
         self.skips: list[tuple[int, str]] = []
+        self.batches: Batches | None = None  # from when the writing begins
+
+    @property
+    def loaded(self) -> int:
+        return self.batches.written if self.batches else 0
 
     def note(self, message: str) -> None:
         print(f"Note: {message}", file=sys.stderr)
@@ -84,6 +90,17 @@ class _Report:
         self.skipped += 1
         if self.skipped <= _SHOWN_SKIPS:
             self.skips.append((line, reason))
+
+    @contextmanager
+    def saying_if_interrupted(self) -> Iterator[None]:
+        """If Ctrl-C ends the context, print how far the load got."""
+        try:
+            yield
+        except KeyboardInterrupt:
+            in_flight = self.batches.in_flight if self.batches else 0
+            doubt = f", and possibly the next {in_flight}" if in_flight else ""
+            click.echo(f"interrupted; {number_of(self.loaded, 'record')} loaded{doubt}", err=True)
+            raise
 
     def end(self, *, as_json: bool) -> None:
         """Print the outcome. Raises click.ClickException if records were skipped."""
@@ -151,7 +168,7 @@ def load(
     if plan is None and (prefix or within is not None or into is not None):
         raise click.UsageError("--prefix, --in and --keyspace need --key or --by-name")
     report = _Report()
-    with ExitStack() as stack:
+    with report.saying_if_interrupted(), ExitStack() as stack:
 
         @cache
         def opened() -> Sink:
@@ -261,7 +278,7 @@ def _load_records(
     try:
         first = list(islice(slices, 1))  # a refusal does not wait for a large store to open
         sink = open_sink()
-        batches = Batches(sink)
+        batches = report.batches = Batches(sink)
         for found in chain(first, slices):
             rows = []
             for line, key, value in found:
@@ -270,13 +287,11 @@ def _load_records(
                 else:
                     rows.append((plan.keyspace, plan.prefix + key, value, 0, TYPE_STRING))
             batches.extend(rows)
-            report.loaded = batches.written
     except InvalidArgument as error:
         before = f"{report.loaded} records were" if report.loaded else "nothing was"
         error.args = (f"{error}; {before} loaded",)
         raise
     batches.write()
-    report.loaded = batches.written
 
 
 # -- dumps -----------------------------------------------------------------------------------------
@@ -293,14 +308,14 @@ def _load_dump(stream: BinaryIO, head: str, open_sink: Callable[[], Sink], repor
     except InvalidArgument as error:
         options = json_options(head) if is_json(head) else csv_options(head)
         raise NeedsOptions(f"{error}; nothing was loaded. {_DUMP}", options) from None
-    report.loaded, report.expired = _write_dump(chain(first, slices), open_sink())
+    _write_dump(chain(first, slices), open_sink(), report)
 
 
-def _write_dump(slices: Iterable[tuple[int, list[Row]]], sink: Sink) -> tuple[int, int]:
-    """Write the rows; return how many were written and how many had expired."""
+def _write_dump(slices: Iterable[tuple[int, list[Row]]], sink: Sink, report: _Report) -> None:
+    """Write the rows that have not expired. Raises InvalidArgument."""
     now_ms = sink.now_ms()
-    batches = Batches(sink)
-    expired = last_line = 0
+    batches = report.batches = Batches(sink)
+    last_line = 0
     try:
         for first, rows in slices:
             if _are_all_fine(rows, sink, now_ms):  # HOT: the usual case, without a call for each
@@ -311,14 +326,13 @@ def _write_dump(slices: Iterable[tuple[int, list[Row]]], sink: Sink) -> tuple[in
                     if len(row[1]) > sink.max_key_bytes or len(row[2]) > longest(sink, row[4]):
                         raise InvalidArgument(f"line {number}: the key or the value is too long")
                     if 0 < row[3] <= now_ms:
-                        expired += 1
+                        report.expired += 1
                     elif batches.add(row):
                         last_line = number - 1
     except InvalidArgument as error:
         before = f"lines 1 to {last_line} were loaded" if last_line else "nothing was loaded"
         raise InvalidArgument(f"{error}; {before}") from None
     batches.write()
-    return batches.written, expired
 
 
 def _are_all_fine(rows: list[Row], sink: Sink, now_ms: int) -> bool:

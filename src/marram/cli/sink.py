@@ -70,13 +70,19 @@ def longest(sink: Sink, type_: int) -> int:
 
 
 class Batches:
-    """Collects rows and writes them in batches of bounded size. written: rows written so far."""
+    """Collects rows and writes them in batches of bounded size.
+
+    written: the number of rows written so far.
+    in_flight: the number of rows that are being written. After an exception their outcome is
+        unknown.
+    """
 
     def __init__(self, sink: Sink) -> None:
         self._sink = sink
         self._rows: list[Row] = []
         self._size_bytes = 0
         self.written: int = 0
+        self.in_flight: int = 0
 
     @property
     def waiting(self) -> int:
@@ -103,8 +109,9 @@ class Batches:
     def write(self) -> None:
         """Write the rows collected so far."""
         if self._rows:
+            self.in_flight = len(self._rows)
             self._sink.apply(self._rows)
-            self.written += len(self._rows)
+            self.written, self.in_flight = self.written + self.in_flight, 0
         self._rows, self._size_bytes = [], 0
 
 
