@@ -18,7 +18,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from importlib import import_module
-from typing import Any
 
 import click
 
@@ -93,7 +92,7 @@ def version(as_json: bool) -> None:
 def run(arguments: Sequence[str]) -> int:
     """Run a command line; returns the exit code."""
     try:
-        result: Any = marram.main(list(arguments), prog_name="marram", standalone_mode=False)
+        result = marram.main(list(arguments), prog_name="marram", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message())
         return EXIT_USAGE

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from marram.api.client.run_sync import block_on
 from marram.errors import Conflict, Unsupported
@@ -33,7 +33,12 @@ def engine_of(db: RemoteDB) -> PostgresEngine | None:
     if not (isinstance(db, BlockingDB) and isinstance(db._db, AsyncForeignDB)):
         return None
     engine = db._db._keys.engine
-    return cast("PostgresEngine", engine) if engine.name == "PostgreSQL" else None
+    if engine.name != "PostgreSQL":  # then psycopg, which the class needs, may not be installed
+        return None
+    from marram.foreign.postgres import PostgresEngine
+
+    assert isinstance(engine, PostgresEngine)
+    return engine
 
 
 def postgres_rows(engine: PostgresEngine) -> Generator[list[Row], None, None]:

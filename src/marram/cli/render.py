@@ -121,7 +121,7 @@ def _block(data: bytes) -> Iterator[str]:
         yield line_text(line.replace("\t", "  "))
 
 
-def _scalar(reply: Any) -> str:
+def _scalar(reply: Reply) -> str:
     if reply is None or isinstance(reply, NullArray):
         return "(nil)"
     if isinstance(reply, bool):
@@ -135,7 +135,7 @@ def _scalar(reply: Any) -> str:
     return line_text(str(reply))
 
 
-def _item(reply: Any, limit: int | None) -> str:
+def _item(reply: Reply, limit: int | None) -> str:
     if isinstance(reply, bytes):
         return value_text(reply, limit, inline=True)
     if isinstance(reply, Verbatim):
@@ -175,7 +175,7 @@ def _length(reply: Any) -> int:
     return len(reply.items if isinstance(reply, SetReply | Push) else reply)
 
 
-def plain(reply: Any) -> Any:
+def plain(reply: Reply) -> Any:
     """Convert a reply for JSON. Bytes become text if they are UTF-8, else {"base64": ...}."""
     if isinstance(reply, bytes):
         try:
@@ -199,7 +199,7 @@ def plain(reply: Any) -> Any:
     return None if isinstance(reply, NullArray) else reply
 
 
-def _json_key(key: Any) -> str:
+def _json_key(key: Reply) -> str:
     if isinstance(key, bytes):
         return key.decode("utf-8", "backslashreplace")
     return key.text if isinstance(key, Simple) else str(key)

@@ -72,12 +72,12 @@ def _call(args: Sequence[bytes]) -> Call[Reply]:
     An error that a retry on another node can cure is raised instead, so that the router retries.
     """
 
-    def read(replies: list[Any]) -> Reply:
+    def read(replies: list[Reply]) -> Reply:
         (reply,) = replies
         error = refusal(reply) if isinstance(reply, ErrorReply) else None
         if isinstance(error, LOST):
             raise error
-        return reply  # type: ignore[no-any-return]
+        return reply
 
     return Call([args], read, patient=True)
 

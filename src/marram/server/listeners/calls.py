@@ -24,7 +24,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from marram.errors import OutcomeUnknown
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.commit import Committer
 from marram.server.listeners.ack_headers import PRIMARY, AckHeaders
 from marram.server.listeners.refused import Refused
@@ -79,7 +79,7 @@ class Call:
         self._client = client
         self._acks = acks
         self._is_ended = False
-        self._awaited: asyncio.Future[Any] | None = None  # the reply of a deferred command
+        self._awaited: asyncio.Future[Reply] | None = None  # the reply of a deferred command
 
     def end(self) -> None:
         """Stop running and waiting: the session was killed, or its user was removed."""
@@ -102,7 +102,7 @@ class Call:
                 raise _half_done() if replies else _ended()
             if self._acks is not None:
                 session.modify_next(session.next_request._replace(acks=self._acks))
-            reply: Any = node.execute(session, args)
+            reply = node.execute(session, args)
             self.position = max(self.position, node.reply_position)
             if isinstance(reply, Deferred):
                 later = reply
@@ -192,7 +192,7 @@ class Calls:
         if denied is not None:
             raise Refused(403, "forbidden", no_permission(denied).partition(" ")[2])
 
-    async def wait_committed(self, call: Call, reply: Any) -> None:
+    async def wait_committed(self, call: Call, reply: Reply) -> None:
         """Wait until everything that the call wrote or read is committed.
 
         Raises Refused if the outcome is unknown, or if `reply` is an error.
@@ -220,7 +220,7 @@ class Calls:
             )
             raise Refused(504, "behind", message)
 
-    def raise_for(self, reply: Any) -> None:
+    def raise_for(self, reply: Reply) -> None:
         """Raise Refused if `reply` is an error."""
         if isinstance(reply, ErrorReply):
             raise self.refusal_of(reply)
@@ -292,11 +292,11 @@ def _ended() -> Refused:
     return Refused(503, "ended", "CLIENT KILL ended the request, or its user was removed")
 
 
-def _reply_of(deferred: Deferred) -> asyncio.Future[Any]:
+def _reply_of(deferred: Deferred) -> asyncio.Future[Reply]:
     """Return a future for the reply of a deferred command."""
-    future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    future: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
 
-    def done(reply: object) -> None:
+    def done(reply: Reply) -> None:
         if not future.done():  # the request may have been cancelled
             future.set_result(reply)
 
@@ -304,5 +304,5 @@ def _reply_of(deferred: Deferred) -> asyncio.Future[Any]:
     return future
 
 
-def _no_push(reply: Any, position: int) -> None:
+def _no_push(reply: Reply, position: int) -> None:
     """Nothing is pushed: no request subscribes."""

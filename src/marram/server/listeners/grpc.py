@@ -37,7 +37,7 @@ from marram.foundation.arguments import check_key, check_value
 from marram.foundation.coding.event import Event, read_feed_position
 from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.grpc import marram_pb2 as messages
 from marram.grpc.marram_pb2_grpc import KVServicer, add_KVServicer_to_server
 from marram.server.config import ServerConfig
@@ -82,7 +82,7 @@ class KeyValues(KVServicer):
         self._max_value_bytes = config.max_value_bytes
         self._address = address
 
-    async def Get(self, request: Any, context: Context) -> Any:
+    async def Get(self, request: messages.GetRequest, context: Context) -> messages.GetReply:
         """Return the value of a key, and its deadline."""
         async with self._call(context, at_least=request.at_least) as call:
             key = self._key(request.key)
@@ -98,7 +98,7 @@ class KeyValues(KVServicer):
             position=self._position(max(call.position, self._store.committed)),
         )  # fmt: skip
 
-    async def Put(self, request: Any, context: Context) -> Any:
+    async def Put(self, request: messages.PutRequest, context: Context) -> messages.WriteReply:
         """Store a value."""
         async with self._call(context, writes=True) as call:
             put = self._put(request)
@@ -107,7 +107,9 @@ class KeyValues(KVServicer):
             await self._calls.wait_committed(call, reply)
         return messages.WriteReply(position=self._position(call.position))
 
-    async def Delete(self, request: Any, context: Context) -> Any:
+    async def Delete(
+        self, request: messages.DeleteRequest, context: Context
+    ) -> messages.WriteReply:
         """Delete a key, if it exists."""
         async with self._call(context, writes=True) as call:
             (count,) = await call.execute([b"DEL", self._key(request.key)])
@@ -115,7 +117,9 @@ class KeyValues(KVServicer):
         position = self._position(call.position or self._store.committed)
         return messages.WriteReply(position=position, existed=bool(count))
 
-    async def Scan(self, request: Any, context: Context) -> AsyncIterator[Any]:
+    async def Scan(
+        self, request: messages.ScanRequest, context: Context
+    ) -> AsyncIterator[messages.Entry]:
         """Stream the keys and values of a range, from a consistent snapshot."""
         start, stop = prefix_range(request.prefix, request.start or None, request.stop or None)
         async with self._call(context) as call:
@@ -138,18 +142,20 @@ class KeyValues(KVServicer):
                 left -= len(rows) // 3
                 start, stop = (start, cursor) if request.reverse else (cursor, stop)
 
-    async def Batch(self, request: Any, context: Context) -> Any:
+    async def Batch(self, request: messages.BatchRequest, context: Context) -> messages.BatchReply:
         """Check and change several keys atomically."""
         async with self._call(context, writes=True) as call:
             ops = list(self._operations(request))
-            reply: Any = 1
+            reply: Reply = 1
             if ops:
                 (reply,) = await call.execute(operations.commitif(ops, self._store.clock.wall_ms()))
                 await self._calls.wait_committed(call, reply)
         position = self._position(call.position or self._store.committed)
         return messages.BatchReply(committed=bool(reply), position=position)
 
-    async def Watch(self, request: Any, context: Context) -> AsyncIterator[Any]:
+    async def Watch(
+        self, request: messages.WatchRequest, context: Context
+    ) -> AsyncIterator[messages.Event]:
         """Stream changes as they are committed."""
         async with self._call(context) as call:
             with _as_refusal():
@@ -173,12 +179,12 @@ class KeyValues(KVServicer):
         with _as_refusal():
             return check_key(key, self._max_key_bytes)
 
-    def _put(self, request: Any) -> operations.Put:
+    def _put(self, request: messages.PutRequest) -> operations.Put:
         with _as_refusal():
             value = check_value(request.value, self._max_value_bytes)
         return operations.Put(self._key(request.key), value, request.ttl_ms or None)
 
-    def _operations(self, request: Any) -> Iterator[operations.Operation]:
+    def _operations(self, request: messages.BatchRequest) -> Iterator[operations.Operation]:
         if len(request.checks) + len(request.changes) > operations.OPS_MAX:
             raise bad_request(f"a batch has at most {operations.OPS_MAX} checks and changes")
         for check in request.checks:
@@ -229,7 +235,7 @@ class KeyValues(KVServicer):
         return str(self._store.position_at(sequence))
 
 
-def _event(event: Event) -> Any:
+def _event(event: Event) -> messages.Event:
     kind, key, value, number, position, type_ = event
     message = messages.Event(
         position=position, kind=messages.Event.Kind.Value(kind.upper()), key=key,

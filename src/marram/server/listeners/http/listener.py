@@ -27,6 +27,7 @@ from typing import Any, Final
 
 import uvicorn
 from httptools import HttpParserUpgrade, HttpRequestParser
+from starlette.types import ASGIApp
 from uvicorn.protocols.http.httptools_impl import (
     STATUS_LINE,
     HttpToolsProtocol,
@@ -58,7 +59,7 @@ _PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
 class HttpListener(uvicorn.Server):
     """uvicorn as a part of our server: our sockets, our signals, our loop."""
 
-    def __init__(self, app: Any, config: ServerConfig, tls: Tls | None = None) -> None:
+    def __init__(self, app: ASGIApp, config: ServerConfig, tls: Tls | None = None) -> None:
         self._tls = tls
         super().__init__(
             uvicorn.Config(

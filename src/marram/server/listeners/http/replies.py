@@ -33,6 +33,7 @@ from marram.foundation.protocol.replies import (
     NullArray,
     Pairs,
     Push,
+    Reply,
     SetReply,
     Simple,
     Verbatim,
@@ -99,7 +100,7 @@ def error_response(error: Refused) -> Response:
     return json_response(error_members(error), error.status, error.headers)
 
 
-def json_of(reply: Any, explain: Callable[[ErrorReply], Refused]) -> Steps[Any]:
+def json_of(reply: Reply, explain: Callable[[ErrorReply], Refused]) -> Steps[Any]:
     """Return a reply (protocol/replies.py) as values for json_response().
 
     explain: translates a command's error into HTTP's code and message.
@@ -144,7 +145,7 @@ def error_members(error: Refused) -> dict[str, Any]:
     return {"error": {"code": error.code, "message": error.message, **error.fields}}
 
 
-def _all_of(replies: Iterable[Any], explain: Callable[[ErrorReply], Refused]) -> Steps[list[Any]]:
+def _all_of(replies: Iterable[Reply], explain: Callable[[ErrorReply], Refused]) -> Steps[list[Any]]:
     values = []
     for reply in replies:
         values.append((yield from json_of(reply, explain)))
