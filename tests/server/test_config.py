@@ -11,7 +11,7 @@ import pytest
 from marram.errors import InvalidArgument
 from marram.foundation.options import Options
 from marram.server.app import serve
-from marram.server.config import OFF, OPTIONS, ServerConfig, is_loopback, load, values_of
+from marram.server.config import OFF, OPTIONS, ServerConfig, convert, is_loopback, load, values_of
 from tests.depth import SEED, deep
 
 EVERY_NAME = [option.name for option in OPTIONS]
@@ -133,7 +133,7 @@ def test_every_option_has_help_a_flag_and_a_variable() -> None:
         assert option.help and not option.help.endswith(".")
         assert option.flag == "--" + option.name.replace("_", "-")
         assert option.variable == "MARRAM_" + option.name.upper()
-        assert option.convert(option.default, option.name) == option.default
+        assert convert(option, option.server_default, option.name) == option.server_default
 
 
 def test_a_password_shows_in_no_message_and_no_repr(tmp_path: Path) -> None:

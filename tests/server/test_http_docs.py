@@ -56,7 +56,7 @@ def test_every_route_is_on_the_page(route: object) -> None:
 
 
 def test_its_limits_have_the_defaults_it_says() -> None:
-    defaults = {option.flag: option.default for option in OPTIONS}
+    defaults = {option.flag: option.server_default for option in OPTIONS}
     rows = re.findall(r"^\| `(--http-[\w-]+)` \| (\d+)( MiB)? \|", PAGE, re.MULTILINE)
     assert len(rows) == 4
     for flag, number, mib in rows:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from marram.cli.serve import grouped_options, shown_default
-from marram.foundation.options import Declaration, Options, declarations
-from marram.server.config import AUTO, Option
-from marram.server.node.settings import ReplicationSettings, Settings
+from marram.foundation.options import AUTO, Declaration, Options, declarations
 from tools.pages.markdown import contents, prose, table
 
 INTRODUCTION = """# Configuration
@@ -19,11 +17,6 @@ Options in **bold** are also keyword arguments of `marram.open()`. Its other arg
 the [Python reference](api.md#open)."""
 
 OF_STORE = declarations(Options)
-DECLARED = {
-    declared.name or name: declared
-    for cls in (Options, Settings, ReplicationSettings)
-    for name, declared in declarations(cls).items()
-}
 
 
 def page() -> str:
@@ -41,26 +34,20 @@ def page() -> str:
     return "\n\n".join(parts)
 
 
-def row(option: Option) -> list[str]:
+def row(option: Declaration) -> list[str]:
     """Return an option's name, default and meaning."""
     name = f"`{option.name}`"
-    default = shown_default(option, option.default)
+    default = shown_default(option, option.server_default)
     meaning = [sentence(option.help)]
-    if choices := [f"`{each}`" for each in option.choices if each]:
+    if choices := [f"`{each}`" for each in option.server_choices if each]:
         meaning.append(f"Values: {', '.join(choices)}.")
-    if option.name in DECLARED:
-        meaning.append(at_run_time(DECLARED[option.name]))
+    if option.changeable:
+        meaning.append(f"`CONFIG SET {option.redis.split()[0]}` changes it.")
     if option.name in OF_STORE:
         name = f"**{name}**"
-        embedded = OF_STORE[option.name].default
-        if option.default not in (embedded, AUTO):
-            default += f"; with `open()` {shown_default(option, embedded)}"
-    return [name, default, " ".join(meaning).rstrip()]
-
-
-def at_run_time(declared: Declaration) -> str:
-    """Say how an option is changed while the server runs, if it can be."""
-    return f"`CONFIG SET {declared.redis.split()[0]}` changes it." if declared.changeable else ""
+        if option.server_default not in (option.default, AUTO):
+            default += f"; with `open()` {shown_default(option, option.default)}"
+    return [name, default, " ".join(meaning)]
 
 
 def sentence(text: str) -> str:

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
-from marram.server.config import OFF, OPTIONS, PORT, SIZE, SWITCH, Option, ServerConfig, load
+from marram.foundation.options import SIZE, SWITCH, Declaration
+from marram.server.config import OFF, OPTIONS, PORT, ServerConfig, load
 
 if TYPE_CHECKING:
     from marram.api.client.tls import Tls
@@ -196,14 +197,14 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
             flags = _flags(option)
             is_shown = shows_all or option.name in _USUAL
             text = _help(option).replace("%", "%%") if is_shown else SUPPRESS
-            if option.kind is SWITCH:
+            if option.syntax is SWITCH:
                 group.add_argument(*flags, action=BooleanOptionalAction, help=text)
             else:
                 group.add_argument(*flags, dest=option.name, metavar=_metavar(option), help=text)
     return parser
 
 
-def _flags(option: Option) -> tuple[str, ...]:
+def _flags(option: Declaration) -> tuple[str, ...]:
     return (option.flag, *_ALIASES.get(option.name, ()))
 
 
@@ -216,7 +217,7 @@ def _other_flags() -> str:
     for option in OPTIONS:
         if option.name not in _USUAL:
             flags += _flags(option)
-            flags += [f"--no-{option.flag[2:]}"] if option.kind is SWITCH else []
+            flags += [f"--no-{option.flag[2:]}"] if option.syntax is SWITCH else []
     flags.sort(key=lambda flag: flag.removeprefix("--").removeprefix("no-"))
     names = fill(
         " ".join(flags), get_terminal_size().columns, initial_indent="  ", subsequent_indent="  ",
@@ -225,40 +226,40 @@ def _other_flags() -> str:
     return f"Other options, which --help-all describes:\n{names}"
 
 
-def grouped_options() -> dict[str, list[Option]]:
+def grouped_options() -> dict[str, list[Declaration]]:
     """Return all options by their heading, in the order of the help."""
-    groups: dict[str, list[Option]] = {title: [] for title in _GROUPS}
+    groups: dict[str, list[Declaration]] = {title: [] for title in _GROUPS}
     for option in OPTIONS:
         title = next(title for title, starts in _GROUPS.items() if option.name.startswith(starts))
         groups[title].append(option)
     return groups
 
 
-def _metavar(option: Option) -> str:
+def _metavar(option: Declaration) -> str:
     if option.name in _PLACEHOLDERS:
         return _PLACEHOLDERS[option.name]
-    if option.choices:
-        return "|".join(filter(None, option.choices))
-    if option.kind is PORT:
+    if option.server_choices:
+        return "|".join(filter(None, option.server_choices))
+    if option.syntax is PORT:
         return "PORT"
     if option.is_file:
         return "FILE"
-    return (option.unit or option.kind.name.split()[-1]).upper()
+    return (option.unit or option.syntax.name.split()[-1]).upper()
 
 
-def _help(option: Option) -> str:
+def _help(option: Declaration) -> str:
     text = re.sub(r"`(\w+)`", lambda name: "--" + name[1].replace("_", "-"), option.help)
     text = text[:1].upper() + text[1:] + "."
-    default = shown_default(option, option.default)
+    default = shown_default(option, option.server_default)
     return f"{text} [{default}]" if default else text
 
 
-def shown_default(option: Option, value: object) -> str:
+def shown_default(option: Declaration, value: object) -> str:
     """Return a default as a user would write it, such as 64mb; "" if there is none."""
     if option.secret or value in ("", ()):
         return ""
-    if option.kind is SIZE and isinstance(value, int) and value:
+    if option.syntax is SIZE and isinstance(value, int) and value:
         for shift, unit in (30, "gb"), (20, "mb"), (10, "kb"):
             if value % (1 << shift) == 0:
                 return f"{value >> shift}{unit}"
-    return str(value).lower() if option.kind is SWITCH else str(value)
+    return str(value).lower() if option.syntax is SWITCH else str(value)

@@ -1,9 +1,9 @@
 """The options of a store, and how any option of marram is declared.
 
 An option is declared once, as a dataclass field made by option(). The declaration holds its
-default, help, unit and bounds, its name in Redis's CONFIG, and whether CONFIG SET can change it.
-Validation, the flag, the environment variable, the key in the file and the CONFIG parameter follow
-from that. To add an option, declare it in the class that its reader has at hand:
+default, help, syntax, unit and bounds, its name in Redis's CONFIG, and whether CONFIG SET can
+change it. Validation, the flag, the environment variable, the key in the file and the CONFIG
+parameter follow from that. To add an option, declare it in the class that its reader has at hand:
 
     Options       below                     read by the store
     Settings      server/node/settings.py   read by the node, or shown by CONFIG
@@ -16,6 +16,7 @@ Threading: nothing here changes after it was created.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, fields
 from typing import Any, Final
@@ -36,8 +37,86 @@ _SIZE_SHIFTS: Final = {
     "": 0, "b": 0, "k": 10, "kb": 10, "kib": 10, "m": 20, "mb": 20, "mib": 20,
     "g": 30, "gb": 30, "gib": 30,
 }  # fmt: skip
+_DURATION_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1
+
+
+class Syntax:
+    """The type of an option's values, and how a user writes one as text.
+
+    name: completes "must be ..." in messages, for example "an integer".
+    read: parses text; raises ValueError.
+    accepts: whether a value, as from read(), from TOML or from code, has this type.
+    """
+
+    def __init__(
+        self, name: str, read: Callable[[str], Any], accepts: Callable[[object], bool]
+    ) -> None:
+        self.name = name
+        self.read = read
+        self.accepts = accepts
+
+
+def read_size(text: str) -> int:
+    """Parse a number of bytes. Raises ValueError.
+
+    >>> read_size("1000"), read_size("64mb"), read_size("2 GiB")
+    (1000, 67108864, 2147483648)
+    """
+    word = text.lower()
+    unit = word.lstrip("0123456789")
+    digits = word.removesuffix(unit)
+    if unit.lstrip() not in _SIZE_SHIFTS or not 0 < len(digits) <= 18:
+        raise ValueError(f"{text!r} is not a size")
+    return int(digits) << _SIZE_SHIFTS[unit.lstrip()]
+
+
+def _read_switch(text: str) -> bool:
+    is_on = text.lower() in ("1", "true", "yes", "on")
+    if not is_on and text.lower() not in ("0", "false", "no", "off"):
+        raise ValueError
+    return is_on
+
+
+def _read_integer(text: str) -> int:
+    if not re.fullmatch(r"-?\d{1,18}", text, re.ASCII):
+        raise ValueError
+    return int(text)
+
+
+def _read_duration(text: str) -> int:
+    match = re.fullmatch(r"(\d{1,9})\s*(s|m|h|d)?", text, re.IGNORECASE)
+    if match is None:
+        raise ValueError
+    return int(match[1]) * _DURATION_S[(match[2] or "s").lower()]
+
+
+def _read_list(text: str) -> tuple[str, ...]:
+    return tuple(word for word in (part.strip() for part in text.split(",")) if word)
+
+
+def _is_integer(value: object) -> bool:
+    return isinstance(value, int) and not isinstance(value, bool)
+
+
+def _is_list(value: object) -> bool:
+    return isinstance(value, list | tuple) and all(isinstance(item, str) for item in value)
+
+
+# A NUL makes no sense in any text option, and the operating system refuses one in a path.
+TEXT: Final = Syntax("text", str, lambda value: isinstance(value, str) and "\0" not in value)
+SWITCH: Final = Syntax("true or false", _read_switch, lambda value: isinstance(value, bool))
+INTEGER: Final = Syntax("an integer", _read_integer, _is_integer)
+NUMBER: Final = Syntax(
+    "a number", float, lambda value: isinstance(value, float) or _is_integer(value)
+)
+SIZE: Final = Syntax('bytes, such as 1048576 or "64mb"', read_size, _is_integer)
+DURATION: Final = Syntax('seconds, such as 900, "15m" or "1h"', _read_duration, _is_integer)
+LIST: Final = Syntax("a list of words", _read_list, _is_list)
+_SYNTAX_BY_TYPE: Final[dict[type, Syntax]] = {
+    bool: SWITCH, int: INTEGER, float: NUMBER, tuple: LIST,
+}  # fmt: skip
 
 
 class Declaration:
@@ -45,15 +124,15 @@ class Declaration:
 
     default: the default value. Its type is the option's type; None stands for "auto".
     help: starts in lower case and has no final period. Write another option as `its_name`.
-    unit: of a number. With "bytes" it accepts values such as "64mb".
+    unit: of a number.
+    syntax: by default SIZE if the unit is "bytes", and otherwise that of the default's type.
     minimum, maximum: the inclusive bounds of a number. The default maximum fits compiled code.
     choices: the allowed values of a string; empty for any.
     secret: keep the value out of messages and repr().
 
     For the server:
     has_flag: whether `marram serve` has it as a flag, a variable and a key in the file.
-    name: its name there, if that is not the name of the field.
-    syntax: "port" also accepts "off"; "duration" also accepts values such as "15m".
+    name: its name there; by default that of the field.
     to_field: converts the option's value to the field's, for example days to seconds.
     server_default, server_maximum: where the server's differ from the library's.
 
@@ -66,9 +145,9 @@ class Declaration:
 
     def __init__(
         self, default: Any, help: str, *,
-        unit: str = "", minimum: float = 0, maximum: float = 2**62,
+        unit: str = "", syntax: Syntax | None = None, minimum: float = 0, maximum: float = 2**62,
         choices: tuple[str, ...] = (), secret: bool = False,
-        has_flag: bool = True, name: str = "", syntax: str = "",
+        has_flag: bool = True, name: str = "",
         to_field: Callable[[Any], Any] = lambda value: value,
         server_default: Any = None, server_maximum: float | None = None,
         redis: str = "", changeable: bool = False, redis_bounds: tuple[int, int] | None = None,
@@ -77,19 +156,49 @@ class Declaration:
         self.help = help
         self.is_number = type(default) in (int, float)
         self.unit = unit
+        self.syntax: Syntax = syntax or (
+            SIZE if unit == "bytes" else _SYNTAX_BY_TYPE.get(type(default), TEXT)
+        )
         self.minimum = minimum
         self.maximum = maximum
         self.choices = choices
         self.secret = secret
         self.has_flag = has_flag
         self.name = name
-        self.syntax = syntax
         self.to_field = to_field
         self.server_default = default if server_default is None else server_default
+        self.server_choices = choices
+        if default is None:  # neither a flag nor TOML can say None
+            self.server_default, self.server_choices = AUTO, (AUTO, *choices)
         self.server_maximum = maximum if server_maximum is None else server_maximum
         self.redis = redis
         self.changeable = changeable
         self.redis_bounds = redis_bounds
+
+    @property
+    def flag(self) -> str:
+        """The flag, such as --resp-port. A switch also has a --no- form."""
+        return as_flag(self.name)
+
+    @property
+    def variable(self) -> str:
+        """The environment variable, such as MARRAM_RESP_PORT."""
+        return as_variable(self.name)
+
+    @property
+    def is_file(self) -> bool:
+        """Whether the value names a file that the server reads."""
+        return self.name.endswith("_file") or self.name.startswith("tls_")
+
+
+def as_flag(name: str) -> str:
+    """Return the flag for the name of an option."""
+    return "--" + name.replace("_", "-")
+
+
+def as_variable(name: str) -> str:
+    """Return the environment variable for the name of an option."""
+    return "MARRAM_" + name.upper()
 
 
 def option(default: Any, help: str, **about: Any) -> Any:
@@ -102,7 +211,12 @@ def option(default: Any, help: str, **about: Any) -> Any:
 
 def declarations(cls: type[Any]) -> dict[str, Declaration]:
     """Return the options that a dataclass declares, by the name of their field."""
-    return {each.name: each.metadata["option"] for each in fields(cls) if "option" in each.metadata}
+    found = {
+        each.name: each.metadata["option"] for each in fields(cls) if "option" in each.metadata
+    }
+    for name, declared in found.items():
+        declared.name = declared.name or name  # option() is called before its field has a name
+    return found
 
 
 @dataclass(frozen=True)
@@ -292,30 +406,14 @@ def _check_zstd(name: str) -> None:
         raise InvalidArgument(f"{name} 'zstd': {error}") from error
 
 
-def read_size(text: str) -> int:
-    """Parse a number of bytes. Raises ValueError.
-
-    >>> read_size("1000"), read_size("64mb"), read_size("2 GiB")
-    (1000, 67108864, 2147483648)
-    """
-    word = text.lower()
-    unit = word.lstrip("0123456789")
-    digits = word.removesuffix(unit)
-    if unit.lstrip() not in _SIZE_SHIFTS or not 0 < len(digits) <= 18:
-        raise ValueError(f"{text!r} is not a size")
-    return int(digits) << _SIZE_SHIFTS[unit.lstrip()]
-
-
 def _number(name: str, given: Any, declared: Declaration) -> float:
     """Return the value of a numeric option, in the option's type. A size may be text."""
     value, minimum, maximum = given, declared.minimum, declared.maximum
-    if declared.unit == "bytes" and isinstance(given, str):
+    if declared.syntax is SIZE and isinstance(given, str):
         try:
             value = read_size(given)
         except ValueError:
-            raise InvalidArgument(
-                f'{name} must be bytes, such as 1048576 or "64mb", not {given!r}'
-            ) from None
+            raise InvalidArgument(f"{name} must be {SIZE.name}, not {given!r}") from None
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not value >= minimum:
         raise InvalidArgument(f"{name} must be a number of at least {minimum}, not {value!r}")
     if value > maximum:

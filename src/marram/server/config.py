@@ -29,13 +29,18 @@ from marram.foundation.coding.text import BYTE_ORDER_MARK, utf8_of
 from marram.foundation.env.paths import expand_home
 from marram.foundation.options import (
     AUTO,
+    INTEGER,
+    LIST,
     MIB,
+    TEXT,
     Declaration,
     Options,
+    Syntax,
+    as_flag,
+    as_variable,
     closest,
     declarations,
     option,
-    read_size,
 )
 from marram.server.node.settings import PUBSUB_LIMIT, OutputLimit, ReplicationSettings, Settings
 from marram.server.replication.address import split_address
@@ -55,178 +60,20 @@ PASSWORD_FILES: Final = {"password": "password_file", "primary_password": "prima
 OFF: Final = "off"
 """The value of a port whose listener is disabled."""
 
-
-# -- kinds of values -----------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class Kind:
-    """The type of an option: how its text is parsed, and what a typed value must be.
-
-    name: completes "must be ..." in messages, for example "an integer".
-    read: parses text; raises ValueError.
-    accepts: whether a value that is already typed, as from TOML or from code, has this type.
-    """
-
-    name: str
-    read: Callable[[str], Any]
-    accepts: Callable[[Any], bool]
-
-
-_DURATION = re.compile(r"(\d{1,9})\s*(s|m|h|d)?", re.IGNORECASE)
-_DURATION_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_YES = frozenset({"1", "true", "yes", "on"})
-_NO = frozenset({"0", "false", "no", "off"})
-
-
-def _read_switch(text: str) -> bool:
-    word = text.lower()
-    if word not in _YES | _NO:
-        raise ValueError
-    return word in _YES
-
-
-def _read_integer(text: str) -> int:
-    if not re.fullmatch(r"-?\d{1,18}", text, re.ASCII):
-        raise ValueError
-    return int(text)
-
-
-def _read_duration(text: str) -> int:
-    match = _DURATION.fullmatch(text)
-    if match is None:
-        raise ValueError
-    return int(match[1]) * _DURATION_S[(match[2] or "s").lower()]
-
-
-def _read_port(text: str) -> int | str:
-    return OFF if text.lower() == OFF else _read_integer(text)
-
-
-def _read_list(text: str) -> tuple[str, ...]:
-    return tuple(word for word in (part.strip() for part in text.split(",")) if word)
-
-
-def _is_integer(value: Any) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool)
-
-
-def _is_number(value: Any) -> bool:
-    return _is_integer(value) or isinstance(value, float)
-
-
-def _is_port(value: Any) -> bool:
-    return value == OFF or _is_integer(value)
-
-
-def _is_list(value: Any) -> bool:
-    return isinstance(value, list | tuple) and all(isinstance(item, str) for item in value)
-
-
-# A NUL makes no sense in any text option, and the operating system refuses one in a path.
-TEXT: Final = Kind("text", str, lambda value: isinstance(value, str) and "\0" not in value)
-SWITCH: Final = Kind("true or false", _read_switch, lambda value: isinstance(value, bool))
-INTEGER: Final = Kind("an integer", _read_integer, _is_integer)
-NUMBER: Final = Kind("a number", float, _is_number)
-SIZE: Final = Kind('bytes, such as 1048576 or "64mb"', read_size, _is_integer)
-DURATION: Final = Kind('seconds, such as 900, "15m" or "1h"', _read_duration, _is_integer)
-PORT: Final = Kind('a port number or "off"', _read_port, _is_port)
-LIST: Final = Kind("a list of words", _read_list, _is_list)
-
-
-@dataclass(frozen=True, slots=True)
-class Option:
-    """An option as `marram serve` reads it. _option_of() makes it from the Declaration."""
-
-    name: str
-    kind: Kind
-    default: Any
-    help: str
-    unit: str = ""
-    choices: tuple[str, ...] = ()
-    minimum: float | None = None
-    maximum: float | None = None
-    secret: bool = False
-
-    @property
-    def flag(self) -> str:
-        """The flag, such as --resp-port. A switch also has a --no- form."""
-        return _as_flag(self.name)
-
-    @property
-    def variable(self) -> str:
-        """The environment variable, such as MARRAM_RESP_PORT."""
-        return _as_variable(self.name)
-
-    @property
-    def is_file(self) -> bool:
-        """Whether the value names a file that the server reads."""
-        return self.name.endswith("_file") or self.name.startswith("tls_")
-
-    def convert(self, value: Any, source: str) -> Any:
-        """Parse `value` if it is text, check it, and return it. Raises InvalidArgument.
-
-        source: where the value came from, for messages; for example "--resp-port".
-        """
-        kind = self.kind
-        if isinstance(value, str) and kind is not TEXT:
-            try:
-                value = kind.read(value.strip())
-            except ValueError:
-                raise self._refusal(value, source, f"must be {kind.name}") from None
-        if not kind.accepts(value):
-            raise self._refusal(value, source, f"must be {kind.name}")
-        if self.is_file or self.name.endswith("dir"):
-            return expand_home(value)
-        if kind is LIST:
-            return tuple(value)
-        if self.choices and value not in self.choices:
-            requirement = (
-                f"must be one of {', '.join(self.choices)}{_suggestion(value, self.choices)}"
-            )
-            raise self._refusal(value, source, requirement)
-        if _is_number(value):
-            self._check_bounds(value, source)
-        return value
-
-    def _check_bounds(self, value: float, source: str) -> None:
-        # "not >=" also refuses nan
-        if self.minimum is not None and not value >= self.minimum:
-            raise self._refusal(value, source, f"must be at least {self.minimum:g}")
-        if self.maximum is not None and not value <= self.maximum:
-            raise self._refusal(value, source, f"must be at most {self.maximum:.15g}")
-
-    def _refusal(self, value: Any, source: str, requirement: str) -> InvalidArgument:
-        shown = "" if self.secret else f", not {_shown(value)}"
-        return InvalidArgument(f"{source} {requirement}{shown}")
-
-
-_KIND_BY_SYNTAX: Final = {"port": PORT, "duration": DURATION}
-_KIND_BY_TYPE: Final = {str: TEXT, bool: SWITCH, int: INTEGER, float: NUMBER, tuple: LIST}
-
-
-def _options_of(cls: type[Any]) -> list[Option]:
-    """Return the options of `marram serve` that a class declares."""
-    return [_option_of(name, each) for name, each in declarations(cls).items() if each.has_flag]
-
-
-def _option_of(field_name: str, declared: Declaration) -> Option:
-    default, choices = declared.server_default, declared.choices
-    if default is None:
-        default, choices = AUTO, (AUTO, *choices)
-    if declared.syntax:
-        kind = _KIND_BY_SYNTAX[declared.syntax]
-    else:
-        kind = SIZE if declared.unit == "bytes" else _KIND_BY_TYPE[type(default)]
-    return Option(
-        declared.name or field_name, kind, default, declared.help, declared.unit, choices,
-        minimum=declared.minimum if declared.is_number else None,
-        maximum=declared.server_maximum if declared.is_number else None,
-        secret=declared.secret,
-    )  # fmt: skip
+PORT: Final = Syntax(
+    'a port number or "off"',
+    lambda text: OFF if text.lower() == OFF else INTEGER.read(text),
+    lambda value: value == OFF or INTEGER.accepts(value),
+)
 
 
 # -- the options ---------------------------------------------------------------------------------
+
+
+def _options_of(cls: type[Any]) -> list[Declaration]:
+    """Return the options of `marram serve` that a class declares."""
+    return [each for each in declarations(cls).values() if each.has_flag]
+
 
 _TAKEN_OVER: Final = (
     *_options_of(ReplicationSettings),
@@ -244,11 +91,11 @@ def _with_options_of_node_and_store(cls: _Class) -> _Class:
     """
     for each in _TAKEN_OVER:
         cls.__annotations__.setdefault(each.name, "Any")
-        setattr(cls, each.name, field(default=each.default, repr=not each.secret))
+        setattr(cls, each.name, field(default=each.server_default, repr=not each.secret))
     return cls
 
 
-_PORT: Final = {"syntax": "port", "maximum": 65535}
+_PORT: Final = {"syntax": PORT, "maximum": 65535}
 _SECONDS: Final = {"unit": "seconds", "maximum": 10**9}
 
 
@@ -402,7 +249,7 @@ class ServerConfig:
 
     def __post_init__(self) -> None:
         for each in OPTIONS:
-            object.__setattr__(self, each.name, each.convert(getattr(self, each.name), each.name))
+            object.__setattr__(self, each.name, convert(each, getattr(self, each.name), each.name))
         for name in ("host", "announce", "cluster", "replica_of"):  # an address has no blanks
             object.__setattr__(self, name, getattr(self, name).strip())
         if not self.dir:
@@ -504,7 +351,7 @@ class ServerConfig:
         values = {}
         for name, declared in declarations(cls).items():
             if declared.has_flag:
-                value = getattr(self, declared.name or name)
+                value = getattr(self, declared.name)
                 is_auto = declared.default is None and value == AUTO
                 values[name] = None if is_auto else declared.to_field(value)
         return values
@@ -524,7 +371,7 @@ class ServerConfig:
 
 _SHOWN_FIRST: Final = ("dir", "engine", "durability", "interval_ms", "create")
 
-OPTIONS: Final[tuple[Option, ...]] = tuple(
+OPTIONS: Final[tuple[Declaration, ...]] = tuple(
     sorted((*_options_of(ServerConfig), *_TAKEN_OVER), key=lambda o: o.name not in _SHOWN_FIRST)
 )
 """Every option of `marram serve`, in the order of its help."""
@@ -554,8 +401,8 @@ def load(
     given = {}
     for name, value in flags.items():
         if value is not None:
-            found = _find(name, "", _as_flag)
-            given[name] = found.convert(value, found.flag)
+            found = _find(name, "", as_flag)
+            given[name] = convert(found, value, found.flag)
     values: dict[str, Any] = dict(defaults or {})
     from_file = _from_file(file or environ.get("MARRAM_CONFIG"))
     for source in (from_file, _from_environment(environ, frozenset(other_variables)), given):
@@ -569,6 +416,39 @@ def load(
         if values.get(file_name):
             values[name] = _read_password(values[file_name], file_name)
     return ServerConfig(**values)
+
+
+def convert(declared: Declaration, value: Any, source: str) -> Any:
+    """Parse an option's value if it is text, check it, and return it. Raises InvalidArgument.
+
+    source: where the value came from, for messages; for example "--resp-port".
+    """
+
+    def refusal(requirement: str) -> InvalidArgument:
+        shown = "" if declared.secret else f", not {_shown(value)}"
+        return InvalidArgument(f"{source} must be {requirement}{shown}")
+
+    syntax = declared.syntax
+    if isinstance(value, str) and syntax is not TEXT:
+        try:
+            value = syntax.read(value.strip())
+        except ValueError:
+            raise refusal(syntax.name) from None
+    if not syntax.accepts(value):
+        raise refusal(syntax.name)
+    if declared.is_file or declared.name.endswith("dir"):
+        return expand_home(value)
+    if syntax is LIST:
+        return tuple(value)
+    choices = declared.server_choices
+    if choices and value not in choices:
+        raise refusal(f"one of {', '.join(choices)}{_suggestion(value, choices)}")
+    if declared.is_number and value != OFF:
+        if not value >= declared.minimum:  # this also refuses nan
+            raise refusal(f"at least {declared.minimum:g}")
+        if value > declared.server_maximum:
+            raise refusal(f"at most {declared.server_maximum:.15g}")
+    return value
 
 
 def served_directory(environ: Mapping[str, str]) -> str:
@@ -616,7 +496,7 @@ def values_of(text: bytes, name: str) -> dict[str, Any]:
     values = {}
     for key, value in table.items():
         found = _find(key, f"{name}: ", str)
-        values[key] = found.convert(value, f"{name}: {key}")
+        values[key] = convert(found, value, f"{name}: {key}")
     return values
 
 
@@ -625,12 +505,12 @@ def _from_environment(environ: Mapping[str, str], others: frozenset[str]) -> dic
     for variable, text in environ.items():
         if variable.startswith("MARRAM_") and variable not in others:
             name = variable.removeprefix("MARRAM_").lower()
-            found = _find(name, "environment: ", _as_variable)
-            values[found.name] = found.convert(text, variable)
+            found = _find(name, "environment: ", as_variable)
+            values[found.name] = convert(found, text, variable)
     return values
 
 
-def _find(name: str, where: str, written: Callable[[str], str]) -> Option:
+def _find(name: str, where: str, written: Callable[[str], str]) -> Declaration:
     """Return the option with that name. Raises InvalidArgument.
 
     where: the start of the error message. written: spells a name as that source does.
@@ -650,14 +530,6 @@ def _shown(value: object) -> str:
         return repr(value)[:_SHOWN_MAX]
     except (ValueError, RecursionError):  # an integer with thousands of digits, or deep nesting
         return f"this {type(value).__name__}"
-
-
-def _as_flag(name: str) -> str:
-    return "--" + name.replace("_", "-")
-
-
-def _as_variable(name: str) -> str:
-    return "MARRAM_" + name.upper()
 
 
 def _suggestion(word: object, known: Iterable[str]) -> str:

@@ -26,13 +26,16 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from marram.commands.glob import Glob
 from marram.commands.spec import CommandError
 from marram.foundation.options import (
     INT32_MAX,
     INT64_MAX,
+    SIZE,
+    SWITCH,
+    TEXT,
     Declaration,
     Options,
     declarations,
@@ -50,46 +53,14 @@ class _Refused(Exception):
     """A value is refused. The text follows Redis's "CONFIG SET failed (...) - " in the reply."""
 
 
-# -- kinds of values -------------------------------------------------------------------------------
+# -- how Redis writes values -----------------------------------------------------------------------
 
 
-class _Kind(Protocol):
-    def parse(self, text: bytes) -> Any:
-        """Return the value for a text. Raises _Refused."""
-        ...
+class _Format(NamedTuple):
+    """How CONFIG reads and shows one type of value. parse() raises _Refused."""
 
-    def show(self, value: Any) -> bytes:
-        """Return the text for a value."""
-        ...
-
-
-class _Number:
-    def __init__(self, least: int = 0, most: int = INT64_MAX) -> None:
-        self._least = least
-        self._most = most
-
-    def parse(self, text: bytes) -> int:
-        if re.fullmatch(rb"-?[0-9]{1,20}", text) is None:
-            raise _Refused("argument couldn't be parsed into an integer")
-        return self._within(int(text))
-
-    def show(self, value: int) -> bytes:
-        return b"%d" % value
-
-    def _within(self, number: int) -> int:
-        if not self._least <= number <= self._most:
-            raise _Refused(f"argument must be between {self._least} and {self._most} inclusive")
-        return number
-
-
-class _Memory(_Number):
-    """A size in bytes, such as 100mb. k, m and g are powers of 1000; kb, mb and gb of 1024."""
-
-    def parse(self, text: bytes) -> int:
-        match = re.fullmatch(rb"([0-9]{1,20})([a-z]*)", text.lower())
-        if match is None or match[2] not in _UNITS:
-            raise _Refused("argument must be a memory value")
-        return self._within(int(match[1]) * _UNITS[match[2]])
+    parse: Callable[[bytes], Any]
+    show: Callable[[Any], bytes]
 
 
 _UNITS: Final = {
@@ -104,110 +75,98 @@ _UNITS: Final = {
 }
 
 
-class _Size(_Number):
-    """A size as `marram serve` reads it: k, kb and kib all mean 1024."""
-
-    def parse(self, text: bytes) -> int:
-        try:
-            return self._within(read_size(text.decode()))
-        except ValueError:
-            raise _Refused("argument must be a memory value") from None
+def _parse_integer(text: bytes) -> int:
+    if re.fullmatch(rb"-?[0-9]{1,20}", text) is None:
+        raise _Refused("argument couldn't be parsed into an integer")
+    return int(text)
 
 
-class _MemoryOrPercent(_Memory):
-    """A size in bytes, or a share of maxmemory such as 10%, which is kept as a negative number."""
-
-    def parse(self, text: bytes) -> int:
-        if re.fullmatch(rb"[0-9]{1,18}%", text) is None:
-            return super().parse(text)
-        if int(text[:-1]) > 100:
-            raise _Refused("percentage argument must be less or equal to 100")
-        return -int(text[:-1])
+def _parse_memory(text: bytes) -> int:
+    """Parse a size such as 100mb. k, m and g are powers of 1000; kb, mb and gb of 1024."""
+    match = re.fullmatch(rb"([0-9]{1,20})([a-z]*)", text.lower())
+    if match is None or match[2] not in _UNITS:
+        raise _Refused("argument must be a memory value")
+    return int(match[1]) * _UNITS[match[2]]
 
 
-class _Switch:
-    def parse(self, text: bytes) -> bool:
-        if text.lower() not in (b"yes", b"no"):
-            raise _Refused("argument must be 'yes' or 'no'")
-        return text.lower() == b"yes"
-
-    def show(self, value: bool) -> bytes:
-        return b"yes" if value else b"no"
+def _parse_size(text: bytes) -> int:
+    """Parse a size as `marram serve` does: k, kb and kib all mean 1024."""
+    try:
+        return read_size(text.decode())
+    except ValueError:
+        raise _Refused("argument must be a memory value") from None
 
 
-class _Choice:
-    def __init__(self, *words: str) -> None:
-        self._words = words
+def _parse_memory_or_percent(text: bytes) -> int:
+    """Parse a size, or a share of maxmemory such as 10%, which is kept as a negative number."""
+    if re.fullmatch(rb"[0-9]{1,18}%", text) is None:
+        return int(_SIZE.parse(text))
+    if int(text[:-1]) > 100:
+        raise _Refused("percentage argument must be less or equal to 100")
+    return -int(text[:-1])
 
-    def parse(self, text: bytes) -> str:
+
+def _parse_switch(text: bytes) -> bool:
+    if text.lower() not in (b"yes", b"no"):
+        raise _Refused("argument must be 'yes' or 'no'")
+    return text.lower() == b"yes"
+
+
+def _parse_events(text: bytes) -> str:
+    """Parse classes of keyspace notifications, a letter each."""
+    letters = text.decode("latin-1")
+    if not LETTERS.issuperset(letters):
+        raise _Refused("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+    return letters
+
+
+def _number(least: int, most: int, read: Callable[[bytes], int] = _parse_integer) -> _Format:
+    def parse(text: bytes) -> int:
+        number = read(text)
+        if not least <= number <= most:
+            raise _Refused(f"argument must be between {least} and {most} inclusive")
+        return number
+
+    return _Format(parse, lambda value: b"%d" % value)
+
+
+def _translated(ours: dict[str, str]) -> _Format:
+    """Return the format of a choice. ours: maps each of Redis's words to marram's."""
+    theirs = {word: redis_word for redis_word, word in ours.items()}
+
+    def parse(text: bytes) -> str:
         word = text.lower().decode("utf-8", "replace")
-        if word not in self._words:
-            choices = ", ".join(self._words)
-            raise _Refused(f"argument(s) must be one of the following: {choices}")
-        return word
+        if word not in ours:
+            raise _Refused(f"argument(s) must be one of the following: {', '.join(ours)}")
+        return ours[word]
 
-    def show(self, value: str) -> bytes:
-        return value.encode()
+    return _Format(parse, lambda value: theirs[value].encode())
 
 
-class _Translated:
-    """A choice for which Redis has other words than marram. ours: maps Redis's to marram's."""
-
-    def __init__(self, ours: dict[str, str]) -> None:
-        self._ours = ours
-        self._theirs = {word: redis_word for redis_word, word in ours.items()}
-        self._choice = _Choice(*ours)
-
-    def parse(self, text: bytes) -> str:
-        return self._ours[self._choice.parse(text)]
-
-    def show(self, value: str) -> bytes:
-        return self._theirs[value].encode()
+def _choice(*words: str) -> _Format:
+    return _translated({word: word for word in words})
 
 
-class _Words:
-    """Words that each match `pattern`. Their number must be a multiple of `step`."""
+def _words(pattern: bytes, refusal: str, step: int = 1) -> _Format:
+    """Return the format of words that match `pattern`, and whose number is a multiple of `step`."""
 
-    def __init__(self, pattern: bytes, refusal: str, step: int = 1) -> None:
-        self._pattern = re.compile(pattern)
-        self._refusal = refusal
-        self._step = step
-
-    def parse(self, text: bytes) -> bytes:
+    def parse(text: bytes) -> bytes:
         words = text.split()
-        if len(words) % self._step or not all(map(self._pattern.fullmatch, words)):
-            raise _Refused(self._refusal)
+        if len(words) % step or not all(re.fullmatch(pattern, word) for word in words):
+            raise _Refused(refusal)
         return b" ".join(words)
 
-    def show(self, value: bytes) -> bytes:
-        return value
+    return _Format(parse, bytes)
 
 
-class _Events:
-    """Classes of keyspace notifications, a letter each."""
-
-    def parse(self, text: bytes) -> str:
-        letters = text.decode("latin-1")
-        if not LETTERS.issuperset(letters):
-            raise _Refused("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-        return letters
-
-    def show(self, value: str) -> bytes:
-        return normal_form(value).encode()
-
-
-class _Text:
-    def parse(self, text: bytes) -> str:
-        return text.decode("utf-8", "surrogateescape")
-
-    def show(self, value: str) -> bytes:
-        return value.encode("utf-8", "surrogateescape")
-
-
-_TEXT: Final = _Text()
-_NUMBER: Final = _Number()
-_SIZE: Final = _Memory()
-_SWITCH: Final = _Switch()
+_TEXT: Final = _Format(
+    lambda text: text.decode("utf-8", "surrogateescape"),
+    lambda value: value.encode("utf-8", "surrogateescape"),
+)
+_NUMBER: Final = _number(0, INT64_MAX)
+_SIZE: Final = _number(0, INT64_MAX, _parse_memory)
+_SWITCH: Final = _Format(_parse_switch, lambda value: b"yes" if value else b"no")
+_EVENTS: Final = _Format(_parse_events, lambda value: normal_form(value).encode())
 
 
 # -- parameters ------------------------------------------------------------------------------------
@@ -229,16 +188,18 @@ class _Parameter(Protocol):
 class _Changeable:
     """An option that CONFIG SET can change. read and write access its value."""
 
-    def __init__(self, read: Callable[[], Any], write: Callable[[Any], None], kind: _Kind) -> None:
+    def __init__(
+        self, read: Callable[[], Any], write: Callable[[Any], None], form: _Format
+    ) -> None:
         self._read = read
         self._write = write
-        self._kind = kind
+        self._form = form
 
     def get(self) -> bytes:
-        return self._kind.show(self._read())
+        return self._form.show(self._read())
 
     def prepare(self, text: bytes) -> Apply:
-        return partial(self._write, self._kind.parse(text))
+        return partial(self._write, self._form.parse(text))
 
 
 _IMMUTABLE: Final = "can't set immutable config"
@@ -247,16 +208,16 @@ _IMMUTABLE: Final = "can't set immutable config"
 class _Fixed:
     """A value that can't be changed. `why` is the error for any other valid value."""
 
-    def __init__(self, value: Any, kind: _Kind, why: str = _IMMUTABLE) -> None:
+    def __init__(self, value: Any, form: _Format, why: str = _IMMUTABLE) -> None:
         self._value = value
-        self._kind = kind
+        self._form = form
         self._why = why
 
     def get(self) -> bytes:
-        return self._kind.show(self._value)
+        return self._form.show(self._value)
 
     def prepare(self, text: bytes) -> Apply:
-        if self._kind.parse(text) != self._value:
+        if self._form.parse(text) != self._value:
             raise _Refused(self._why)
         return lambda: None
 
@@ -264,30 +225,30 @@ class _Fixed:
 class _FixedLookup:
     """Like _Fixed, for a value that changes by itself or is known only later."""
 
-    def __init__(self, value: Callable[[], Any], kind: _Kind, why: str = _IMMUTABLE) -> None:
+    def __init__(self, value: Callable[[], Any], form: _Format, why: str = _IMMUTABLE) -> None:
         self._value = value
-        self._kind = kind
+        self._form = form
         self._why = why
 
     def get(self) -> bytes:
-        return self._kind.show(self._value())
+        return self._form.show(self._value())
 
     def prepare(self, text: bytes) -> Apply:
-        return _Fixed(self._value(), self._kind, self._why).prepare(text)
+        return _Fixed(self._value(), self._form, self._why).prepare(text)
 
 
 class _Compat:
     """A value that is kept and returned, but has no effect."""
 
-    def __init__(self, value: Any, kind: _Kind) -> None:
+    def __init__(self, value: Any, form: _Format) -> None:
         self._value = value
-        self._kind = kind
+        self._form = form
 
     def get(self) -> bytes:
-        return self._kind.show(self._value)
+        return self._form.show(self._value)
 
     def prepare(self, text: bytes) -> Apply:
-        value = self._kind.parse(text)
+        value = self._form.parse(text)
 
         def apply() -> None:
             self._value = value
@@ -468,18 +429,18 @@ class Parameters:
 
 # -- the parameters that options declare -----------------------------------------------------------
 
-_POLICY: Final = _Translated({
+_POLICY: Final = _translated({
     "volatile-lru": "volatile-lru", "volatile-lfu": "volatile-lfu",
     "volatile-random": "volatile-random", "volatile-ttl": "ttl", "allkeys-lru": "lru",
     "allkeys-lfu": "lfu", "allkeys-random": "random", "noeviction": "none",
 })  # fmt: skip
 
-_REDIS_SYNTAX: Final[dict[str, _Kind]] = {
-    "notify-keyspace-events": _Events(),
+_SPECIAL_FORMATS: Final[dict[str, _Format]] = {
+    "notify-keyspace-events": _EVENTS,
     "maxmemory-policy": _POLICY,
-    "appendfsync": _Translated({"everysec": "interval", "always": "sync", "no": "none"}),
+    "appendfsync": _translated({"everysec": "interval", "always": "sync", "no": "none"}),
 }
-"""The parameters for whose values Redis has a special syntax."""
+"""The parameters for whose values Redis has a special format."""
 
 _WHY_FIXED: Final = {
     "appendfsync": "durability is chosen when the server starts",
@@ -525,39 +486,40 @@ def _declared(settings: Settings, store: Store) -> dict[bytes, _Parameter]:
     ):
         for field, declared in declarations(cls).items():
             if declared.changeable and declared.has_flag:
-                table[(declared.name or field).encode()] = _Changeable(
-                    partial(read, field), partial(write, field), _own_kind_of(declared)
+                table[declared.name.encode()] = _Changeable(
+                    partial(read, field), partial(write, field), _own_format(declared)
                 )
             for name in declared.redis.split():
-                kind = _REDIS_SYNTAX.get(name) or _kind_of(declared)
+                form = _SPECIAL_FORMATS.get(name) or _redis_format(declared)
                 table[name.encode()] = (
-                    _Changeable(partial(read, field), partial(write, field), kind)
+                    _Changeable(partial(read, field), partial(write, field), form)
                     if declared.changeable
-                    else _Fixed(read(field), kind, _WHY_FIXED.get(name, _IMMUTABLE))
+                    else _Fixed(read(field), form, _WHY_FIXED.get(name, _IMMUTABLE))
                 )
     return table
 
 
-def _kind_of(declared: Declaration) -> _Kind:
-    if isinstance(declared.default, bool):
+def _redis_format(declared: Declaration) -> _Format:
+    """Return the format that an option has under its Redis name."""
+    if declared.syntax is SWITCH:
         return _SWITCH
-    if isinstance(declared.default, str):
-        return _Choice(*declared.choices) if declared.choices else _TEXT
-    assert isinstance(declared.default, int), "CONFIG has no syntax for this type of option"
+    if declared.syntax is TEXT:
+        return _choice(*declared.choices) if declared.choices else _TEXT
+    assert isinstance(declared.default, int), "CONFIG has no format for this type of option"
     least, most = declared.redis_bounds or (int(declared.minimum), int(declared.maximum))
     if not declared.changeable:  # so that another number gets "immutable", not "out of bounds"
         least, most = min(least, 0), INT64_MAX
-    return _Memory(least, most) if declared.unit == "bytes" else _Number(least, most)
+    return _number(least, most, _parse_memory if declared.syntax is SIZE else _parse_integer)
 
 
-def _own_kind_of(declared: Declaration) -> _Kind:
-    """Return the syntax and the bounds that `marram serve` has for an option."""
+def _own_format(declared: Declaration) -> _Format:
+    """Return the format that an option has under its own name, with `marram serve`'s bounds."""
     if declared.redis == "notify-keyspace-events":
-        return _Events()
+        return _EVENTS
     if not declared.is_number:
-        return _kind_of(declared)
-    kind = _Size if declared.unit == "bytes" else _Number
-    return kind(int(declared.minimum), int(declared.server_maximum))
+        return _redis_format(declared)
+    read = _parse_size if declared.syntax is SIZE else _parse_integer
+    return _number(int(declared.minimum), int(declared.server_maximum), read)
 
 
 def _needing_restart(settings: Settings) -> dict[bytes, _Parameter]:
@@ -590,18 +552,18 @@ def _fixed(settings: Settings) -> dict[bytes, _Parameter]:
         b"tls-cluster": _Fixed(bool(settings.tls_cert), _SWITCH),
         b"bind": _FixedLookup(lambda: settings.host, _TEXT),
         b"aclfile": _Fixed(settings.users_file, _TEXT),
-        b"acl-pubsub-default": _Fixed("resetchannels", _Choice("allchannels", "resetchannels")),
+        b"acl-pubsub-default": _Fixed("resetchannels", _choice("allchannels", "resetchannels")),
         b"masteruser": _Fixed("", _TEXT, "a replica logs in as the user 'default'"),
         b"replica-read-only": _Fixed(True, _SWITCH, "a replica never accepts writes"),
         b"replica-serve-stale-data": _Fixed(True, _SWITCH, "use WAITPOS to read fresh data"),
         b"replica-ignore-maxmemory": _Fixed(True, _SWITCH, "a replica evicts nothing by itself"),
         b"cluster-node-timeout": _Fixed(settings.replication.election_timeout_ms, _NUMBER),
         b"cluster-require-full-coverage": _Fixed(False, _SWITCH),
-        b"maxmemory-clients": _Fixed(0, _MemoryOrPercent(), limits),
+        b"maxmemory-clients": _Fixed(0, _Format(_parse_memory_or_percent, _SIZE.show), limits),
         b"io-threads": _Fixed(1, _NUMBER),
         b"io-threads-do-reads": _Fixed(False, _SWITCH),
         b"daemonize": _Fixed(False, _SWITCH),
-        b"supervised": _Fixed("no", _Choice("no", "upstart", "systemd", "auto")),
+        b"supervised": _Fixed("no", _choice("no", "upstart", "systemd", "auto")),
         b"syslog-enabled": _Fixed(False, _SWITCH),
         b"enable-module-command": _Fixed(False, _SWITCH),
         b"enable-protected-configs": _Fixed(False, _SWITCH),
@@ -611,7 +573,7 @@ def _fixed(settings: Settings) -> dict[bytes, _Parameter]:
     }
 
 
-_LOG_LEVEL: Final = _Translated(
+_LOG_LEVEL: Final = _translated(
     {
         "debug": "debug",
         "verbose": "info",
@@ -680,20 +642,20 @@ _COMPAT_SWITCHES: Final = {
 def _compat() -> dict[bytes, _Parameter]:
     table: dict[bytes, _Parameter] = {
         # No effect: checkpoints are triggered by the size of the log.
-        b"save": _Compat(b"", _Words(rb"[0-9]{1,10}", "Invalid save parameters", step=2)),
-        b"list-max-listpack-size": _Compat(-2, _Number(-(1 << 31), INT32_MAX)),
+        b"save": _Compat(b"", _words(rb"[0-9]{1,10}", "Invalid save parameters", step=2)),
+        b"list-max-listpack-size": _Compat(-2, _number(-(1 << 31), INT32_MAX)),
         # No effect: RESTORE always checks all of a payload.
-        b"sanitize-dump-payload": _Compat("yes", _Choice("no", "yes", "clients")),
+        b"sanitize-dump-payload": _Compat("yes", _choice("no", "yes", "clients")),
         b"latency-tracking-info-percentiles": _Compat(
             b"50 99 99.9",
-            _Words(rb"[0-9]{1,3}(\.[0-9]{1,9})?", "Invalid latency percentiles"),
+            _words(rb"[0-9]{1,3}(\.[0-9]{1,9})?", "Invalid latency percentiles"),
         ),
     }
-    kinds: list[tuple[dict[str, Any], _Kind]] = [
-        (dict(_COMPAT_NUMBERS), _Number(0, INT32_MAX)),
+    formats: list[tuple[dict[str, Any], _Format]] = [
+        (dict(_COMPAT_NUMBERS), _number(0, INT32_MAX)),
         (dict(_COMPAT_SIZES), _SIZE),
         (dict(_COMPAT_SWITCHES), _SWITCH),
     ]
-    for values, kind in kinds:
-        table |= {name.encode(): _Compat(value, kind) for name, value in values.items()}
+    for values, form in formats:
+        table |= {name.encode(): _Compat(value, form) for name, value in values.items()}
     return table

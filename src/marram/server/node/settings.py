@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from marram.foundation.options import INT32_MAX, INT64_MAX, MIB, option
+from marram.foundation.options import DURATION, INT32_MAX, INT64_MAX, MIB, option
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
 
 if TYPE_CHECKING:
@@ -174,7 +174,7 @@ class Settings:
     backup_every_s: int = option(
         0, "how often to add to the backups; 0 for every second with `backup_to`, and for never "
         "with `backup_dir`",
-        name="backup_every", syntax="duration", unit="seconds", maximum=10**9,
+        name="backup_every", syntax=DURATION, unit="seconds", maximum=10**9,
     )
     backup_keep_s: int = option(
         7, "keep the backups that are needed to restore any point in time of this many days",
