@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from marram.commands.spec import Arg, Command, Support
-from marram.server.control.introspection import CATEGORIES
 from marram.server.control.table import TABLE, lookup
+from marram.server.node.access.categories import CATEGORIES
 from tests.each import for_each
 
 ROWS = [row for top in TABLE.values() for row in (top, *top.subcommands)]

@@ -51,6 +51,7 @@ from marram.server.listeners.while_busy import BusyResponder, Listener
 from marram.server.logs import event
 from marram.server.migrate_target import Target
 from marram.server.node.access.passwords import RANDOM_BYTES, Password
+from marram.server.node.context import Context
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
 from marram.server.recent import Recent
@@ -331,7 +332,7 @@ class Server:
         env = self.store.env  # so that the store reports the server's failed threads, too
         self._committer = Committer(self.store, env, loop)
         undo.callback(self._committer.close)
-        self.node = Node(self.store, settings, env, loop, self._commands())
+        self.node = Node(self.store, settings, env, loop, self._commands(), Context)
         undo.callback(self.node.close)
         undo.callback(self.node.replication.stop, lambda: None)
         if not config.io_uring:

@@ -24,6 +24,7 @@ from typing import Final
 
 from marram.foundation.options import Options
 from marram.server.control.table import TABLE
+from marram.server.node.context import Context
 from marram.server.node.maintenance.upkeep import EXPIRY_KEYS
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
@@ -67,7 +68,7 @@ class Instance:
         self.env = env = FakeEnv()
         self.store = _Store.open("/data", env, _OPTIONS)
         env.keeps_writes = False
-        self.node = Node(self.store, Settings(), env, env, TABLE.values())
+        self.node = Node(self.store, Settings(), env, env, TABLE.values(), Context)
         self.pause_s = TICK_MS / 1000
         self._lock = threading.RLock()
         self._is_in_turn = False

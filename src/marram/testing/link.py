@@ -92,7 +92,7 @@ class Link:
             self._is_blocked = True
             reply.on_done(self._unblock)
         elif reply is not NO_REPLY:
-            self.replies.append(encode(reply, session.protocol))  # type: ignore[arg-type]
+            self.replies.append(encode(reply, session.protocol))
 
     def _unblock(self, reply: Any) -> None:
         self._push(reply, 0)

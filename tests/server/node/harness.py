@@ -18,6 +18,7 @@ from typing import Any
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.control.table import TABLE
+from marram.server.node.context import Context
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.session import Session
@@ -151,7 +152,7 @@ class World:
         self.store = Store.open("/data", self.env, Options(**{**defaults, **options}))
         self.loop = FakeLoop(self.machine)
         self.settings = settings or Settings()
-        self.node = Node(self.store, self.settings, self.env, self.loop, TABLE.values())
+        self.node = Node(self.store, self.settings, self.env, self.loop, TABLE.values(), Context)
         self._clients = 0
 
     def client(self, protocol: int = 2) -> Client:

@@ -314,7 +314,7 @@ class Sessions(RuleBasedStateMachine):
         node.channels._check()
         watched = {place for client in self.clients for place in client.session.watched}
         assert set(node.transactions.watches.by_key) == watched
-        assert node.transactions.execution is None
+        assert node.execution is None
         assert not self.world.store.lock.is_mine()
         for space in self.world.store.engine.spaces[:2]:
             if self.engine == "memory":

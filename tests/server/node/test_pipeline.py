@@ -12,9 +12,9 @@ from marram.foundation.coding.batch import Batch, put
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.protocol.replies import NO_REPLY, NULL_ARRAY, OK, QUEUED, ErrorReply
 from marram.server.node.access.passwords import RANDOM_BYTES, Password
-from marram.server.node.pipeline import OUT_OF_MEMORY
 from marram.server.node.rows import Row
 from marram.server.node.settings import Settings
+from marram.server.node.state import OUT_OF_MEMORY
 from tests.server.node.harness import PENDING, Client, World
 
 

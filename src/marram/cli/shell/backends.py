@@ -37,6 +37,7 @@ from marram.foundation.protocol.replies import ErrorReply, Push, Reply
 from marram.foundation.protocol.resp import encode
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 from marram.server.control.table import TABLE
+from marram.server.node.context import Context
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
@@ -160,7 +161,7 @@ class Embedded:
         catch_up(self._store)
         self._loop = _EventLoop(env)
         self._node = Node(
-            self._store, Settings(busy_script_ms=100), env, self._loop, TABLE.values()
+            self._store, Settings(busy_script_ms=100), env, self._loop, TABLE.values(), Context
         )
         self._node.scripts.shell = _Signals()
         self._session = self._node.open_session("shell:0", "shell:0", self._push, lambda: None)

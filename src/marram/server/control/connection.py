@@ -24,7 +24,8 @@ from marram.commands.spec import (
 from marram.foundation.protocol.replies import OK, PONG, RESET
 from marram.server.control import clients, introspection
 from marram.server.control.clients import valid_name
-from marram.server.node.context import COMPATIBLE_VERSION, Context
+from marram.server.node.context import Context
+from marram.server.node.settings import COMPATIBLE_VERSION
 
 _HELLO_NOAUTH: Final = (
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH "

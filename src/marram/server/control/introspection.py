@@ -1,8 +1,7 @@
 """COMMAND: the command table as clients see it.
 
 This module turns a row into COMMAND INFO's entry and COMMAND DOCS's map, from which shells and
-client libraries build their help, hints, key extraction and routing. It also derives what the ACL
-check needs from a row: its categories, and the rights that a call needs on each key.
+client libraries build their help, hints, key extraction and routing.
 
 Not here: facts about particular commands; those are all in the rows (commands/spec.py).
 Threading: control handlers (spec.py).
@@ -11,8 +10,8 @@ Threading: control handlers (spec.py).
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import cache, partial
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import Any, Final
 
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
@@ -29,63 +28,8 @@ from marram.commands.spec import (
 )
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import SetReply, Simple
-
-if TYPE_CHECKING:
-    from marram.server.node.context import Context
-
-_GROUP_CATEGORIES: Final = {
-    "generic": "keyspace",
-    "string": "string",
-    "bitmap": "bitmap",
-    "hyperloglog": "hyperloglog",
-    "geo": "geo",
-    "transactions": "transaction",
-    "connection": "connection",
-    "scripting": "scripting",
-    "hash": "hash",
-    "list": "list",
-    "set": "set",
-    "sorted-set": "sortedset",
-    "stream": "stream",
-}
-_FLAG_CATEGORIES: Final = {
-    "readonly": "read",
-    "write": "write",
-    "admin": "admin dangerous",
-    "pubsub": "pubsub",
-    "blocking": "blocking",
-}
-
-CATEGORIES: Final = (
-    "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap",
-    "hyperloglog", "geo", "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous",
-    "connection", "transaction", "scripting",
-)  # fmt: skip
-
-READ: Final = 1
-WRITE: Final = 2
-"""The rights that a command needs on a key, as bits."""
-
-
-def needs(row: Command, args: Args) -> list[tuple[int, int]]:
-    """For each key of a call: its index in args, and the rights (READ, WRITE) that it needs."""
-    indexes = row.key_indexes(args)
-    if not indexes:
-        return []
-    parts = row.access_parts() if row.find_access is None else row.find_access(args)
-    return [(index, _rights(part)) for index, part in with_access(indexes, parts)]
-
-
-def categories(row: Command) -> list[str]:
-    """The ACL categories of a row, without their @."""
-    found = row.categories.split()
-    if not found and not row.subcommands and row.group in _GROUP_CATEGORIES:
-        found.append(_GROUP_CATEGORIES[row.group])
-    for flag, words in _FLAG_CATEGORIES.items():
-        if flag in row.flags and not (flag == "readonly" and row.group == "scripting"):
-            found += words.split()
-    found.append("fast" if "fast" in row.flags else "slow")
-    return found
+from marram.server.node.access.categories import categories
+from marram.server.node.context import Context
 
 
 def find(context: Context, name: bytes) -> Command | None:
@@ -207,14 +151,6 @@ def _key_indexes(row: Command, command: Args) -> list[int]:
     if row.keys[0] == 0 and row.find_keys is None:
         raise CommandError("ERR The command has no key arguments")
     return row.key_indexes(command)
-
-
-@cache
-def _rights(access: str) -> int:
-    """READ and WRITE, as one part of a row's access needs them."""
-    words = set(access.split())
-    reads, writes = "access" in words, words & {"insert", "update", "delete"}
-    return (READ if reads else 0) | (WRITE if writes else 0)
 
 
 def _words(words: Iterable[str]) -> SetReply:

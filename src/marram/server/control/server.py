@@ -26,8 +26,9 @@ from marram.commands.spec import (
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import NO_REPLY, OK, Simple, Verbatim
 from marram.server.control import absent, diagnostics
-from marram.server.node.context import COMPATIBLE_VERSION, Context
+from marram.server.node.context import Context
 from marram.server.node.reports import info
+from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.storage.store.read.counting import Counted, count_at_once
 from marram.version import __version__
 

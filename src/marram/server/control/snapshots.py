@@ -55,7 +55,7 @@ from marram.foundation.knobs import knob
 from marram.foundation.native.bulks import add_pairs
 from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
-from marram.server.node.features.snapshots import OpenSnapshot
+from marram.server.node.session import OpenSnapshot
 from marram.storage.store.clock import store_time, wall_time
 from marram.storage.store.read.counting import Counted, keys_among, type_number
 

@@ -121,7 +121,7 @@ def _caching(context: Context, args: Args) -> Reply:
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
         )
     session, caching = context.session, word == b"YES"
-    if context.node.transactions.execution is None:
+    if context.node.execution is None:
         session.modify_next(session.next_request._replace(caching=caching))
     else:
         session.modify_running(session.request._replace(caching=caching))
@@ -134,7 +134,7 @@ def _tracking_info(context: Context, args: Args) -> Reply:
     if options is None:
         return {b"flags": SetReply([b"off"]), b"redirect": -1, b"prefixes": []}
     is_broken = options.redirect and context.node.clients.get(options.redirect) is None
-    session, is_in_exec = context.session, context.node.transactions.execution is not None
+    session, is_in_exec = context.session, context.node.execution is not None
     caching = (session.request if is_in_exec else session.next_request).caching
     flags = [
         (b"on", True), (b"bcast", options.is_broadcast), (b"optin", options.is_opt_in),

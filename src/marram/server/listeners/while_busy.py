@@ -73,7 +73,7 @@ class BusyResponder:
     def serve(self) -> None:
         """Answer the requests that arrived since the last call."""
         if self._selector is None:
-            self._begin(self._registry.node.scripts.caller)
+            self._begin(self._registry.node.script_caller)
         assert self._selector is not None
         for key, _ in self._selector.select(0):
             key.data()

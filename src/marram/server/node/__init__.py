@@ -5,8 +5,10 @@ and no event loop of its own: the server or a test provides the requests, an Env
 handlers of the control commands are a layer above it, in server/control/.
 
 Running a command:
-    pipeline.py         check, run, write, reply; start reading here
-    node.py             Node: creates the parts below; sessions, ticks, the server's hooks
+    pipeline.py         sessions, and the checks of a request; start reading here
+    runner.py           calls a handler, and writes its batch
+    state.py            what all parts share; the layers of a node
+    node.py             Node: creates the parts; ticks, settings, the server's hooks
     session.py          the state of one client
     rows.py             each command's row at run time, with its counters
     context.py          the first argument of a control handler

@@ -29,7 +29,7 @@ from marram.commands.conditional import lock_options, lock_timeout, timeout_of
 from marram.commands.spec import CommandError
 from marram.foundation.arguments import LOCK_WAIT_S, WRITE_LOCKED
 from marram.foundation.env.api import Env
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.deferred import Deferred
 from marram.server.node.loop import Loop, Timer
 from marram.server.node.rows import Row
@@ -41,7 +41,7 @@ _LOCK: Final = "snapshot|lock"
 
 _NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
 
-Settle = Callable[[Deferred, object], None]
+Settle = Callable[[Deferred, Reply], None]
 """settle(deferred, reply): resolve a deferred."""
 
 Resume = Callable[[Session, list[bytes], Deferred], None]

@@ -9,22 +9,15 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
-
 from marram.commands.context import Awaited
 from marram.commands.scan import ScanCursors
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES, Change
 from marram.foundation.protocol.replies import Push
+from marram.server.node.deferred import Answer
+from marram.server.node.node import Node
 from marram.server.node.session import Session
 from marram.storage.store.read.view import View
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-
-COMPATIBLE_VERSION: Final = "7.4.0"
-"""The Redis version that the server announces. Clients choose by it which commands they send, so
-the server has every command and option on data of that version (docs/protocols/deviations.md)."""
 
 
 class Context:
@@ -57,7 +50,7 @@ class Context:
     @property
     def in_transaction(self) -> bool:
         """Whether the command runs inside EXEC or a script, where it may not wait."""
-        return self.node.transactions.execution is not None
+        return self.node.execution is not None
 
     # -- sessions ----------------------------------------------------------------------------------
 
@@ -98,7 +91,7 @@ class Context:
     def publish(self, channel: bytes, message: bytes, *, is_sharded: bool = False) -> int:
         """Publish a message; return the number of receivers. A transaction sends it at its end."""
         node = self.node
-        execution = node.transactions.execution
+        execution = node.execution
         channels = node.shard_channels if is_sharded else node.channels
         if execution is not None:
             execution.messages.append((channels, channel, message))
@@ -118,7 +111,7 @@ class Context:
         """
         return self.node.append(self.session, changes)
 
-    def wait_for(self, awaited: Awaited, timeout: bytes) -> Any:
+    def wait_for(self, awaited: Awaited, timeout: bytes) -> Answer:
         """Return the attempt's reply, or a Deferred if the command blocks (blocked.py)."""
         return self.node.waiting.wait_for(awaited, timeout)
 

@@ -8,12 +8,15 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final, TypeAlias, final
+
+from marram.foundation.protocol.replies import Reply
 
 UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
 """The error that the client gets after on_cancel(True)."""
 
 
+@final
 class Deferred:
     """What execute() returns for a command that can't be answered yet.
 
@@ -28,19 +31,19 @@ class Deferred:
 
     def __init__(self) -> None:
         self.done: bool = False
-        self.reply: Any = None
+        self.reply: Reply = None
         self.reply_position: int = 0
         self.on_cancel: Callable[[bool], None] | None = None
-        self._then: list[Callable[[Any], None]] = []
+        self._then: list[Callable[[Reply], None]] = []
 
-    def on_done(self, then: Callable[[Any], None]) -> None:
+    def on_done(self, then: Callable[[Reply], None]) -> None:
         """Call then(reply) when the reply is there; at once if it is there already."""
         if self.done:
             then(self.reply)
         else:
             self._then.append(then)
 
-    def resolve(self, reply: Any, position: int = 0) -> None:
+    def resolve(self, reply: Reply, position: int = 0) -> None:
         """Set the reply and run the callbacks. Later calls do nothing."""
         if self.done:
             return
@@ -50,3 +53,7 @@ class Deferred:
         then, self._then = self._then, []
         for callback in then:
             callback(reply)
+
+
+Answer: TypeAlias = Reply | Deferred
+"""What a command gives: its reply, or a Deferred for it."""

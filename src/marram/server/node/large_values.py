@@ -22,27 +22,33 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from marram.foundation.coding.batch import Batch
 from marram.foundation.native.elements import free_some, unfreed
-from marram.foundation.protocol.replies import ErrorReply
-from marram.server.node.deferred import Deferred
+from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.node.clients import Resume
+from marram.server.node.deferred import Answer, Deferred
+from marram.server.node.features.tracking import Tracking
 from marram.server.node.features.watches import KeyId
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
+from marram.server.node.state import NodeState
 from marram.server.node.work import Work
 from marram.storage.store.read.counting import Counted, count, count_at_once
 from marram.storage.store.read.view import Postponed, View
 
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.rows import Row
-    from marram.server.node.session import Session
 
-AT_ONCE: Final = object()
+class AtOnce:
+    """The type of AT_ONCE."""
+
+
+AT_ONCE: Final = AtOnce()
 """What postpone() returns if the command has to do the work itself."""
 
 _TRIES: Final = 3
 
+_Outcome = Reply | Batch | Exception  # of a job
 _JobId = tuple[str, KeyId]  # what is done, to which key
 
 
@@ -62,17 +68,21 @@ class _Command:
         self.args = args
         self.waited_for = waited_for
         self.entry = entry
-        self.reply: Any = None
+        self.reply: Reply | Batch = None
         self.deferred = Deferred()
 
 
 class LargeValues:
     """The postponed commands of a node. moving: the keys whose writers are held back."""
 
-    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, node: NodeState, tracking: Tracking, resume: Resume, on_change: Callable[[], None]
+    ) -> None:
         """on_change: called when `moving` may have changed."""
         self.moving: list[KeyId] = []
         self._node = node
+        self._tracking = tracking
+        self._run_again = resume
         self._on_change = on_change
         self._loading: dict[_JobId, list[_Command]] = {}
         self._resumed: _Command | None = None  # the command that is running again
@@ -83,18 +93,20 @@ class LargeValues:
         self._frees = Work(node.env, node.loop, "marram-free")
         self._is_freeing = False
 
-    def postpone(self, session: Session, row: Row, args: list[bytes], found: Postponed) -> Any:
+    def postpone(
+        self, session: Session, row: Row, args: list[bytes], found: Postponed
+    ) -> Answer | Batch | AtOnce:
         """Return a Deferred for a command; or the reply or batch that was made for it; or AT_ONCE.
 
         Raises Closed.
         """
-        if self._node.transactions.execution is not None or self._node.store.failure is not None:
+        if self._node.execution is not None or self._node.store.failure is not None:
             return AT_ONCE
         job = found.job, (found.keyspace, found.key)
         before = self._resumed if self._resumed and self._resumed.args is args else None
         if before is not None:
             # A tracking client may cache the reply, and has had its invalidation already.
-            is_tracked = self._node.tracking.of(session) is not None
+            is_tracked = self._tracking.of(session) is not None
             may_be_old = not (isinstance(before.reply, Batch) or is_tracked)
             is_current = may_be_old or before.entry == found.entry
             if found.entry is not None and job == before.waited_for[-1] and is_current:
@@ -149,17 +161,19 @@ class LargeValues:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _loaded(self, job: _JobId, outcome: object) -> None:
+    def _loaded(self, job: _JobId, outcome: _Outcome) -> None:
         for command in self._loading.pop(job):
             self._resume(command, outcome)
 
-    def _make_reply(self, command: _Command, work: Callable[[], Any], moving: list[KeyId]) -> None:
+    def _make_reply(
+        self, command: _Command, work: Callable[[], Reply | Batch], moving: list[KeyId]
+    ) -> None:
         node = self._node
         pin = node.store.snapshot()  # so that a change goes to a copy of what the work reads
         self.moving += moving
         self._on_change()
 
-        def made(outcome: Any) -> None:
+        def made(outcome: _Outcome) -> None:
             node.store.release(pin)
             for key_id in moving:
                 self.moving.remove(key_id)
@@ -169,7 +183,7 @@ class LargeValues:
 
         self._replies.do(work, made)
 
-    def _resume(self, command: _Command, outcome: Any) -> None:
+    def _resume(self, command: _Command, outcome: _Outcome) -> None:
         """Run a command again, now that its job has this result or exception."""
         node, session = self._node, command.session
         if node.clients.get(session.id) is not session:
@@ -179,7 +193,7 @@ class LargeValues:
             return
         command.reply, self._resumed = outcome, command
         try:
-            node.resume(session, command.args, command.deferred)
+            self._run_again(session, command.args, command.deferred)
         finally:
             self._resumed = None
 

@@ -1,8 +1,8 @@
 """Node: one running store with its sessions, and all the parts that serve commands.
 
-This module creates the parts and connects them. It opens and closes sessions, does the periodic
-work in tick(), and informs the parts of changed settings, a new role, and writes that come from
-the primary. Running a command is the job of its base class (pipeline.py).
+This module creates the parts and connects them. It does the periodic work in tick(), and informs
+the parts of changed settings. Sessions and their commands are the job of its base classes, which
+state.py lists.
 
 Not here: the work of the parts (__init__.py lists them), and sockets or the event loop, which the
 server provides (server/app.py).
@@ -12,22 +12,20 @@ returns to it through Loop.call_soon_threadsafe().
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Final, cast
+from collections.abc import Callable, Iterable
+from typing import Final
 
 from marram.commands.spec import Command
-from marram.foundation.coding.batch import KEYSPACES, Batch, Change
 from marram.foundation.env.api import Env
 from marram.server.node.access.logins import Logins
 from marram.server.node.access.passwords import RANDOM_BYTES, Password
 from marram.server.node.access.users import Users
 from marram.server.node.clients import Clients
-from marram.server.node.context import Context
 from marram.server.node.features.blocked import BlockedCommands
-from marram.server.node.features.expired_events import ExpiredEvents
 from marram.server.node.features.feeds import Feeds
 from marram.server.node.features.libraries import Libraries
 from marram.server.node.features.notifications import Notices
+from marram.server.node.features.observers import Observers
 from marram.server.node.features.pubsub import Channels
 from marram.server.node.features.rdb_sync import Copies
 from marram.server.node.features.scripts import Scripts
@@ -45,7 +43,6 @@ from marram.server.node.reports.monitor import Monitors
 from marram.server.node.reports.rates import Counts
 from marram.server.node.reports.slowlog import SlowLog
 from marram.server.node.rows import Rows
-from marram.server.node.session import Push, Session
 from marram.server.node.settings import Settings
 from marram.server.replication.role import Replication
 from marram.storage.store.store import Store
@@ -89,7 +86,7 @@ class Node(Pipeline):
         Row.run of a few commands                          their handlers for a cluster
 
     Each listener sets the callbacks of its own sessions (session.py). The node in turn hooks into
-    the store: `expiry.began_ms` here, and the expiry and eviction callbacks in expired_events.py.
+    the store: `expiry.began_ms` here, and the expiry and eviction callbacks in observers.py.
     """
 
     on_shutdown: Callable[[bool], None] | None
@@ -97,41 +94,19 @@ class Node(Pipeline):
 
     def __init__(
         self, store: Store, settings: Settings, env: Env, loop: Loop,
-        commands: Iterable[Command],
+        commands: Iterable[Command], make_context: Callable[[Node], object],
     ) -> None:  # fmt: skip
-        """commands: the command table (server/control/table.py)."""
-        Pipeline.__init__(self, store, settings, env, Rows(commands))
-        self.loop: Loop = loop
+        """commands: the command table (server/control/table.py).
+
+        make_context: makes the first argument of its control handlers (context.py).
+        """
+        Pipeline.__init__(self, store, settings, env, loop, Rows(commands))
         self.on_shutdown = None
-        self.session = cast(Session, None)  # until the first command
-        on_change = self._update_needs_checks
-        self.clients = Clients(
-            env, loop, self.resume, self.settle, on_change, self._may_write, self.refuse_command
-        )
-        self.channels: Channels = Channels(settings)
-        self.shard_channels: Channels = Channels(settings, b"s")
-        self.transactions = Transactions(self, store)
-        self.users = Users(self, settings.users_file)
-        self.logins: Logins = Logins(self.users, loop, self.settle)
-        self.snapshots: Snapshots = Snapshots(store, settings, self.clients)
-        self.feeds: Feeds = Feeds(self)
-        self.notices = Notices(self)
-        self.expired_events: ExpiredEvents = ExpiredEvents(self)
-        self.scripts = Scripts(self, on_change)
-        self.libraries = Libraries(self)
-        self.waiting = BlockedCommands(self, on_change)
-        self.tracking = Tracking(self, on_change)
-        self.copies: Copies = Copies(self)
-        self.large_values = LargeValues(self, on_change)
+        self._make_parts()
         self.parameters: Parameters = Parameters(
             settings, store, self._make_password, self._upstream, lambda: self.is_member
         )
         self.parameters.on_change = self._settings_changed
-        self.slowlog = SlowLog(settings.slowlog_entries)
-        self.latency = Latency(settings.latency_ms)
-        self.monitors = Monitors(on_change)
-        stalls = Stalls(store, env, loop, self.clients)
-        self.upkeep = Upkeep(store, settings, env, loop, self, stalls)
         store.expiry.began_ms = lambda: self.now_ms
         store.writer.may_block = False  # it would block this thread; stalls.py holds commands back
         self.traffic: Traffic = Traffic()
@@ -139,63 +114,46 @@ class Node(Pipeline):
         self.peak_bytes: int = 0
         self.expired_before: tuple[int, int] = 0, 0  # keys, fields; at the last CONFIG RESETSTAT
         self._started_ns = env.monotonic_ns()
-        self._views = [store.view(keyspace) for keyspace in range(KEYSPACES)]
-        self._watched = self.transactions.watches.by_key
         self._password: Password | None = None  # the one that `users` was last given
-        self.replication = Replication(self)
-        self._context = Context(self)
+        self.replication: Replication = Replication(self, lambda: self.traffic.rejected_connections)
+        self.role = self.replication
+        self._context = make_context(self)
         self._settings_changed()
         self._check_clocks()
         self.roles_changed()
 
-    # -- sessions ----------------------------------------------------------------------------------
+    def _make_parts(self) -> None:
+        """Create the parts that serve commands, each after those that it uses."""
+        store, settings, env, loop = self.store, self.settings, self.env, self.loop
+        on_change = self._update_needs_checks
+        self.clients = Clients(
+            env, loop, self.resume, self.settle, on_change, self._may_write, self.refuse_command
+        )
+        self.slowlog = SlowLog(settings.slowlog_entries)
+        self.latency = Latency(settings.latency_ms)
+        self.monitors = Monitors(on_change)
+        self.upkeep = Upkeep(self, Stalls(store, env, loop, self.clients))
+        self.snapshots = Snapshots(store, settings, self.clients)
+        self.feeds = Feeds(self, self.upkeep)
+        self.users = Users(self, self.append, self.describe, self.disconnect, self.feeds.hurry)
+        self.logins = Logins(self.users, loop, self.settle)
+        self.channels = Channels(settings)
+        self.shard_channels = Channels(settings, b"s")
+        self.notices = Notices(self, self.channels)
+        self.tracking = Tracking(self, self._tracking_changed)
+        self.waiting = BlockedCommands(
+            self, self.notices, self.tracking, self.append, self.resume, on_change
+        )
+        self.observers = Observers(self, self.watches, self.notices, self.tracking, self.waiting)
+        self.large_values = LargeValues(self, self.tracking, self.resume, on_change)
+        self.transactions = Transactions(self)
+        self.scripts = Scripts(self, self.transactions, on_change)
+        self.libraries = Libraries(self, self.scripts)
+        self.copies: Copies = Copies(self, self.libraries)
 
-    def open_session(
-        self, address: str, local_address: str, push: Push, close: Callable[[], None]
-    ) -> Session:
-        """Open a session. address, local_address: "host:port". push, close: see Session."""
-        self.begin_turn()
-        session = Session(
-            self.clients.next_id(), address, local_address, push, close, self._views[0],
-            self.now_ms, self.users.default,
-        )  # fmt: skip
-        if not self.logins.required:
-            self.logins.accept(session)
-        self.clients.add(session)
-        return session
-
-    def close_session(self, session: Session) -> None:
-        """End a session, and release everything that it holds. Idempotent."""
-        if self.clients.remove(session):
-            self.transactions.forget(session)
-            self.channels.drop(session)
-            self.shard_channels.drop(session)
-            self.snapshots.close_all(session)
-            self.feeds.drop(session)
-            self.waiting.drop(session)
-            self.tracking.drop(session)
-            self.monitors.drop(session)
-            session.end()
-
-    def disconnect(self, session: Session) -> None:
-        """Disconnect a client once its replies so far are sent.
-
-        Another client's session ends at once, so that later commands no longer list it.
-        """
-        close = session.close
-        if session is not self.session:
-            self.close_session(session)
-        close()
-
-    def describe(self, session: Session) -> str:
-        """Return a session's line in CLIENT LIST."""
-        return session.describe(self.now_ms, *self.tracking.describe(session))
-
-    def select(self, session: Session, keyspace: int) -> None:
-        """Change the keyspace a session works in."""
-        session.keyspace = keyspace
-        session.view = self._views[keyspace]
-        session.view.begin(self.now_ms)
+    def _tracking_changed(self) -> None:
+        self.observers.listen()
+        self._update_needs_checks()
 
     # -- ticks, and closing ------------------------------------------------------------------------
 
@@ -249,45 +207,6 @@ class Node(Pipeline):
         self.store.eviction.reset()
         self.upkeep.stalls.reset()
 
-    # -- for replication and sharding --------------------------------------------------------------
-
-    def roles_changed(self) -> None:
-        """Called when the node's role changes whether it refuses reads or writes."""
-        self.rows.guard_writes(bool(self.replication.write_refusal))
-        if self.replication.write_refusal:
-            self.waiting.end_writers()
-        self._update_needs_checks()
-
-    def show_slots(self, served: bytes | None, on_clear: Callable[[Batch], Batch] | None) -> None:
-        """Serve only these slots. on_clear: rewrites each batch that deletes a key range."""
-        self._served, self._on_clear = served, on_clear
-        for view in self._views:
-            view.served = self.store.served
-
-    @property
-    def has_observers(self) -> bool:
-        """Whether any client watches, is blocked on or caches keys, and so needs replicated()."""
-        return bool(self._watched or self.waiting.by_key or self.tracking.by_session)
-
-    def replicated(self, changes: Sequence[Change], position: int) -> None:
-        """Notify WATCH, blocked commands and caches of a batch that is about to be written.
-
-        This is for batches that no local command made. Call waiting.serve() after the write.
-        """
-        spaces = self.store.engine.spaces
-        for session in self.transactions.watches.touched_by(changes, spaces, self.now_ms):
-            session.touched = True
-        self.waiting.note(changes)
-        self.tracking.note_changes(changes, None, position)
-
-    def replaced(self) -> None:
-        """The store took over another server's history, so treat every key as changed."""
-        for session in self.clients:
-            session.touched = session.touched or bool(session.watched)
-        self.tracking.forget_all()
-        self.waiting.note_all()
-        self.waiting.serve()
-
     # -- settings ----------------------------------------------------------------------------------
 
     def _settings_changed(self) -> None:
@@ -299,6 +218,7 @@ class Node(Pipeline):
             view.thresholds = settings.thresholds
         self.latency.threshold_ms = settings.latency_ms
         self.notices.choose(settings.notify)
+        self.observers.listen()
         if settings.password is not self._password:
             self._password = settings.password
             self.users.set_default_password(settings.password.digest if settings.password else "")

@@ -14,23 +14,17 @@ A command takes these steps, which _attempt() lists:
        allow it, no script is busy, this node serves its slot, the store accepts writes, subscriber
        mode allows it, and its keys are valid
     3  hold it back during a pause, or queue it inside MULTI
-    4  run its handler, and write the batch that this returns
+    4  run its handler, and write the batch that this returns (runner.py)
     5  serve the blocked commands that waited for that batch
 
 The fast path takes step 4 alone. It is for data commands and scripts whose arity and keys are
 right, while `needs_checks` is set neither on the session nor on the node. Compiled, a GET
 takes 0.25 us in execute() with it, and 0.7 us without.
 
-* execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
-  changes nothing, and inside MULTI it makes EXEC fail.
-* A reply waits for every position that it reveals: what the command wrote, what it read, and the
-  deletion of the keys that it found expired.
-* An unexpected exception is logged with its traceback and answered with "ERR internal error".
-  Nothing of that command is applied, and other clients are not affected.
+execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
+changes nothing, and inside MULTI it makes EXEC fail.
 
-Pipeline is the base class of Node (node.py), which creates the parts that Pipeline calls. Compiled,
-scripts.py and transactions.py import this module in order to call it in C. To avoid an import
-cycle, this module must not import them at run time.
+Pipeline is one of the layers of a node (state.py). Node creates the parts that it calls.
 
 Not here: the handlers (commands/, server/control/), and bytes and sockets (server/listeners/).
 Threading: the node's thread, which is the only one that writes to the store. Background work
@@ -40,50 +34,34 @@ returns to it through Loop.call_soon_threadsafe().
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Final
 
-from marram.commands.context import MustWait
-from marram.commands.spec import WRONG_TYPE, CommandError, Support
-from marram.commands.values import MAX_STRING_BYTES
-from marram.errors import Closed, Corruption, Error, LogGone, ReadOnly, StoreFailed, StoreFull
-from marram.foundation.coding.batch import PATCH, PUT, Batch, Change, changes_of, clears
-from marram.foundation.coding.entry import TYPE_STRING, WrongType
+from marram.commands.spec import CommandError, Support
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
-from marram.server.node.access.users import no_longer_permitted, no_permission
-from marram.server.node.deferred import Deferred
-from marram.server.node.large_values import AT_ONCE, LargeValues
+from marram.server.node.access.logins import Logins
+from marram.server.node.access.users import no_permission
+from marram.server.node.deferred import Answer, Deferred
+from marram.server.node.features.feeds import Feeds
+from marram.server.node.features.libraries import Libraries
+from marram.server.node.features.observers import Observers
+from marram.server.node.features.pubsub import Channels
+from marram.server.node.features.scripts import Scripts
+from marram.server.node.features.snapshots import Snapshots
+from marram.server.node.features.transactions import Transactions, exec_abort
+from marram.server.node.loop import Loop
+from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
-from marram.server.node.session import Session
+from marram.server.node.runner import Runner
+from marram.server.node.session import Push, Session
 from marram.server.node.settings import Settings
-from marram.server.shard.routing import REDIRECTS
-from marram.storage.store.clock import ask
-from marram.storage.store.read.view import Postponed, View
-from marram.storage.store.removal.eviction import LimitReached
+from marram.server.node.state import CLOSED, OUT_OF_MEMORY
 from marram.storage.store.store import Store
-
-if TYPE_CHECKING:
-    from marram.server.node.access.users import Users
-    from marram.server.node.clients import Clients
-    from marram.server.node.context import Context
-    from marram.server.node.features.blocked import BlockedCommands
-    from marram.server.node.features.libraries import Libraries
-    from marram.server.node.features.notifications import Notices
-    from marram.server.node.features.scripts import Scripts
-    from marram.server.node.features.tracking import Tracking
-    from marram.server.node.features.transactions import Transactions
-    from marram.server.node.features.watches import KeyId
-    from marram.server.node.maintenance.upkeep import Upkeep
-    from marram.server.node.reports.latency import Latency
-    from marram.server.node.reports.monitor import Monitors
-    from marram.server.node.reports.slowlog import SlowLog
-    from marram.server.replication.role import Replication
 
 _logger = logging.getLogger("marram.server.node")
 
-OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 _DEBUG_OFF: Final = (
     'ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you can '
     "run it from a local connection, otherwise you need to set this option in the configuration "
@@ -91,7 +69,8 @@ _DEBUG_OFF: Final = (
 )
 _NOAUTH: Final = "NOAUTH Authentication required."
 _NOT_IN_MULTI: Final = "ERR Command not allowed inside a transaction"
-_CLOSED: Final = "ERR the server is shutting down"
+_REDIRECTS: Final = ("MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "TRYAGAIN ")
+"""The codes of the errors that a cluster client acts on. EXEC passes them on unchanged."""
 _SUBSCRIBED: Final = (
     "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
     "allowed in this context"
@@ -100,71 +79,71 @@ _FROM_BROWSERS: Final = (b"post", b"host:")
 """The first words of HTTP requests. A browser that sends them was tricked into connecting here."""
 
 
-class Pipeline:
-    """Runs commands."""
-
-    session: Session
-    """The session whose command is running."""
-
-    reply_position: int
-    """After execute(): the position to be committed before the reply is sent; 0 for none."""
-
-    now_ms: int
-    """The time of this turn, by the store's clock; begin_turn() sets it."""
-
-    needs_checks: bool
-    """The fast path is closed: a command may be refused or held back, or must be reported."""
-
-    is_member: bool
-    """The node belongs to a shard, so some slots may be served elsewhere."""
+class Pipeline(Runner):
+    """Opens sessions, and runs their requests."""
 
     # Node sets these.
-    clients: Clients
+    logins: Logins
+    channels: Channels
+    shard_channels: Channels
     transactions: Transactions
-    users: Users
     scripts: Scripts
     libraries: Libraries
-    waiting: BlockedCommands
-    tracking: Tracking
-    notices: Notices
-    monitors: Monitors
-    slowlog: SlowLog
-    latency: Latency
+    snapshots: Snapshots
+    feeds: Feeds
+    observers: Observers
     upkeep: Upkeep
-    large_values: LargeValues
-    _context: Context
-    replication: Replication
-    _watched: dict[KeyId, set[Session]]
 
-    def __init__(self, store: Store, settings: Settings, env: Env, rows: Rows) -> None:
-        self.store: Store = store
-        self.settings: Settings = settings
-        self.env: Env = env
-        self.rows: Rows = rows
-        self.reply_position = 0
-        self.now_ms = store.now_ms()
-        self.needs_checks = self.is_member = False
-        self.closed: bool = False
-        self.errors: dict[str, int] = {}  # the number of error replies, by error code
-        # HOT: execute() reads these, so they are copied here.
-        self._spellings = rows.spellings
-        self._max_key_bytes = store.options.max_key_bytes
-        self._check_values = store.options.max_value_bytes < MAX_STRING_BYTES
-        self._clock = store.clock
-        self._writer = store.writer
-        self._monotonic_ns = env.monotonic_ns
-        self._time_all = False  # time the constant-time commands too
-        self._long_us = 0  # commands faster than this skip the slow log and the latency samples
-        self._served: bytes | None = None  # a flag for each slot that is served here; None: all
-        self._on_clear: Callable[[Batch], Batch] | None = None  # see Node.show_slots()
+    def __init__(self, store: Store, settings: Settings, env: Env, loop: Loop, rows: Rows) -> None:
+        Runner.__init__(self, store, settings, env, loop, rows)
+        self._spellings = rows.spellings  # HOT: execute() reads it
+
+    # -- sessions ----------------------------------------------------------------------------------
+
+    def open_session(
+        self, address: str, local_address: str, push: Push, close: Callable[[], None]
+    ) -> Session:
+        """Open a session. address, local_address: "host:port". push, close: see Session."""
+        self.begin_turn()
+        session = Session(
+            self.clients.next_id(), address, local_address, push, close, self._views[0],
+            self.now_ms, self.users.default,
+        )  # fmt: skip
+        if not self.logins.required:
+            self.logins.accept(session)
+        self.clients.add(session)
+        return session
+
+    def close_session(self, session: Session) -> None:
+        """End a session, and release everything that it holds. Idempotent."""
+        if self.clients.remove(session):
+            self.transactions.forget(session)
+            self.channels.drop(session)
+            self.shard_channels.drop(session)
+            self.snapshots.close_all(session)
+            self.feeds.drop(session)
+            self.waiting.drop(session)
+            self.tracking.drop(session)
+            self.monitors.drop(session)
+            session.end()
+
+    def disconnect(self, session: Session) -> None:
+        """Disconnect a client once its replies so far are sent.
+
+        Another client's session ends at once, so that later commands no longer list it.
+        """
+        close = session.close
+        if session is not self.session:
+            self.close_session(session)
+        close()
+
+    def describe(self, session: Session) -> str:
+        """Return a session's line in CLIENT LIST."""
+        return session.describe(self.now_ms, *self.tracking.describe(session))
 
     # -- the turn ----------------------------------------------------------------------------------
 
-    def begin_turn(self) -> None:
-        """Read the clock. Every command until the next call runs at that time."""
-        self.now_ms = self._clock.now_ms()
-
-    def execute(self, session: Session, args: list[bytes]) -> Reply | Deferred:
+    def execute(self, session: Session, args: list[bytes]) -> Answer:
         """Run one command; args[0] is its name. Sets `reply_position`. Never raises.
 
         A Deferred that it returns is not done yet.
@@ -172,7 +151,7 @@ class Pipeline:
         row = self._spellings.get(args[0])
         if row is not None and self._takes_fast_path(session, row, args):
             self.reply_position, self.session = 0, session
-            reply: Any = self.run(session, row, args)
+            reply = self.run(session, row, args)
             session.depends_on = max(session.depends_on, self.reply_position)
         else:
             if session.needs_checks and session.has_modifiers:
@@ -222,12 +201,12 @@ class Pipeline:
             return not self.libraries.only_reads(args[1])
         return not self.scripts.only_reads(args[1], is_text=row.name == "eval")
 
-    def _attempt(self, session: Session, args: list[bytes]) -> Reply | Deferred:
+    def _attempt(self, session: Session, args: list[bytes]) -> Answer:
         """Run a request, or run it again after a wait (rule modifiers-stay-with-the-request)."""
         self.reply_position, self.session = 0, session
         row = self.find(args)
         if row is None:
-            reply: Reply | Deferred = self._unknown(session, args)
+            reply: Answer = self._unknown(session, args)
         elif (refusal := self._check(session, row, args)) is not None:
             reply = self._reject(session, row, refusal)
         elif self._is_held(session, row, args):
@@ -242,22 +221,15 @@ class Pipeline:
         self.waiting.serve()
         return reply
 
-    def find(self, args: list[bytes]) -> Row | None:
-        """The row of a command, or of its subcommand; None if there is no such one."""
-        row = self.rows.find(args[0])
-        if row is not None and row.subs and len(args) > 1:
-            return row.subs.get(args[1].lower())
-        return row
-
     def _is_held(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether a command must wait: for a pause, a leader, or work on a large collection."""
         return self.clients.holds(session, row, args) or (
             self.needs_checks and self.large_values.holds(session, row, args)
         )
 
-    def _run_with_acks(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
+    def _run_with_acks(self, session: Session, row: Row, args: list[bytes]) -> Answer:
         try:
-            with self.replication.waits.level_of(session):
+            with self.role.level_of(session):
                 return self.run(session, row, args)
         except CommandError as error:
             return self._reject(session, row, str(error))
@@ -267,7 +239,7 @@ class Pipeline:
         if not row.least <= len(args) <= row.most:
             return wrong_arity(row.name)
         if self.closed:
-            return _CLOSED
+            return CLOSED
         if row.name == "debug" and not self.settings.debug_commands:
             return _DEBUG_OFF
         # HOT: scripts. If no checks are needed, nothing below refuses a command that doesn't write.
@@ -288,14 +260,12 @@ class Pipeline:
         failure = self.store.failure
         if failure is not None and self.is_write(session, row):
             return f"MISCONF the store failed and must be reopened: {failure}"
-        replication, refusal = self.replication, ""
-        if replication.membership is not None:
-            refusal = replication.membership.refusal(session, row, args)
+        refusal = self.role.redirect(session, row, args) if self.is_member else ""
         if not refusal and not self.clients.is_leaderless:
-            if replication.write_refusal and self.is_write(session, row):
-                refusal = replication.write_refusal
+            if self.role.write_refusal and self.is_write(session, row):
+                refusal = self.role.write_refusal
             elif row.reveals:
-                refusal = replication.read_refusal
+                refusal = self.role.read_refusal
         if refusal:
             return refusal
         if self._denies_oom(session, row) and self.store.eviction.is_stuck(self.store.engine):
@@ -303,28 +273,6 @@ class Pipeline:
         if session.in_subscriber_mode and not row.subscriber_mode:
             return _SUBSCRIBED.format(row.name)
         return self.check_keys(row, args)
-
-    def check_keys(self, row: Row, args: list[bytes]) -> str | None:
-        """Return why a key is invalid, or None. Script keys are not checked."""
-        if row.has_keys and not row.is_script and self._has_invalid_key_length(args):
-            for index in row.command.key_indexes(args):
-                if not 0 < len(args[index]) <= self._max_key_bytes:
-                    limit = f"longer than {self._max_key_bytes} bytes"
-                    return f"ERR key is {limit if args[index] else 'empty'}"
-        return None
-
-    def _has_invalid_key_length(self, args: list[bytes]) -> bool:
-        """A cheap pre-check: whether any argument, key or not, is too short or long for a key."""
-        for arg in args:  # noqa: SIM110 - HOT
-            if not 0 < len(arg) <= self._max_key_bytes:
-                return True
-        return False
-
-    def is_write(self, session: Session, row: Row) -> bool:
-        """Whether a command of a session may change data."""
-        if row.name == "exec":
-            return any(queued.writes for queued, _ in session.queue or ())
-        return row.writes
 
     def _denies_oom(self, session: Session, row: Row) -> bool:
         """Whether Redis's clients expect OOM above the memory limit, even if nothing would grow.
@@ -351,7 +299,7 @@ class Pipeline:
             row.rejected += 1
         if row is not None and row.name == "exec":
             self.transactions.forget(session)
-            if not refusal.startswith(REDIRECTS):
+            if not refusal.startswith(_REDIRECTS):
                 refusal = exec_abort(refusal)
         elif session.queue is not None:
             session.queue_refused = True
@@ -361,233 +309,6 @@ class Pipeline:
         """Refuse a command without running it. _reject() for uncompiled callers."""
         return self._reject(session, row, refusal)
 
-    def run_queued(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
-        """Run a command from EXEC's queue, if the session's user is still allowed to."""
-        denied = None if session.user.is_free else session.user.denies(row.command, args)
-        if denied is None:
-            return self.run(session, row, args)
-        row.rejected += 1
-        self.users.note(session, denied, session.user.name)
-        return self._error(no_longer_permitted(denied))
-
-    def run(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
-        """Call the handler of a command that passed the checks, and write its batch."""
-        row.calls += 1
-        session.last_row = row
-        session.last_ms = self.now_ms
-        if self.needs_checks and row.is_script and self.monitors.sessions:
-            self.monitors.show(session, args, self._clock.wall_ms())  # before what it calls
-        started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
-        view = session.view
-        view.now_ms = self.now_ms  # HOT: view.begin(), whose call is 1 % of a GET
-        view.reads_at = 0
-        if view.expired:
-            view.expired = []
-        reply: Any
-        try:
-            if (row.control and not row.is_script) or (self.needs_checks and self.notices.classes):
-                self.notices.begin(row, args)
-            if row.control:
-                reply = row.run(self._context, args)
-            else:
-                reply = row.run(view, args)
-                if isinstance(reply, Batch):
-                    reply = self._write_result(view, row, args, reply)
-                if row.lookup and (reply is None or row.many_keys):
-                    row.count_misses(reply)
-            if view.expired:
-                self._delete_expired(view)
-            self.reply_position = max(self.reply_position, view.reads_at)
-        except Exception as error:  # whatever it is, the client gets a reply and the node goes on
-            reply = self._raised(session, row, args, error)
-        if row.control:  # the commands of EXEC or of a script have overwritten it
-            session.last_row = row
-        if self.needs_checks and self.tracking.by_session:
-            self.tracking.note_read(session, row, args)
-        if type(reply) is Deferred:
-            self._block(session, row, args, reply, started_ns)
-        elif started_ns:
-            self._measure(session, row, args, started_ns)
-        if self.needs_checks and self.monitors.sessions and row.shown:
-            self.monitors.show(session, args, self._clock.wall_ms())
-        return reply  # type: ignore[no-any-return]
-
-    def _write_result(self, view: View, row: Row, args: list[bytes], batch: Batch) -> Any:
-        """Write the batch that a data handler has returned, and return its reply."""
-        if not row.writes:
-            self._write_if_possible(view, batch)
-        elif type(batch) is not Batch or batch.changes:
-            self._write(view, batch)
-        elif row.command.touch is not None and (
-            self._watched or self.tracking.by_session or self.notices.classes
-        ):
-            self._write(view, Batch(None, [row.command.touch(view, args)]))
-        return batch.reply
-
-    def _raised(
-        self, session: Session, row: Row, args: list[bytes], error: Exception
-    ) -> Reply | Deferred:
-        """Go on after a handler has raised: it blocks, needs long work, or has failed."""
-        if isinstance(error, Postponed):
-            return self._postpone(session, row, args, error)
-        if not isinstance(error, MustWait):
-            return self._failed(row, session.view, error)
-        self.notices.command = row, args
-        reply: Reply | Deferred = self.waiting.wait_for(*error.args)
-        self.depend_on(session.view.reads_at)
-        return reply
-
-    def _postpone(
-        self, session: Session, row: Row, args: list[bytes], found: Postponed
-    ) -> Reply | Deferred:
-        """Go on with a command that needs long work on a large collection (large_values.py)."""
-        view = session.view
-        try:
-            reply = self.large_values.postpone(session, row, args, found)
-            if reply is AT_ONCE:
-                with self.store.lock:  # under which nothing is postponed
-                    view.begin(self.now_ms)
-                    reply = row.run(self._context if row.control else view, args)
-            if isinstance(reply, Batch):
-                reply = self._write_result(view, row, args, reply)
-            if row.lookup:
-                row.count_misses(reply)
-            if view.expired:
-                self._delete_expired(view)
-        except Exception as error:
-            return self._raised(session, row, args, error)
-        self.depend_on(view.reads_at)
-        return reply  # type: ignore[no-any-return]
-
-    # -- writing -----------------------------------------------------------------------------------
-
-    def _write(self, view: View, batch: Batch) -> None:
-        """Write a command's batch, preceded by the deletions of the expired keys that it found."""
-        if self._on_clear is not None and clears(batch):
-            batch = self._on_clear(batch)
-        if not (self.needs_checks or self._watched or self._check_values or view.expired):
-            self.reply_position = max(self.reply_position, self._writer.write(batch))
-            return  # HOT: no other client has to be notified
-        notices = self.notices.of(batch) if self.needs_checks and self.notices.classes else ()
-        touched: Iterable[Session] = ()
-        if self.needs_checks and self.waiting.by_key:
-            self.waiting.note(changes_of(batch))
-        if self._watched or self._check_values or view.expired:
-            changes = changes_of(batch)
-            if self._check_values:
-                self._check_sizes(changes)
-            if self._watched:
-                watches, spaces = self.transactions.watches, self.store.engine.spaces
-                touched = watches.touched_by(changes, spaces, self.now_ms)
-            if view.expired:
-                batch = Batch(None, [*self._take_expired(view), *changes])
-        position = self._writer.write(batch)
-        self.depend_on(position)
-        if notices:
-            self.notices.publish_events(notices, position)
-        if self.needs_checks and self.tracking.by_session:
-            self.tracking.note_changes(changes_of(batch), self.session, position)
-        execution = self.transactions.execution if touched else None
-        if execution is not None:
-            execution.touched.update(touched)
-        else:
-            for session in touched:
-                session.touched = True
-
-    def append(self, session: Session, changes: list[Change]) -> int:
-        """Write a batch for a control handler. Return its position."""
-        self._write(session.view, Batch(None, changes))
-        return self.reply_position
-
-    def allows_own_writes(self) -> bool:
-        """Whether the node may write on its own initiative, for example to delete expired keys."""
-        store = self.store
-        refused = self.replication.write_refusal or store.read_only or store.failure is not None
-        return not (self.clients.paused or self.closed or refused)
-
-    def _write_if_possible(self, view: View, batch: Batch) -> None:
-        """Write the batch of a read command, if possible. The reply is correct without it."""
-        if self.allows_own_writes():
-            try:
-                self._write(view, batch)
-            except StoreFull as error:
-                _logger.debug("the batch of a read command was not written: %s", error)
-
-    def _delete_expired(self, view: View) -> None:
-        """Delete the expired keys that a command found. If that fails, reads still hide them."""
-        if not self.allows_own_writes():
-            view.expired = []
-            return
-        try:
-            self.depend_on(self._writer.write(Batch(None, self._take_expired(view))))
-        except StoreFull as error:
-            _logger.debug("expired keys cannot be deleted yet: %s", error)
-
-    def _take_expired(self, view: View) -> list[Change]:
-        found, view.expired = dict.fromkeys(view.expired), []
-        return self.store.expiry.expire_deletes(self.store.engine.spaces, found, view.now_ms)
-
-    def _check_sizes(self, changes: list[Change]) -> None:
-        limit = self.store.options.max_value_bytes
-        for kind, _, _, value, number, type_ in changes:
-            size = len(value or b"") + (number if kind == PATCH else 0)
-            if kind in (PUT, PATCH) and type_ == TYPE_STRING and size > limit:
-                raise CommandError(f"ERR value is longer than {limit} bytes")
-
-    # -- replies -----------------------------------------------------------------------------------
-
-    def depend_on(self, position: int) -> None:
-        """Hold the running command's reply until `position` is committed."""
-        self.reply_position = max(self.reply_position, position)
-
-    def refusal(self, error: Exception) -> str:
-        """Return the error reply for an exception. Unexpected exceptions are logged.
-
-        A full disk is MISCONF, Redis's code for a disk that accepts no writes. OOM means that the
-        memory limit is reached, or that the system is out of memory.
-        """
-        if isinstance(error, CommandError):
-            return str(error)
-        if isinstance(error, WrongType):
-            return WRONG_TYPE
-        if isinstance(error, MemoryError):
-            return f"OOM {str(error) or 'not enough memory for this command'}"
-        if isinstance(error, StoreFull):
-            return OUT_OF_MEMORY if isinstance(error, LimitReached) else f"MISCONF {error}"
-        if isinstance(error, StoreFailed):
-            return f"MISCONF {error}"
-        if isinstance(error, ReadOnly):
-            return self.replication.write_refusal or f"READONLY {error}"
-        if isinstance(error, Closed):
-            return _CLOSED
-        if isinstance(error, LogGone):
-            return f"LOGGONE {error}"
-        if isinstance(error, Corruption):
-            _logger.error("corrupt data was read: %s", error)
-            return f"CORRUPTION {error}"
-        if isinstance(error, OSError):
-            _logger.error("a file could not be read: %s", error)
-            return f"IOERR {error.strerror or type(error).__name__}"
-        if isinstance(error, Error):
-            return f"ERR {error}"
-        _logger.error("a command raised an unexpected exception", exc_info=error)
-        return "ERR internal error"
-
-    def _failed(self, row: Row, view: View, error: Exception) -> ErrorReply:
-        """Return the error reply for a handler that raised. It may reveal what the handler read."""
-        row.failed += 1
-        view.expired = []
-        self.depend_on(view.reads_at)
-        return self._error(self.refusal(error))
-
-    def _error(self, refusal: str) -> ErrorReply:
-        return self.count_error(ErrorReply(refusal))
-
-    def count_error(self, reply: ErrorReply) -> ErrorReply:
-        """Count an error reply for INFO, and return it."""
-        self.errors[reply.code] = self.errors.get(reply.code, 0) + 1
-        return reply
-
     def _silenced(self, session: Session, reply: Deferred) -> Deferred:
         """Drop a deferred reply when it comes, if CLIENT REPLY OFF or SKIP asks for that."""
         if not session.is_silent:
@@ -595,34 +316,6 @@ class Pipeline:
         silent = Deferred()
         reply.on_done(lambda value: self.settle(silent, NO_REPLY if session.is_silent else value))
         return silent
-
-    # -- deferred replies --------------------------------------------------------------------------
-
-    def _block(
-        self, session: Session, row: Row, args: list[bytes], deferred: Deferred, started_ns: int
-    ) -> None:
-        """Mark a session as blocked until its deferred reply is there, and count that reply."""
-        session.blocked = deferred
-        blocked_ns = ask(self._monotonic_ns) if started_ns else 0
-
-        def over(reply: Any) -> None:
-            session.blocked = None
-            if type(reply) is ErrorReply:
-                row.failed += 1
-                self.count_error(reply)
-            if started_ns:
-                waited_ns = 0 if row.measured_to_end else ask(self._monotonic_ns) - blocked_ns
-                self._measure(session, row, args, started_ns + waited_ns)
-
-        deferred.on_done(over)
-
-    def settle(self, deferred: Deferred, reply: Any, position: int = 0) -> None:
-        """Resolve a deferred reply. Its callbacks also find `position` in `reply_position`."""
-        # Keep the position of the running command, which may be the one that ends this wait.
-        before = self.reply_position
-        self.reply_position = position
-        deferred.resolve(reply, position)
-        self.reply_position = before
 
     def resume(self, session: Session, args: list[bytes], deferred: Deferred) -> None:
         """Run a held command from the start, and resolve the deferred with its reply."""
@@ -634,17 +327,14 @@ class Pipeline:
         else:
             self.settle(deferred, reply, self.reply_position)
 
-    # -- timing, and the fast path's flag ----------------------------------------------------------
+    # -- the fast path's flag ----------------------------------------------------------------------
 
-    def _measure(self, session: Session, row: Row, args: list[bytes], started_ns: int) -> None:
-        elapsed_us = (ask(self._monotonic_ns) - started_ns) // 1000
-        row.record(elapsed_us)
-        if elapsed_us < self._long_us:
-            return
-        time_s = self._clock.wall_ms() // 1000
-        if 0 <= self.settings.slowlog_us <= elapsed_us and row.slow_logged:
-            self.slowlog.record(args, elapsed_us, time_s, session.address, session.name)
-        self.latency.record("fast-command" if row.fast else "command", elapsed_us // 1000, time_s)
+    def roles_changed(self) -> None:
+        """Called when the node's role changes whether it refuses reads or writes."""
+        self.rows.guard_writes(bool(self.role.write_refusal))
+        if self.role.write_refusal:
+            self.waiting.end_writers()
+        self._update_needs_checks()
 
     def _update_needs_checks(self) -> None:
         """Recompute `needs_checks`.
@@ -658,8 +348,8 @@ class Pipeline:
             self.clients.paused
             or bool(self.monitors.sessions)
             or bool(self.notices.classes)
-            or bool(self.replication.read_refusal)
-            or self.replication.redirects_clients
+            or bool(self.role.read_refusal)
+            or self.role.redirects_clients
             or self._time_all
             or self.scripts.is_busy
             or bool(self.waiting.by_key)
@@ -675,8 +365,3 @@ def _runs_during_script(row: Row, args: list[bytes]) -> bool:
     if row.name == "shutdown":
         return [word.upper() for word in args[1:]] == [b"NOSAVE"]
     return "allow_busy" in row.command.flags
-
-
-def exec_abort(refusal: str) -> str:
-    """Turn an error reply into EXEC's error. As in Redis, a leading "ERR" is dropped."""
-    return f"EXECABORT Transaction discarded because of: {refusal.removeprefix('ERR ')}"

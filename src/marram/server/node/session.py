@@ -27,17 +27,17 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
+from marram.foundation.protocol.replies import Reply
 from marram.server.node.access.rights import User
+from marram.server.node.deferred import Deferred
+from marram.server.node.rows import Row
+from marram.storage.engines.contract import Pin
 from marram.storage.store.read.view import View
 
-if TYPE_CHECKING:
-    from marram.server.node.deferred import Deferred
-    from marram.server.node.features.snapshots import OpenSnapshot
-    from marram.server.node.rows import Row
-
-Push = Callable[[Any, int], None]
+Push = Callable[[Reply, int], None]
 """push(message, position): send it, in order with the replies, once `position` is committed."""
 
 # The kinds of subscription.
@@ -75,6 +75,18 @@ class Buffers(NamedTuple):
 
     unparsed: int = 0
     unsent: int = 0
+
+
+@dataclass(slots=True)
+class OpenSnapshot:
+    """A point-in-time view that a session holds."""
+
+    pin: Pin
+    keyspace: int
+    now_ms: int  # when it was opened; keys expire in it as of that time
+    served: bytes | None  # the slots that this server served then (Store.served)
+    locks: bool  # it holds the write lock
+    until_ms: int = 0  # the earliest deadline of the keys that it has shown, or 0
 
 
 class Session:
@@ -372,12 +384,17 @@ class Session:
         return letters or "N"
 
 
-def _discard(message: Any, position: int) -> None:
-    """push() of a session that has ended."""
+def own_session(address: str, view: View, user: User) -> Session:
+    """Return a session of the node's own, such as that of scripts. It has no client, and id 0."""
+    return Session(0, address, "", _discard, _do_nothing, view, 0, user)
+
+
+def _discard(message: Reply, position: int) -> None:
+    """push() of a session without a client."""
 
 
 def _do_nothing() -> None:
-    """close() of a session that has ended."""
+    """close() of a session without a client."""
 
 
 def _always() -> bool:

@@ -15,13 +15,15 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from marram.foundation.options import DURATION, INT32_MAX, INT64_MAX, MIB, option
 from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
+from marram.server.node.access.passwords import Password
 
-if TYPE_CHECKING:
-    from marram.server.node.access.passwords import Password
+COMPATIBLE_VERSION: Final = "7.4.0"
+"""The Redis version that the server announces. Clients choose by it which commands they send, so
+the server has every command and option on data of that version (docs/protocols/deviations.md)."""
 
 
 class OutputLimit(NamedTuple):

@@ -118,7 +118,7 @@ class BucketLink:
         replication, node, store = self._replication, self._node, self._store
         try:
             for frame in frames:
-                if node.has_observers:
+                if node.observers.exist:
                     replication.notify_clients(frame)
                 store.write_frame(frame)
                 replication.received_bytes += len(frame.payload)

@@ -29,6 +29,7 @@ import hashlib
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -43,7 +44,10 @@ from marram.errors import InvalidArgument, ProtocolError
 from marram.foundation.coding.batch import changes_of
 from marram.foundation.protocol.replies import OK, ErrorReply, Simple
 from marram.server.node.deferred import Deferred
+from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.problems import Problems
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
 from marram.server.node.work import Work
 from marram.server.replication import figures
 from marram.server.replication.ack_levels import AckLevels, Waits, too_few
@@ -61,7 +65,6 @@ from marram.storage.store.history.frames import batches_of
 from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
-    from marram.server.node.node import Node
     from marram.server.replication.bucket_link import BucketLink
 
 _logger = logging.getLogger("marram.server.node")
@@ -77,7 +80,8 @@ _CHANGING: Final = "READONLY the role of this server is being changed"
 class Replication:
     """A node's role, and its links to replicas and to its upstream."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Pipeline, count_rejected: Callable[[], int]) -> None:
+        """count_rejected: as for Problems."""
         store = node.store
         self.node = node
         self.hooks: ServerHooks = NoServer()
@@ -112,7 +116,7 @@ class Replication:
         self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
         self.membership: Membership | None = None
         """This node's part in a cluster; None if it is in none."""
-        self.problems: Problems = Problems(node, lambda: find_problems(self))
+        self.problems: Problems = Problems(node, lambda: find_problems(self), count_rejected)
         self._is_changing = False
         self._is_stopping = False
         self._route: tuple[bytes, ...] = ()  # to the primary, as our own replicas know it
@@ -121,6 +125,7 @@ class Replication:
         self._sent_time_ms = store.now_ms()  # the store's clock, as replicas are sent it
         self._noted = store.positions.point[:2]  # (log file, offset) of the timeline's last sample
         self._late: deque[tuple[int, int]] = deque()  # (deadline, position) of uncommitted writes
+        node.feeds.on_change = self.look_for_audience
         self.levels.begin(self._rules())
         self._opened_at = store.last
         self._awaits_commit = self._needs_acks  # refuse reads until `_opened_at` is committed
@@ -200,6 +205,16 @@ class Replication:
         return bool(self._store.read_only)
 
     @property
+    def is_member(self) -> bool:
+        """Whether this node is in a cluster."""
+        return self.node.is_member
+
+    @property
+    def has_replicas(self) -> bool:
+        """Whether any replica is connected."""
+        return bool(self.replica_connections)
+
+    @property
     def is_leading(self) -> bool:
         """Whether this node leads, and the store's `committed` is final. Any thread may ask."""
         return not (
@@ -247,6 +262,18 @@ class Replication:
         return not self.is_replica or (
             self.bucket_link is not None and self.bucket_link.is_verified
         )
+
+    def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
+        """The error that sends a command to another node of the cluster; "" if it may run here."""
+        return "" if self.membership is None else self.membership.refusal(session, row, args)
+
+    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
+        """Whether a command in a script uses a key of another shard."""
+        return self.membership is not None and self.membership.uses_foreign_key(row, args)
+
+    def level_of(self, session: Session) -> AbstractContextManager[None]:
+        """Give what is written in the block the session's ack level. Raises CommandError."""
+        return self.waits.level_of(session)
 
     def upstream_status(self) -> UpstreamStatus:
         """This node's positions and clock, as it sends them to its replicas."""
@@ -589,7 +616,7 @@ class Replication:
     def notify_clients(self, frame: Frame) -> None:
         """Notify the clients that watch, wait for or cache the keys which a frame changes."""
         for position, batch in enumerate(batches_of(frame), frame.first_sequence):
-            self.node.replicated(changes_of(batch), position)
+            self.node.observers.replicated(changes_of(batch), position)
 
     def history_changed(self, last: int, before: int) -> None:
         """A rollback or a full sync has replaced our history: it ends at `last`, not `before`."""
@@ -597,7 +624,7 @@ class Replication:
         self._awaits_commit = False  # the store itself holds this data back until it is committed
         self.hooks.give_up(0, before)  # these replies wait for positions of the old history
         self._late.clear()
-        self.node.replaced()
+        self.node.observers.replaced()
         self.timeline = Timeline(last, self.node.env.monotonic_ns())
         self._known_from = last
         self._noted = store.positions.point[:2]

@@ -404,7 +404,7 @@ class UpstreamConnection:
                     batches.first, batches.count, batches.epoch, batches.time_ms, batches.payload,
                     batches.chain,
                 )  # fmt: skip
-                if node.has_observers:
+                if node.observers.exist:
                     self._replication.notify_clients(frame)
                 store.write_frame(frame)
                 self._received_frame(batches)

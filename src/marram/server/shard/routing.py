@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 OWN_CLIENT: Final = b"marram"
 """The library name by which marram's own clients introduce themselves."""
 CROSSSLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
-REDIRECTS: Final = ("MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "TRYAGAIN ")
-"""The codes of the errors that a cluster client acts on. EXEC passes them on unchanged."""
 READ_ONLY: Final = "READONLY You can't write against a read only replica."
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
 _TAGGED: Final = re.compile(rb"[^{]*\{[^}]+\}")

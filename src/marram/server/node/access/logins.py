@@ -14,12 +14,13 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.access.rights import Denied, User
 from marram.server.node.access.users import Users
-from marram.server.node.deferred import Deferred
+from marram.server.node.clients import Settle
+from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.loop import Loop
 from marram.server.node.session import Session
 
@@ -27,8 +28,6 @@ WRONG: Final = "WRONGPASS invalid username-password pair or user is disabled."
 
 _FIRST_DELAY_S: Final = 0.1  # doubles with every failure of a session
 _MAX_DELAY_S: Final = 3.0
-
-Settle = Callable[[Deferred, Any], None]
 
 
 class Logins:
@@ -58,8 +57,8 @@ class Logins:
         return user if user is not None and user.accepts(password) else None
 
     def check(
-        self, session: Session, name: bytes, password: bytes, answer: Callable[[], Any]
-    ) -> Any:
+        self, session: Session, name: bytes, password: bytes, answer: Callable[[], Reply]
+    ) -> Answer:
         """Log in and return answer(). For wrong credentials, return a deferred error."""
         user = self.find(name, password)
         if user is not None:

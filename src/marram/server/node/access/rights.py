@@ -31,7 +31,7 @@ from marram.commands.spec import Args, Command, CommandError
 from marram.errors import Error
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.text import BYTE_ORDER_MARK
-from marram.server.control.introspection import CATEGORIES, READ, WRITE, categories, needs
+from marram.server.node.access.categories import CATEGORIES, READ, WRITE, categories, needs
 
 _BOTH: Final = READ | WRITE
 

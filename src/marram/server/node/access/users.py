@@ -22,11 +22,11 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument
@@ -35,10 +35,8 @@ from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.text import utf8_of
 from marram.foundation.env.layout import put_in_place, write_new
 from marram.server.node.access.rights import EVERYTHING, Denied, RuleError, User, read_user
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.session import Session
+from marram.server.node.session import Session
+from marram.server.node.state import Append, NodeState
 
 DEFAULT: Final = "default"
 _ROW: Final = b"users"
@@ -87,16 +85,24 @@ class Users:
     denials: how many there were of each kind: auth, command, key and channel.
     """
 
-    def __init__(self, node: Node, path: str) -> None:
+    def __init__(
+        self, node: NodeState, append: Append, describe: Callable[[Session], str],
+        disconnect: Callable[[Session], None], on_new_rights: Callable[[Session], None],
+    ) -> None:  # fmt: skip
         """Load the users. Raises InvalidArgument if they can't be read.
 
-        path: the absolute path of the users file; "" to keep them in the store.
+        describe: returns a session's line in CLIENT LIST.
+        on_new_rights: called for each session whose user has changed.
         """
         self.log: deque[AclLogEntry] = deque(maxlen=node.settings.acl_log_entries)
         self.denials: Counter[str] = Counter()
         self._next_entry = 0
         self._node = node
-        self._path = path
+        self._append = append
+        self._describe = describe
+        self._disconnect = disconnect
+        self._on_new_rights = on_new_rights
+        self._path = node.settings.users_file  # "" if the users are kept in the store
         self._find = node.rows.lookup
         self._by_name: dict[str, User] = {}
         self._seen = b""  # the stored row, as last read or written
@@ -186,7 +192,7 @@ class Users:
         """Raise CommandError if this change to "default" would lock out replicas or other nodes."""
         if self._node.settings.password is not None or user.name != DEFAULT:
             return
-        has_links = self._node.is_member or bool(self._node.replication.replica_connections)
+        has_links = self._node.is_member or self._node.role.has_replicas
         if has_links and self.is_open_to_all() and not self.is_open_to_all(user):
             raise CommandError(
                 "ERR this would lock out replicas and cluster nodes, which have no password yet: "
@@ -220,13 +226,13 @@ class Users:
         """Record a denied command or login in ACL LOG."""
         node = self._node
         if not session.id:
-            context, session = "lua", node.scripts.caller or session
-        elif session.queue is None and node.transactions.execution is None:
+            context, session = "lua", node.script_caller or session
+        elif session.queue is None and node.execution is None:
             context = "toplevel"
         else:
             context = "multi"
         self.denials[denied.kind] += 1
-        now_ms, client = node.store.clock.wall_ms(), node.describe(session)
+        now_ms, client = node.store.clock.wall_ms(), self._describe(session)
         what = denied.kind, context, denied.name, username
         for at, entry in enumerate(islice(self.log, _GROUPED_ENTRIES)):
             is_same = (entry.reason, entry.context, entry.object, entry.username) == what
@@ -253,12 +259,12 @@ class Users:
                 continue
             user = users.get(session.user.name)
             if user is None:
-                self._node.disconnect(session)
+                self._disconnect(session)
             elif user is not session.user:
                 session.set_user(user)
-                self._node.feeds.hurry(session)
+                self._on_new_rights(session)
                 if not _may_hear(session):
-                    self._node.disconnect(session)
+                    self._disconnect(session)
 
     def _store(self, changed: Mapping[str, User | None]) -> None:
         """Write these users to the store, unless there is a users file, and use them.
@@ -288,7 +294,7 @@ class Users:
             new = {n: line.text for n, line in self._lines.items() if n not in changed} | new
             changes = [put(OWN_KEYSPACE, _ROW, b"".join(new.values()))]
             at = blank_bytes = 0
-        self._node.append(self._node.session, changes)
+        self._append(self._node.session, changes)
         self._seen, self._blank_bytes = self._row(), blank_bytes
         for name in changed:
             self._lines.pop(name, None)

@@ -8,7 +8,7 @@ blocked.py          BLPOP and the other blocking commands
 pubsub.py           channels and patterns
 notifications.py    keyspace notifications
 tracking.py         invalidations for client-side caches
-expired_events.py   events for expired and evicted keys
+observers.py        events for expired, evicted and replicated keys
 snapshots.py        the snapshots that sessions hold
 feeds.py            the change feeds that sessions read
 feed_tail.py        the end of the log, decoded once for all feeds

@@ -18,7 +18,7 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from marram.commands.context import Awaited
 from marram.commands.scores import score_of
@@ -26,14 +26,16 @@ from marram.commands.spec import Args, CommandError
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, EXPIRE, Batch, Change, changes_of
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.slots import Slots, slot_of
-from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply
-from marram.server.node.deferred import UNBLOCKED, Deferred
+from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply, Reply
+from marram.server.node.clients import Resume
+from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
+from marram.server.node.features.notifications import Notices
+from marram.server.node.features.tracking import Tracking
 from marram.server.node.features.watches import KeyId, affected_keys
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.rows import Row
-    from marram.server.node.session import Session
+from marram.server.node.loop import Timer
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
+from marram.server.node.state import Append, NodeState
 
 NO_MORE_WRITES: Final = (
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
@@ -55,13 +57,16 @@ class _Waiter:
         self.command = command
         self.key_ids = dict.fromkeys((session.keyspace, key) for key in awaited.keys)
         self.deferred = Deferred()
-        self.timer: Any = None
+        self.timer: Timer | None = None
 
 
 class BlockedCommands:
     """The blocked commands. by_key: the queue of each awaited key; empty if none is blocked."""
 
-    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, node: NodeState, notices: Notices, tracking: Tracking, append: Append, resume: Resume,
+        on_change: Callable[[], None],
+    ) -> None:  # fmt: skip
         """on_change: called when a command blocks or is unblocked."""
         self._on_change = on_change
         self._by_key: dict[KeyId, dict[_Waiter, None]] = {}
@@ -69,10 +74,14 @@ class BlockedCommands:
         self._by_session: dict[Session, _Waiter] = {}
         self._fail_on_delete: dict[KeyId, int] = {}  # how many waiters fail if the key is deleted
         self._node = node
+        self._notices = notices
+        self._tracking = tracking
+        self._append = append
+        self._resume = resume
         self._ready: dict[KeyId, None] = {}
         self._is_serving = False
 
-    def wait_for(self, awaited: Awaited, timeout: bytes) -> Any:
+    def wait_for(self, awaited: Awaited, timeout: bytes) -> Answer:
         """Try the current session's command; if it finds nothing, block it and return a Deferred.
 
         In a transaction or a script it never blocks.
@@ -85,10 +94,10 @@ class BlockedCommands:
             raise CommandError("ERR timeout is out of range")
         node, session = self._node, self._node.session
         reply = self._try(session, awaited, awaited.keys)
-        if not _is_nothing(reply) or node.transactions.execution is not None:
+        if not _is_nothing(reply) or node.execution is not None:
             return reply
-        assert node.notices.command is not None, "the running command was recorded"
-        waiter = _Waiter(session, awaited, node.notices.command)
+        assert self._notices.command is not None, "the running command was recorded"
+        waiter = _Waiter(session, awaited, self._notices.command)
         self._by_session[session] = waiter
         for key_id in waiter.key_ids:
             self._by_key.setdefault(key_id, {})[waiter] = None
@@ -115,7 +124,7 @@ class BlockedCommands:
 
     def serve(self) -> None:
         """Retry the commands that are blocked on the ready keys."""
-        if not self._ready or self._is_serving or self._node.transactions.execution is not None:
+        if not self._ready or self._is_serving or self._node.execution is not None:
             return
         node = self._node
         before = node.session, node.reply_position
@@ -156,14 +165,15 @@ class BlockedCommands:
         for waiter in list(self._by_session.values()):
             if not all(slot_of(key) in remaining for _, key in waiter.key_ids):
                 self._forget(waiter)
-                self._node.resume(waiter.session, waiter.command[1], waiter.deferred)
+                self._resume(waiter.session, waiter.command[1], waiter.deferred)
 
     # -- private -----------------------------------------------------------------------------------
 
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
         """Retry one blocked command. Return whether the key existed, so that others may try too."""
         node, awaited, view = self._node, waiter.awaited, waiter.session.view
-        node.session, node.reply_position, node.notices.command = waiter.session, 0, waiter.command
+        node.session, node.reply_position = waiter.session, 0
+        self._notices.command = waiter.command
         view.begin(node.now_ms)
         with node.store.lock:  # so that nothing is postponed (large_values.py)
             stored = view.stored(key)
@@ -171,7 +181,7 @@ class BlockedCommands:
             if not waiter.session.is_connected():
                 return True  # the loop will report the disconnect, which ends the wait
             try:
-                with node.replication.waits.level_of(waiter.session), node.store.lock:
+                with node.role.level_of(waiter.session), node.store.lock:
                     reply = self._try(waiter.session, awaited, [key])
             except Exception as error:
                 reply = ErrorReply(node.refusal(error))
@@ -179,19 +189,20 @@ class BlockedCommands:
             reply = ErrorReply(awaited.deleted_error) if awaited.deleted_error else None
         if not _is_nothing(reply):
             self._forget(waiter)
-            node.tracking.note_read(waiter.session, *waiter.command)
+            self._tracking.note_read(waiter.session, *waiter.command)
             node.depend_on(view.reads_at)
             node.settle(waiter.deferred, reply, node.reply_position)
         return stored is not None
 
-    def _try(self, session: Session, awaited: Awaited, keys: Args) -> Any:
+    def _try(self, session: Session, awaited: Awaited, keys: Args) -> Reply:
         found = awaited.attempt(session.view, keys)
-        if not isinstance(found, Batch):
-            return found
-        self._node.append(session, changes_of(found))
-        return found.reply
+        if isinstance(found, Batch):
+            self._append(session, changes_of(found))
+            found = found.reply
+        reply: Reply = found
+        return reply
 
-    def _end(self, waiter: _Waiter, reply: Any) -> None:
+    def _end(self, waiter: _Waiter, reply: Reply) -> None:
         if self._by_session.get(waiter.session) is waiter:
             self._forget(waiter)
             self._node.settle(waiter.deferred, reply)
@@ -212,5 +223,5 @@ class BlockedCommands:
         self._on_change()
 
 
-def _is_nothing(reply: Any) -> bool:
+def _is_nothing(reply: Reply) -> bool:
     return reply is None or reply is NULL_ARRAY

@@ -23,20 +23,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event, FeedPosition, Scope, read_feed_position, to_fields
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply
-from marram.server.node.deferred import UNBLOCKED, Deferred
+from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
 from marram.server.node.features.feed_tail import ByPrefix, RecentChanges
+from marram.server.node.maintenance.upkeep import Upkeep
+from marram.server.node.session import Session
+from marram.server.node.state import NodeState
 from marram.server.node.work import Work
 from marram.storage.store.read.feed import Feed
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.session import Session
 
 _INLINE_BYTES: Final = knob("node.feeds.inline_bytes", 1 << 20)
 """A feed at most this far behind the end of the log is read on the node's thread."""
@@ -111,9 +110,12 @@ class _Reader:
 class Feeds:
     """The feeds of all sessions. is_stopping: the server is stopping, so no request may wait."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeState, upkeep: Upkeep) -> None:
         self.is_stopping: bool = False
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when the first feed may have begun, or the last one has ended."""
         self._node = node
+        self._upkeep = upkeep
         self._readers: dict[Session, _Reader] = {}
         self._behind: dict[_Reader, None] = {}  # with a pending reply, and reading the log
         self._following: ByPrefix[_Reader] = ByPrefix()  # with a pending reply, and caught up
@@ -130,7 +132,7 @@ class Feeds:
         """Whether advanced() has anything to do."""
         return self._recent.is_on or bool(self._behind)
 
-    def read(self, session: Session, request: ChangesRequest) -> Any:
+    def read(self, session: Session, request: ChangesRequest) -> Answer:
         """Return the next changes, or a Deferred that resolves when there are some or on timeout.
 
         The reply is [cursor, [position, kind, key, value, number, type, ...]]. Raises LogGone.
@@ -149,7 +151,7 @@ class Feeds:
                 self._fall_behind(reader, request.position)
             self._readers[session] = reader
             self._hold_log()
-            self._node.replication.look_for_audience()
+            self.on_change()
         reader.request = request
         reader.must_reply = request.wait_ms is None or self.is_stopping
         deferred = reader.deferred = Deferred()
@@ -170,7 +172,7 @@ class Feeds:
         if not self._readers:
             self._hold_log()
             self._recent.stop()
-            self._node.replication.look_for_audience()
+            self.on_change()
 
     def hurry(self, session: Session) -> None:
         """Answer a session's pending request now, because its permissions have changed."""
@@ -234,18 +236,18 @@ class Feeds:
         Either it is committed here, or it never will be: this server is a standalone primary, and
         has not written that far.
         """
-        store, replication = self._node.store, self._node.replication
+        store = self._node.store
         if position.epoch <= store.epoch and position.sequence <= store.committed:
             return True
-        follows = replication.is_replica or self._node.is_member
+        follows = store.read_only or self._node.is_member
         return not follows and (position.epoch > store.epoch or position.sequence > store.last)
 
-    def _await(self, session: Session, request: ChangesRequest) -> Any:
+    def _await(self, session: Session, request: ChangesRequest) -> Answer:
         """read() of a position that this server does not have yet."""
         position = request.position
         assert position is not None
         wait_ms = 1 if request.wait_ms is None else request.wait_ms
-        return self._node.upkeep.wait_until(
+        return self._upkeep.wait_until(
             lambda: self._has_reached(position),
             wait_ms,
             lambda has_reached: self.read(session, request) if has_reached else [request.after, []],
@@ -286,7 +288,7 @@ class Feeds:
             return
         feed, limit = reader.feed, reader.request.limit
         self._behind[reader] = None
-        if feed.position and self._node.replication.behind_bytes(feed.sequence) <= _INLINE_BYTES:
+        if feed.position and self._node.role.behind_bytes(feed.sequence) <= _INLINE_BYTES:
             self._on_read(reader, _outcome(lambda: feed.read(limit)))
             return
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from marram.commands.spec import Args, CommandError
 from marram.foundation.coding.batch import OWN_KEYSPACE, delete, put
@@ -32,14 +32,12 @@ from marram.server.lua.runtime import (
     Lua,
     ScriptError,
 )
-from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.features.scripts import Running, Scripts
+from marram.server.node.runner import Runner
+from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.storage.engines.contract import Pin
 from marram.storage.interchange.rdb import libraries_payload
 from marram.storage.interchange.rdb_reading import BadFooter, libraries_of
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
 
 _ROW: Final = b"functions"
 _LOAD_NS: Final = 500_000_000
@@ -57,8 +55,9 @@ class Library(NamedTuple):
 class Libraries:
     """All libraries, in the order in which they were loaded, and their Lua interpreter."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Runner, scripts: Scripts) -> None:
         self._node = node
+        self._scripts = scripts
         self._view = node.store.view(OWN_KEYSPACE)
         self._seen = b""  # the stored row that the next two fields were built from
         self._by_name: dict[bytes, Library] = {}
@@ -145,16 +144,16 @@ class Libraries:
 
     def call(self, function: Function, command: Args, num_keys: int, *, reads_only: bool) -> Reply:
         """Run a function from find(). command: all arguments of FCALL. Raises CommandError."""
-        scripts, lua = self._node.scripts, self._lua
+        scripts, lua = self._scripts, self._lua
         assert lua is not None
         flags = frozenset(function.flags)
         scripts.check_flags(flags, reads_only=reads_only)
         running = Running(function.name, flags, command)
         return scripts.run_function(running, lua, function.body, command, num_keys, reads_only)
 
-    def running(self) -> dict[bytes, Any] | None:
+    def running(self) -> dict[bytes, Reply] | None:
         """Describe the running function, or None. Raises CommandError (BUSY) if a script runs."""
-        scripts = self._node.scripts
+        scripts = self._scripts
         running = scripts.running
         if running is None:
             return None
@@ -214,7 +213,7 @@ class Libraries:
         self._load_ends_ns = now_ns + _LOAD_NS if is_new else inf
         try:
             if self._lua is None:
-                self._lua = Lua(_Host(self, self._node.scripts), COMPATIBLE_VERSION)
+                self._lua = Lua(_Host(self, self._scripts), COMPATIBLE_VERSION)
             functions = self._lua.load_library(code)
         except ScriptError as error:
             raise CommandError(str(error)) from None
@@ -227,7 +226,7 @@ class Libraries:
     def look(self) -> str:
         """Called periodically by Lua. Return why the running code must stop, or ""."""
         if not self._load_ends_ns:
-            return self._node.scripts.look()
+            return self._scripts.look()
         is_over = self._node.env.monotonic_ns() > self._load_ends_ns
         return "FUNCTION LOAD timeout" if is_over else ""
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
@@ -23,18 +23,27 @@ from marram.foundation.coding.entry import entry_of, flat
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, ErrorReply, Reply
 from marram.server.node.deferred import Deferred
+from marram.server.node.runner import Runner
+from marram.server.node.session import Session
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
 from marram.storage.interchange.rdb import payload_of
 
-if TYPE_CHECKING:
-    from marram.server.node.features.rdb_sync import Target
-    from marram.server.node.node import Node
-    from marram.server.node.session import Session
-
 # The size of the values that are sent before the replies are read.
 _PIECE_BYTES: Final = knob("node.migration.piece_bytes", 1 << 20)
 _NO_ANSWER: Final = "IOERR error or timeout {} target instance"
+
+
+class Target(Protocol):
+    """A blocking connection to another server, for use in a background thread."""
+
+    def exchange(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
+        """Send commands and return their replies. Raises OSError, ProtocolError."""
+        ...
+
+    def close(self) -> None:
+        """Close the connection. Idempotent."""
+        ...
 
 
 class MigrateRequest(NamedTuple):
@@ -55,7 +64,7 @@ class Migration:
 
     def __init__(
         self,
-        node: Node,
+        node: Runner,
         connect: Callable[[str, int, float], Target],
         session: Session,
         move: MigrateRequest,
@@ -105,13 +114,13 @@ class Migration:
         node = self._node
         node.begin_turn()
         node.session, node.reply_position = self._session, 0
-        if not keys or node.replication.write_refusal:
-            return node.replication.write_refusal if keys else ""
+        if not keys or node.role.write_refusal:
+            return node.role.write_refusal if keys else ""
         row = node.rows.find(b"del")
         assert row is not None
         node.select(self._session, self._keyspace)
         try:
-            with node.replication.waits.level_of(self._session):
+            with node.role.level_of(self._session):
                 reply = node.run(self._session, row, [b"DEL", *keys])
         except CommandError as error:
             return str(error)

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from marram.commands.spec import Command, Events, with_access
 from marram.foundation.coding.batch import (
@@ -33,10 +33,9 @@ from marram.foundation.coding.collections import HASH, LIST, SET, SORTED_SET, UN
 from marram.foundation.coding.entry import TYPE_STRING, entry_of
 from marram.foundation.coding.streams import STREAM
 from marram.foundation.native.elements import read_steps
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.rows import Row
+from marram.server.node.features.pubsub import Channels
+from marram.server.node.rows import Row
+from marram.server.node.state import NodeState
 
 CLASSES: Final = "g$lshzxetdn"
 """The letters of the event classes, in the order in which CONFIG GET shows them."""
@@ -84,9 +83,10 @@ def normal_form(letters: str) -> str:
 class Notices:
     """A node's keyspace notifications. classes: the enabled letters; empty if nothing is sent."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeState, channels: Channels) -> None:
         self.classes: frozenset[str] = frozenset()
         self._node = node
+        self._channels = channels
         self.command: tuple[Row, list[bytes]] | None = None  # the running command, its arguments
 
     def choose(self, letters: str) -> None:
@@ -96,7 +96,6 @@ class Notices:
             chosen |= set(_ALL)
         is_enabled = chosen & {_BY_KEY, _BY_EVENT} and chosen & {*CLASSES, _MISSES}
         self.classes = frozenset(chosen if is_enabled else ())
-        self._node.expired_events.listen()
 
     def of(self, batch: Batch) -> list[Notice]:
         """The events of the running command's batch. Call this before the batch is applied."""
@@ -123,7 +122,7 @@ class Notices:
 
     def publish_events(self, notices: Iterable[Notice], position: int) -> None:
         """Publish the events once `position` is committed; in a transaction, at its end."""
-        execution = self._node.transactions.execution
+        execution = self._node.execution
         for event, keyspace, key in notices:
             name, number = event.encode(), b"%d" % keyspace
             for letter, channel, message in (
@@ -133,9 +132,9 @@ class Notices:
                 if letter not in self.classes:
                     continue
                 if execution is None:
-                    self._node.channels.publish(channel, message, position)
+                    self._channels.publish(channel, message, position)
                 else:
-                    execution.messages.append((self._node.channels, channel, message))
+                    execution.messages.append((self._channels, channel, message))
 
     def report_deletions(self, event: str, keys: Iterable[tuple[int, bytes]]) -> None:
         """Report keys that the store is about to delete by itself: by expiry or by eviction."""

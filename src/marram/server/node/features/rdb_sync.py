@@ -14,8 +14,8 @@ Threading: the node's thread; the pieces are encoded in the thread of a Work.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import Callable, Iterator
+from typing import Final
 
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES
@@ -23,18 +23,18 @@ from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import NO_REPLY, Reply, Unframed
+from marram.foundation.protocol.replies import NO_REPLY, Unframed
 from marram.server.node.deferred import Deferred
-from marram.server.node.features.migrate_command import MigrateRequest, Migration
+from marram.server.node.features.libraries import Libraries
+from marram.server.node.features.migrate_command import MigrateRequest, Migration, Target
+from marram.server.node.runner import Runner
+from marram.server.node.session import Session
+from marram.server.node.state import NodeState
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
 from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb_file import pieces_of_file
 from marram.storage.store.clock import wall_time
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.session import Session
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -49,31 +49,20 @@ _POLL_S: Final = 0.002  # how often to check whether a slow client has caught up
 _KEYS: Final = knob("node.copies.keys", 32)  # read from the snapshot at a time
 
 
-class Target(Protocol):
-    """A blocking connection to another server, for use in a background thread."""
-
-    def exchange(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
-        """Send commands and return their replies. Raises OSError, ProtocolError."""
-        ...
-
-    def close(self) -> None:
-        """Close the connection. Idempotent."""
-        ...
-
-
 class Copies:
     """Starts SYNC and MIGRATE.
 
     connect: set by the server. connect(host, port, timeout_s) returns a Target or raises OSError.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Runner, libraries: Libraries) -> None:
         self.connect: Callable[[str, int, float], Target] | None = None
         self._node = node
+        self._libraries = libraries
 
     def send_file(self, session: Session, options: frozenset[bytes], *, head: bytes) -> Deferred:
         """Send `head` and the file, then close the connection. options: set by REPLCONF."""
-        return _Transfer(self._node, session, options, head).deferred
+        return _Transfer(self._node, self._libraries, session, options, head).deferred
 
     def migrate(self, session: Session, move: MigrateRequest) -> Deferred:
         """Move keys to another server. Raises CommandError if this one can't open connections."""
@@ -86,21 +75,22 @@ class _Transfer:
     """One RDB file that is being sent."""
 
     def __init__(
-        self, node: Node, session: Session, options: frozenset[bytes], head: bytes
-    ) -> None:
+        self, node: NodeState, libraries: Libraries, session: Session, options: frozenset[bytes],
+        head: bytes,
+    ) -> None:  # fmt: skip
         self.deferred = Deferred()
         self._node = node
         self._session = session
         self._pin = node.store.snapshot()
         self._work = Work(node.env, node.loop, "marram-sync")
         self._mark = b""
-        libraries = [] if NO_KEYS in options else node.libraries.texts_at(self._pin)
+        texts = [] if NO_KEYS in options else libraries.texts_at(self._pin)
         has_rows = not options & {FUNCTIONS, NO_KEYS}
         now_ms, ahead_ms = node.now_ms, node.store.clock.ahead_ms
 
         def file() -> Iterator[bytes]:
             rows = _rows(node, self._pin, now_ms, ahead_ms) if has_rows else iter(())
-            return pieces_of_file(libraries, rows)
+            return pieces_of_file(texts, rows)
 
         self._pieces = file()
         if EOF_MARK in options:
@@ -145,7 +135,7 @@ class _Transfer:
         close()
 
 
-def _rows(node: Node, pin: Pin, now_ms: int, ahead_ms: int) -> Iterator[Row]:
+def _rows(node: NodeState, pin: Pin, now_ms: int, ahead_ms: int) -> Iterator[Row]:
     """Yield every key of a snapshot that is in a slot which this server serves."""
     store, served = node.store, node.store.served
     for database in range(DATABASES):

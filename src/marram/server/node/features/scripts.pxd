@@ -2,10 +2,11 @@ cimport cython
 
 from marram.commands.spec cimport integer
 from marram.server.lua.runtime cimport Host, Lua
-from marram.server.node.pipeline cimport Pipeline
+from marram.server.node.runner cimport Runner
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
-from marram.server.node.features.transactions cimport Execution, Transactions
+from marram.server.node.features.transactions cimport Transactions
+from marram.server.node.state cimport Execution
 from marram.storage.store.clock cimport ask
 
 
@@ -26,10 +27,9 @@ cdef class Scripts(Host):
     cdef readonly bint is_busy
     cdef readonly Running running
     cdef readonly long long began_ns
-    cdef readonly Session caller
     cdef public object shell
     cdef object _on_change
-    cdef Pipeline _node
+    cdef Runner _node
     cdef Transactions _transactions
     cdef dict _scripts
     cdef dict _from_eval
@@ -54,7 +54,7 @@ cdef class Scripts(Host):
     cdef _run(self, Script script, list command, Py_ssize_t num_keys, bint reads_only)
 
     @cython.locals(
-        node=Pipeline, own=Session, caller=Session, transactions=Transactions, is_outermost=bint
+        node=Runner, own=Session, caller=Session, transactions=Transactions, is_outermost=bint
     )
     cpdef run_function(
         self, Running running, Lua lua, function, list command, Py_ssize_t num_keys, bint reads_only
@@ -66,10 +66,10 @@ cdef class Scripts(Host):
     @cython.locals(lua=Lua, other=Script)
     cdef Lua _compile(self, Script script)
 
-    @cython.locals(node=Pipeline, session=Session, row=Row, count=Py_ssize_t)
+    @cython.locals(node=Runner, session=Session, row=Row, count=Py_ssize_t)
     cpdef call(self, int protocol, list words)
 
-    @cython.locals(node=Pipeline, execution=Execution, may_exceed=bint)
+    @cython.locals(node=Runner, execution=Execution, may_exceed=bint)
     cdef str _begin_writing(self, Row row)
 
 

@@ -21,21 +21,20 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from marram.commands.spec import NOT_AN_INTEGER, CommandError, integer
 from marram.errors import Error
 from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
 from marram.server.lua.runtime import FLAGS, Host, Lua, ScriptError
 from marram.server.node.access.users import no_permission_in_script
-from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.deferred import Deferred
-from marram.server.node.session import Session
+from marram.server.node.features.transactions import Transactions
+from marram.server.node.rows import Row
+from marram.server.node.runner import Runner
+from marram.server.node.session import Session, own_session
+from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.storage.store.clock import ask
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.rows import Row
 
 _SHA1_DIGITS: Final = 40
 _EVAL_CACHE_MAX: Final = 500  # cached scripts that only EVAL sent
@@ -101,28 +100,27 @@ class Shell(Protocol):
 class Scripts(Host):
     """Caches and runs scripts.
 
-    running, caller: the script that is running and the session that called it, or None.
+    running: the script that is running, or None.
     began_ns: when look() was first called for it; 0 until then.
     is_busy: it has exceeded the time limit, so other clients get BUSY.
     shell: answers other clients meanwhile; set by the server. With None they wait for the script.
     """
 
-    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, node: Runner, transactions: Transactions, on_change: Callable[[], None]
+    ) -> None:
         """on_change: called when `is_busy` changes."""
         self._on_change = on_change
         self.is_busy: bool = False
         self.running: Running | None = None
         self.began_ns: int = 0
-        self.caller: Session | None = None
         self.shell: Shell | None = None
         self._node = node
-        self._transactions = node.transactions
+        self._transactions = transactions
         self._scripts: dict[bytes, Script] = {}  # by SHA1
         self._from_eval: dict[bytes, None] = {}  # those that only EVAL sent, the newest last
         self._lua: Lua | None = None
-        self._session = Session(
-            0, "lua", "", _nowhere, _never, node.store.view(0), 0, node.users.default
-        )
+        self._session = own_session("lua", node.store.view(0), node.users.default)
         self._spellings: dict[bytes, Row] = node.rows.spellings
         self._monotonic_ns = node.env.monotonic_ns
         self._is_unrestricted = False  # the caller needs no ACL checks
@@ -207,8 +205,8 @@ class Scripts(Host):
         if "no-writes" not in flags:
             if "allow-oom" not in flags:
                 node.store.eviction.admit_unit(node.store.writer)
-            if node.replication.write_refusal:
-                raise CommandError(node.replication.write_refusal)
+            if node.role.write_refusal:
+                raise CommandError(node.role.write_refusal)
             if reads_only:
                 raise CommandError(_NO_WRITE_FLAG)
         if "no-cluster" in flags and node.is_member:
@@ -221,7 +219,7 @@ class Scripts(Host):
         """Run a compiled script or function for the current session."""
         # HOT: every script. What is rarely needed is computed only when it is.
         node, own, transactions = self._node, self._session, self._transactions
-        caller = self.caller = node.session
+        caller = node.script_caller = node.session
         own.keyspace, own.view = caller.keyspace, caller.view
         if own.user is not caller.user:
             own.set_user(caller.user)
@@ -235,10 +233,10 @@ class Scripts(Host):
         node.session = own
         is_outermost = transactions.begin_script()
         try:
-            reply: Any = lua.run_function(function, command, 3, 3 + num_keys)
+            reply: Reply = lua.run_function(function, command, 3, 3 + num_keys)
             if type(reply) is ErrorReply:
                 return self._failed(caller, reply.text, "")
-            return reply  # type: ignore[no-any-return]
+            return reply
         except ScriptError as error:
             place = f" script: {running.name.decode()}, on {error.at}." if error.at else ""
             return self._failed(caller, str(error), place)
@@ -246,7 +244,7 @@ class Scripts(Host):
             if is_outermost:
                 transactions.end(caller)
             node.session = caller
-            self.running = self.caller = None
+            self.running = node.script_caller = None
             if self.is_busy:
                 self._set_busy(False)
                 if self.shell is not None:
@@ -276,7 +274,7 @@ class Scripts(Host):
 
         Safe in a signal handler.
         """
-        if self.caller is not None and self._has_written:
+        if self.running is not None and self._has_written:
             return False
         self._stop_reason = "the server is stopping"
         return True
@@ -341,8 +339,7 @@ class Scripts(Host):
         if row.no_script:
             return self._refuse(row, "ERR This Redis command is not allowed from script")
         refusal = node.check_keys(row, words)
-        membership = node.replication.membership if node.is_member else None
-        if membership is not None and membership.uses_foreign_key(row, words):
+        if node.is_member and node.role.uses_foreign_key(row, words):
             refusal = _NOT_HERE
         if not self._is_unrestricted:
             denied = session.user.denies(row.command, words)
@@ -357,24 +354,24 @@ class Scripts(Host):
             return self._refuse(row, refusal)
         if session.protocol != protocol:
             session.set_protocol(protocol)
-        reply: Any = node.run(session, row, words)
+        reply = node.run(session, row, words)
         assert type(reply) is not Deferred, f"{row.name} waits, and may run in scripts"
         if type(reply) is ErrorReply:
             self._call_error = reply.text
-        return reply  # type: ignore[no-any-return]
+        return reply
 
     def _begin_writing(self, row: Row) -> str:
         """Open the script's batch for its first write. Return the error if it may not write."""
         node = self._node
-        execution = self._transactions.execution
+        execution = node.execution
         assert execution is not None
         if self._reads_only:
             return _READS_ONLY
         if self._stop_reason:
             return f"ERR {self._stop_reason}"
         if not execution.writes:
-            if row.needs_checks and node.replication.write_refusal:
-                return node.replication.write_refusal
+            if row.needs_checks and node.role.write_refusal:
+                return node.role.write_refusal
             try:
                 flags = self.running.flags if self.running is not None else None
                 may_exceed = flags is not None and "allow-oom" in flags
@@ -453,11 +450,3 @@ def _without_shebang(text: bytes) -> tuple[bytes, frozenset[str] | None]:
         if flag not in FLAGS:
             raise CommandError(f"ERR Unexpected flag in script shebang: {flag}")
     return end + rest, frozenset(flags)
-
-
-def _nowhere(message: Any, position: int) -> None:
-    """push() of the scripts' session, which has no connection."""
-
-
-def _never() -> None:
-    """close() of the scripts' session."""

@@ -11,26 +11,12 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from marram.commands.spec import CommandError
 from marram.server.node.clients import Clients
-from marram.server.node.session import Session
+from marram.server.node.session import OpenSnapshot, Session
 from marram.server.node.settings import Settings
-from marram.storage.engines.contract import Pin
 from marram.storage.store.store import Store
-
-
-@dataclass(slots=True)
-class OpenSnapshot:
-    """A point-in-time view that a session holds."""
-
-    pin: Pin
-    keyspace: int
-    now_ms: int  # when it was opened; keys expire in it as of that time
-    served: bytes | None  # the slots that this server served then (Store.served)
-    locks: bool  # it holds the write lock
-    until_ms: int = 0  # the earliest deadline of the keys that it has shown, or 0
 
 
 class Snapshots:

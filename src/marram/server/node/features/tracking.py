@@ -20,15 +20,13 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from marram.foundation.coding.batch import DELETE_RANGE, OWN_KEYSPACE, SWAP, Change
 from marram.foundation.protocol.replies import Push
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.rows import Row
-    from marram.server.node.session import Session
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
+from marram.server.node.state import NodeState
 
 _READERS_SLACK: Final = 100  # prune a key's readers beyond this plus twice the tracking sessions
 _CHANNEL: Final = b"__redis__:invalidate"
@@ -56,7 +54,7 @@ class TrackingOptions:
 class Tracking:
     """The tracking table. by_session: the options of each session that has tracking on."""
 
-    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+    def __init__(self, node: NodeState, on_change: Callable[[], None]) -> None:
         """on_change: called when `by_session` changes."""
         self._on_change = on_change
         self._by_session: dict[Session, TrackingOptions] = {}
@@ -81,7 +79,6 @@ class Tracking:
         else:
             self._by_session[session] = options
             self._ids.add(session.id)
-        self._node.expired_events.listen()
         self._on_change()
 
     def drop(self, session: Session) -> None:
@@ -183,7 +180,7 @@ class Tracking:
 
     def _client_of(self, session: Session) -> Session:
         """Return the caller for the session of a running script; otherwise the session itself."""
-        return session if session.id else self._node.scripts.caller or session
+        return session if session.id else self._node.script_caller or session
 
     def _prune(self, readers: dict[int, None]) -> None:
         """Remove the readers that have disconnected."""
@@ -199,7 +196,7 @@ class Tracking:
             self._invalidate_key(key, writer, position)
         self._changed |= keys
         self._changed_by, self._changed_at = writer, position
-        if self._node.transactions.execution is None:  # or else it is sent at the end of that
+        if self._node.execution is None:  # or else it is sent at the end of that
             self.broadcast()
 
     def _invalidate_key(self, key: bytes, writer: Session | None, position: int) -> None:
@@ -217,13 +214,11 @@ class Tracking:
         self, session: Session, options: TrackingOptions, keys: list[bytes] | None, position: int
     ) -> None:
         """Send one invalidation to a session or its redirect target. keys: None for all keys."""
-        target: Any = session
-        if options.redirect:
-            target = self._node.clients.get(options.redirect)
-            if target is None:
-                if session.protocol == 3:
-                    session.push(Push([b"tracking-redir-broken", options.redirect]), position)
-                return
+        target = self._node.clients.get(options.redirect) if options.redirect else session
+        if target is None:
+            if session.protocol == 3:
+                session.push(Push([b"tracking-redir-broken", options.redirect]), position)
+            return
         if target.protocol == 3:
             message = Push([b"invalidate", keys])
         elif options.redirect and _CHANNEL in target.channels:
@@ -231,7 +226,7 @@ class Tracking:
         else:
             return
         node = self._node
-        if target in (node.session, node.scripts.caller):  # the reply to its command comes first
+        if target in (node.session, node.script_caller):  # the reply to its command comes first
             node.loop.call_soon_threadsafe(partial(target.push, message, position))
         else:
             target.push(message, position)

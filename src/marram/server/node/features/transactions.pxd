@@ -1,20 +1,14 @@
-from marram.server.node.pipeline cimport Pipeline
+from marram.server.node.runner cimport Runner
 from marram.server.node.session cimport Session
+from marram.server.node.state cimport Execution
 from marram.storage.store.write.writer cimport Writer
 
 
-cdef class Execution:
-    cdef public bint writes
-    cdef readonly list messages
-    cdef readonly set touched
-
-
 cdef class Transactions:
-    cdef Pipeline _node
+    cdef Runner _node
     cdef object _store
     cdef Writer _writer
     cdef readonly object watches
-    cdef readonly Execution execution
     cdef Execution _spare
 
     cpdef begin_batch(self, Execution execution, long long size_bytes, bint adds, bint may_exceed=*)

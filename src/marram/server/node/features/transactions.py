@@ -15,46 +15,30 @@ Threading: the node's thread. The store's lock is held from the first change to 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from marram.commands.spec import CommandError
 from marram.errors import Error
 from marram.foundation.protocol.replies import NULL_ARRAY, QUEUED, ErrorReply, Reply
-from marram.server.node.features.pubsub import Channels
 from marram.server.node.features.watches import Watches
-from marram.server.node.pipeline import exec_abort
 from marram.server.node.rows import Row
+from marram.server.node.runner import Runner
 from marram.server.node.session import Session
-from marram.storage.store.store import Store
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
+from marram.server.node.state import Execution
 
 _ARG_OVERHEAD: Final = 64  # bytes of memory that an argument needs in addition to its contents
 
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
 
 
-class Execution:
-    """A running EXEC or script, and the notifications that it has put off until its end."""
-
-    __slots__ = ("messages", "touched", "writes")
-
-    def __init__(self) -> None:
-        self.writes: bool = False  # its batch has begun
-        self.messages: list[tuple[Channels, bytes, bytes]] = []  # to publish
-        self.touched: set[Session] = set()  # the sessions whose watched keys it wrote
-
-
 class Transactions:
     """MULTI, EXEC, DISCARD, WATCH, UNWATCH for the node's sessions."""
 
-    def __init__(self, node: Node, store: Store) -> None:
+    def __init__(self, node: Runner) -> None:
         self._node = node
-        self._store = store
-        self._writer = store.writer
-        self.watches: Watches = Watches()
-        self.execution: Execution | None = None
+        self._store = node.store
+        self._writer = node.store.writer
+        self.watches: Watches = node.watches
         self._spare: Execution | None = None  # HOT: an empty one, for the next script to reuse
 
     # -- queueing ----------------------------------------------------------------------------------
@@ -135,7 +119,7 @@ class Transactions:
                 self.begin_batch(execution, size_bytes, adds=any(row.adds for row, _ in queue))
             except Error as error:
                 raise CommandError(exec_abort(node.refusal(error))) from error
-        self.execution = execution
+        node.execution = execution
         try:
             return [node.run_queued(session, row, args) for row, args in queue]
         finally:
@@ -153,14 +137,14 @@ class Transactions:
 
     def begin_script(self) -> bool:
         """Begin a script's execution. Return False inside EXEC, whose execution it then shares."""
-        if self.execution is not None:
+        if self._node.execution is not None:
             return False
-        self.execution, self._spare = self._spare or Execution(), None
+        self._node.execution, self._spare = self._spare or Execution(), None
         return True
 
     def end(self, session: Session) -> None:
         """End the execution: complete its batch, then notify watchers and publish its messages."""
-        execution, self.execution = self.execution, None
+        execution, self._node.execution = self._node.execution, None
         assert execution is not None
         if execution.writes:
             execution.writes = False
@@ -175,3 +159,8 @@ class Transactions:
         position = max(self._node.reply_position, session.depends_on)
         for channels, channel, message in execution.messages:
             channels.publish(channel, message, position)
+
+
+def exec_abort(refusal: str) -> str:
+    """Turn an error reply into EXEC's error. As in Redis, a leading "ERR" is dropped."""
+    return f"EXECABORT Transaction discarded because of: {refusal.removeprefix('ERR ')}"

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from marram.foundation.env.api import Env
 from marram.server.node.settings import Settings
@@ -24,12 +24,28 @@ from marram.storage.store.store import Store
 from marram.storage.tools.series import HOLDER, Backup, BackupSeries
 
 if TYPE_CHECKING:
-    from marram.server.replication.role import Replication
     from marram.storage.bucket.continuous import ContinuousBackup, Standing
 
 _logger = logging.getLogger("marram.backup")
 
 RETRY_S: Final = 300
+
+
+class Leadership(Protocol):
+    """What a continuous backup must know of the node's role (server/replication/role.py)."""
+
+    read_refusal: str
+
+    @property
+    def is_leading(self) -> bool:
+        """Whether this node leads, and the store's `committed` is final."""
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this node is in a cluster."""
+
+    def note_replaced(self, why: str) -> None:
+        """Refuse writes because another server has taken the store's home over; "" if none has."""
 
 
 class Backups:
@@ -38,7 +54,7 @@ class Backups:
     def __init__(self, store: Store, settings: Settings, env: Env) -> None:
         self.every_s: int = settings.backup_every_s if settings.backup_dir else 0
         self.continuous: ContinuousBackup | None = None
-        self._replication: Replication | None = None  # if the bucket is the store's home
+        self._replication: Leadership | None = None  # if the bucket is the store's home
         self._store = store
         self._env = env
         self._settings = settings
@@ -50,7 +66,7 @@ class Backups:
         self._last_error = ""
         self._knows_commit = False
 
-    def open(self, replication: Replication) -> None:
+    def open(self, replication: Leadership) -> None:
         """Start the backup of --backup-to, if there is one. It blocks: call it before serving.
 
         Raises InvalidArgument, UnsupportedFormat.
@@ -110,15 +126,15 @@ class Backups:
             "last_error": self._last_error,
         }
 
-    def _standing(self, replication: Replication) -> Standing:
+    def _standing(self, replication: Leadership) -> Standing:
         from marram.storage.bucket.continuous import Standing
 
         # After a start, `committed` may be too high until other nodes confirm it; later never.
         self._knows_commit |= not replication.read_refusal
         if replication.is_leading:
             return Standing.LEADS
-        if not replication.node.is_member:
-            return Standing.REPLICA if replication.is_replica else Standing.UNSURE
+        if not replication.is_member:
+            return Standing.REPLICA if self._store.read_only else Standing.UNSURE
         return Standing.FOLLOWS if self._knows_commit else Standing.UNSURE
 
     def _failed(self, error: Exception) -> int:

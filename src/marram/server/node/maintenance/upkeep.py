@@ -18,24 +18,23 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from marram.commands.spec import CommandError
 from marram.errors import Corruption, Error, StoreFailed, StoreFull
 from marram.foundation.env.api import Env
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import ErrorReply
-from marram.server.node.deferred import UNBLOCKED, Deferred
+from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
 from marram.server.node.loop import Loop
 from marram.server.node.maintenance.backups import Backups
 from marram.server.node.maintenance.compaction import Compaction
 from marram.server.node.maintenance.stalls import Stalls
 from marram.server.node.reports.rates import Rates
-from marram.server.node.settings import Settings
+from marram.server.node.state import NodeState
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Range
 from marram.storage.store.read.counting import Counted, count
-from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -45,22 +44,6 @@ LOGS_EVERY_NS: Final = 60 * 10**9
 # A wait polls its condition. The interval doubles each time, from the first value to the second.
 _POLL_MIN_S: Final = 0.0005
 _POLL_MAX_S: Final = 0.01
-
-
-class Replies(Protocol):
-    """The methods of Node that Upkeep needs."""
-
-    def settle(self, deferred: Deferred, reply: Any, position: int = 0) -> None:
-        """Resolve a deferred. Its reply is held until `position` is committed."""
-        ...
-
-    def depend_on(self, position: int) -> None:
-        """Hold the running command's reply until `position` is committed."""
-        ...
-
-    def allows_own_writes(self) -> bool:
-        """Whether the node may write on its own initiative."""
-        ...
 
 
 class SharedJob:
@@ -96,15 +79,8 @@ class SharedJob:
 class Upkeep:
     """Starts the store's maintenance, and completes the replies that wait for it."""
 
-    def __init__(
-        self,
-        store: Store,
-        settings: Settings,
-        env: Env,
-        loop: Loop,
-        replies: Replies,
-        stalls: Stalls,
-    ) -> None:
+    def __init__(self, node: NodeState, stalls: Stalls) -> None:
+        store, settings, env, loop = node.store, node.settings, node.env, node.loop
         self.stalls: Stalls = stalls
         self.compaction: Compaction = Compaction(store)
         self.backups: Backups = Backups(store, settings, env)
@@ -113,7 +89,7 @@ class Upkeep:
         self._store = store
         self._env = env
         self._loop = loop
-        self._replies = replies
+        self._node = node
         self._started_s = env.wall_ms() // 1000
         self._checkpoints = SharedJob(env, loop, "marram-checkpoint", store.checkpoint)
         self._syncs = SharedJob(env, loop, "marram-sync", store.sync)
@@ -183,7 +159,7 @@ class Upkeep:
     def _expire(self) -> None:
         """Delete expired keys for one slice, and schedule the next slice if more are due."""
         self._expiring = False
-        if not self._replies.allows_own_writes():
+        if not self._node.allows_own_writes():
             return
         until_ns = self._env.monotonic_ns() + EXPIRY_SLICE_MS * 1_000_000
         try:
@@ -205,7 +181,7 @@ class Upkeep:
     def _evict(self) -> None:
         """Evict for one slice, after the limit was lowered or EXEC or a script exceeded it."""
         self._evicting = False
-        if not self._replies.allows_own_writes():
+        if not self._node.allows_own_writes():
             return
         until_ns = self._env.monotonic_ns() + EXPIRY_SLICE_MS * 1_000_000
         try:
@@ -223,12 +199,12 @@ class Upkeep:
         """Start a checkpoint in the background. Return False if one is running already."""
         return not self._checkpoints.running and self._store.start_checkpoint()
 
-    def checkpoint(self, reply: Any) -> Deferred:
+    def checkpoint(self, reply: Reply) -> Deferred:
         """Make a checkpoint. The Deferred then resolves to `reply`, or to an error."""
         deferred = Deferred()
 
         def answer(failure: Exception | None) -> None:
-            self._replies.settle(deferred, reply if failure is None else _refusal(failure))
+            self._node.settle(deferred, reply if failure is None else _refusal(failure))
 
         self._checkpoints.ask(answer)
         return deferred
@@ -258,7 +234,7 @@ class Upkeep:
 
         return self._run("verify", lambda: answer(verify_store(self._store)))
 
-    def compact(self, where: Range | None, answer: Callable[[str], Any]) -> Deferred:
+    def compact(self, where: Range | None, answer: Callable[[str], Reply]) -> Deferred:
         """Compact the store; the reply is answer(a status line).
 
         where: a key range, or None for everything.
@@ -273,9 +249,9 @@ class Upkeep:
 
         def finish(found: tuple[int, int] | Exception) -> None:
             if isinstance(found, Exception):
-                self._replies.settle(deferred, _refusal(found))
+                self._node.settle(deferred, _refusal(found))
             else:
-                self._replies.settle(deferred, *found)
+                self._node.settle(deferred, *found)
 
         self._counts.do(lambda: count(self._store, counted), finish)
         return deferred
@@ -295,26 +271,28 @@ class Upkeep:
         def finish(reply: Any) -> None:
             self._running.discard(name)
             refused = isinstance(reply, Exception)
-            self._replies.settle(deferred, _refusal(reply) if refused else reply)
+            self._node.settle(deferred, _refusal(reply) if refused else reply)
 
         Work(self._env, self._loop, f"marram-{name}").do(work, finish)
         return deferred
 
     # -- waiting -----------------------------------------------------------------------------------
 
-    def wait_committed(self, position: int, timeout_ms: int, answer: Callable[[bool], Any]) -> Any:
+    def wait_committed(
+        self, position: int, timeout_ms: int, answer: Callable[[bool], Reply]
+    ) -> Answer:
         """Reply answer(True) once `position` is committed, or answer(False) on timeout.
 
         timeout_ms: 0 for no limit.
         """
         if not timeout_ms or self._store.committed >= position:
-            self._replies.depend_on(position)  # the listener then holds the reply until the commit
+            self._node.depend_on(position)  # the listener then holds the reply until the commit
             return answer(True)
         store = self._store
         return self.wait_until(lambda: store.committed >= position, timeout_ms, answer)
 
     def wait_until(
-        self, is_met: Callable[[], bool], timeout_ms: int, answer: Callable[[bool], Any]
+        self, is_met: Callable[[], bool], timeout_ms: int, answer: Callable[[bool], Answer]
     ) -> Deferred:
         """Reply answer(True) once is_met(), or answer(False) on timeout.
 
@@ -328,9 +306,9 @@ class Upkeep:
                 return
             if is_met():
                 deferred.on_cancel = None
-                self._settle_with(deferred, answer(True))
+                self.settle_with(deferred, answer(True))
             elif store.failure is not None:
-                self._replies.settle(deferred, _refusal(store.failure))
+                self._node.settle(deferred, _refusal(store.failure))
             else:
                 later_s = min(2 * again_s, _POLL_MAX_S)
                 self._loop.call_later(again_s, lambda: look(later_s))
@@ -338,34 +316,35 @@ class Upkeep:
         look(_POLL_MIN_S)
         return deferred
 
-    def _settle_with(self, deferred: Deferred, reply: Any) -> None:
+    def settle_with(self, deferred: Deferred, reply: Answer) -> None:
+        """Resolve a deferred with a reply, or with that of another deferred once it is there."""
         if isinstance(reply, Deferred):
-            reply.on_done(lambda value: self._replies.settle(deferred, value))
+            reply.on_done(lambda value: self._node.settle(deferred, value))
         else:
-            self._replies.settle(deferred, reply)
+            self._node.settle(deferred, reply)
 
-    def wait_synced(self, timeout_ms: int, answer: Callable[[bool], Any]) -> Any:
+    def wait_synced(self, timeout_ms: int, answer: Callable[[bool], Reply]) -> Answer:
         """Reply answer(True) once all earlier writes are on disk, whatever the durability."""
         if self._store.options.durability == "sync":
             return self.wait_committed(self._store.last, timeout_ms, answer)
         deferred = self._waiting(timeout_ms, answer)
 
         def synced(failure: Exception | None) -> None:
-            self._replies.settle(deferred, answer(True) if failure is None else _refusal(failure))
+            self._node.settle(deferred, answer(True) if failure is None else _refusal(failure))
 
         self._syncs.ask(synced)
         return deferred
 
-    def sleep(self, duration_ms: int, answer: Callable[[bool], Any]) -> Deferred:
+    def sleep(self, duration_ms: int, answer: Callable[[bool], Reply]) -> Deferred:
         """Reply answer(False) after a delay. With 0, wait until CLIENT UNBLOCK."""
         return self._waiting(duration_ms, answer)
 
-    def _waiting(self, timeout_ms: int, answer: Callable[[bool], Any]) -> Deferred:
+    def _waiting(self, timeout_ms: int, answer: Callable[[bool], Answer]) -> Deferred:
         """A deferred that ends by timeout, or by CLIENT UNBLOCK."""
         deferred = Deferred()
 
         def cancel(with_error: bool) -> None:
-            self._replies.settle(deferred, ErrorReply(UNBLOCKED) if with_error else answer(False))
+            self.settle_with(deferred, ErrorReply(UNBLOCKED) if with_error else answer(False))
 
         deferred.on_cancel = cancel
         if timeout_ms:

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.native.elements import unfreed
-from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.parameters import policy_name
 from marram.server.node.reports.process import usage
+from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.server.replication import figures
 from marram.storage.tools import machine
 from marram.version import __version__

@@ -17,14 +17,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from marram.server.node.state import NodeState
 from marram.storage.engines.contract import ANY
 from marram.storage.store.removal.eviction import POLICIES
 from marram.storage.store.store import Store
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -106,12 +104,21 @@ class Problems:
     0 if there is none. The server sets it.
     """
 
-    def __init__(self, node: Node, find: Callable[[], Iterable[Problem]]) -> None:
-        """find: returns all present problems, including those of own()."""
+    def __init__(
+        self,
+        node: NodeState,
+        find: Callable[[], Iterable[Problem]],
+        count_rejected: Callable[[], int],
+    ) -> None:
+        """find: returns all present problems, including those of own().
+
+        count_rejected: returns how many connections the listeners have refused.
+        """
         self.spare_bytes: int = ROOMY_BYTES
         self.certificate_expires_s: Callable[[], int] = lambda: 0
         self._node = node
         self._find = find
+        self._count_rejected = count_rejected
         self._no_room: Problem | None = None  # as of the last check
         self._checked_ns = self._rejected_ns = node.env.monotonic_ns() - _REJECTING_NS
         self._rejected = 0  # connections, as of the last check
@@ -145,7 +152,7 @@ class Problems:
             return False
         self._checked_ns = now_ns
         self._no_room = self._check_room()
-        rejected = self._node.traffic.rejected_connections
+        rejected = self._count_rejected()
         if rejected > self._rejected:
             self._rejected_ns = now_ns
         self._rejected = rejected

@@ -1,0 +1,74 @@
+"""What the ACL check needs from a command's row: its categories, and its rights on each key.
+
+Not here: facts about particular commands; those are all in the rows (commands/spec.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Final
+
+from marram.commands.spec import Args, Command, with_access
+
+_GROUP_CATEGORIES: Final = {
+    "generic": "keyspace",
+    "string": "string",
+    "bitmap": "bitmap",
+    "hyperloglog": "hyperloglog",
+    "geo": "geo",
+    "transactions": "transaction",
+    "connection": "connection",
+    "scripting": "scripting",
+    "hash": "hash",
+    "list": "list",
+    "set": "set",
+    "sorted-set": "sortedset",
+    "stream": "stream",
+}
+_FLAG_CATEGORIES: Final = {
+    "readonly": "read",
+    "write": "write",
+    "admin": "admin dangerous",
+    "pubsub": "pubsub",
+    "blocking": "blocking",
+}
+
+CATEGORIES: Final = (
+    "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap",
+    "hyperloglog", "geo", "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous",
+    "connection", "transaction", "scripting",
+)  # fmt: skip
+
+READ: Final = 1
+WRITE: Final = 2
+"""The rights that a command needs on a key, as bits."""
+
+
+def needs(row: Command, args: Args) -> list[tuple[int, int]]:
+    """For each key of a call: its index in args, and the rights (READ, WRITE) that it needs."""
+    indexes = row.key_indexes(args)
+    if not indexes:
+        return []
+    parts = row.access_parts() if row.find_access is None else row.find_access(args)
+    return [(index, _rights(part)) for index, part in with_access(indexes, parts)]
+
+
+def categories(row: Command) -> list[str]:
+    """The ACL categories of a row, without their @."""
+    found = row.categories.split()
+    if not found and not row.subcommands and row.group in _GROUP_CATEGORIES:
+        found.append(_GROUP_CATEGORIES[row.group])
+    for flag, words in _FLAG_CATEGORIES.items():
+        if flag in row.flags and not (flag == "readonly" and row.group == "scripting"):
+            found += words.split()
+    found.append("fast" if "fast" in row.flags else "slow")
+    return found
+
+
+@cache
+def _rights(access: str) -> int:
+    """READ and WRITE, as one part of a row's access needs them."""
+    words = set(access.split())
+    reads, writes = "access" in words, words & {"insert", "update", "delete"}
+    return (READ if reads else 0) | (WRITE if writes else 0)

@@ -1,0 +1,46 @@
+cimport cython
+from marram.foundation.coding.batch cimport Batch
+from marram.server.node.rows cimport Row
+from marram.server.node.session cimport Session
+from marram.server.node.state cimport Execution, NodeState
+from marram.storage.store.clock cimport ask
+from marram.storage.store.read.view cimport View
+from marram.storage.store.write.writer cimport Writer
+
+
+cdef object Deferred  # HOT: as a C variable, it needs no lookup by name
+
+
+cdef class Runner(NodeState):
+    cdef readonly object users
+    cdef readonly object notices
+    cdef readonly object waiting
+    cdef readonly object tracking
+    cdef readonly object slowlog
+    cdef readonly object latency
+    cdef readonly object monitors
+    cdef readonly object large_values
+    cdef readonly object watches
+    cdef dict _watched
+    cdef bint _check_values
+    cdef bytes _served
+    cdef object _on_clear
+    cdef object _context
+    cdef Writer _writer
+    cdef object _monotonic_ns
+    cdef bint _time_all
+    cdef long long _long_us
+
+    @cython.locals(view=View, started_ns="long long")
+    cpdef run(self, Session session, Row row, list args)
+
+    cdef _write_result(self, View view, Row row, list args, Batch batch)
+    cdef _failed(self, Row row, View view, error)
+
+    @cython.locals(elapsed_us="long long")
+    cdef _measure(self, Session session, Row row, list args, long long started_ns)
+
+    cdef _write(self, View view, Batch batch)
+    cdef _delete_expired(self, View view)
+    cdef list _take_expired(self, View view)
+    cdef _check_sizes(self, list changes)

@@ -1,0 +1,283 @@
+"""Runner: calls the handler of a command that has passed its checks, and writes its batch.
+
+The pipeline runs a client's request through it, and so do EXEC and scripts with each of their
+commands. It also notifies the clients that watch, wait for or cache the keys, and times the call.
+
+* A reply waits for every position that it reveals: what the command wrote, what it read, and the
+  deletion of the keys that it found expired.
+* An unexpected exception is logged with its traceback and answered with "ERR internal error".
+  Nothing of that command is applied, and other clients are not affected.
+
+Not here: the checks (pipeline.py), and the handlers (commands/, server/control/).
+Threading: the node's thread, which is the only one that writes to the store.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+
+from marram.commands.context import MustWait
+from marram.commands.spec import CommandError
+from marram.commands.values import MAX_STRING_BYTES
+from marram.errors import StoreFull
+from marram.foundation.coding.batch import PATCH, PUT, Batch, Change, changes_of, clears
+from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.env.api import Env
+from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.node.access.users import Users, no_longer_permitted
+from marram.server.node.deferred import Answer, Deferred
+from marram.server.node.features.blocked import BlockedCommands
+from marram.server.node.features.notifications import Notices
+from marram.server.node.features.tracking import Tracking
+from marram.server.node.features.watches import Watches
+from marram.server.node.large_values import AtOnce, LargeValues
+from marram.server.node.loop import Loop
+from marram.server.node.reports.latency import Latency
+from marram.server.node.reports.monitor import Monitors
+from marram.server.node.reports.slowlog import SlowLog
+from marram.server.node.rows import Row, Rows
+from marram.server.node.session import Session
+from marram.server.node.settings import Settings
+from marram.server.node.state import NodeState
+from marram.storage.store.clock import ask
+from marram.storage.store.read.view import Postponed, View
+from marram.storage.store.store import Store
+
+_logger = logging.getLogger("marram.server.node")
+
+
+class Runner(NodeState):
+    """Runs handlers."""
+
+    # Node sets these.
+    users: Users
+    waiting: BlockedCommands
+    tracking: Tracking
+    notices: Notices
+    monitors: Monitors
+    slowlog: SlowLog
+    latency: Latency
+    large_values: LargeValues
+    _context: object  # the first argument of control handlers, which is only passed on
+
+    def __init__(self, store: Store, settings: Settings, env: Env, loop: Loop, rows: Rows) -> None:
+        NodeState.__init__(self, store, settings, env, loop, rows)
+        self.watches: Watches = Watches()
+        # HOT: run() reads these, so they are copied here.
+        self._watched = self.watches.by_key
+        self._check_values = store.options.max_value_bytes < MAX_STRING_BYTES
+        self._writer = store.writer
+        self._monotonic_ns = env.monotonic_ns
+        self._time_all = False  # time the constant-time commands too
+        self._long_us = 0  # commands faster than this skip the slow log and the latency samples
+        self._served: bytes | None = None  # a flag for each slot that is served here; None: all
+        self._on_clear: Callable[[Batch], Batch] | None = None
+
+    def show_slots(self, served: bytes | None, on_clear: Callable[[Batch], Batch] | None) -> None:
+        """Serve only these slots. on_clear: rewrites each batch that deletes a key range."""
+        self._served, self._on_clear = served, on_clear
+        for view in self._views:
+            view.served = self.store.served
+
+    # -- running -----------------------------------------------------------------------------------
+
+    def run_queued(self, session: Session, row: Row, args: list[bytes]) -> Answer:
+        """Run a command from EXEC's queue, if the session's user is still allowed to."""
+        denied = None if session.user.is_free else session.user.denies(row.command, args)
+        if denied is None:
+            return self.run(session, row, args)
+        row.rejected += 1
+        self.users.note(session, denied, session.user.name)
+        return self._error(no_longer_permitted(denied))
+
+    def run(self, session: Session, row: Row, args: list[bytes]) -> Answer:
+        """Call the handler of a command that passed the checks, and write its batch."""
+        row.calls += 1
+        session.last_row = row
+        session.last_ms = self.now_ms
+        if self.needs_checks and row.is_script and self.monitors.sessions:
+            self.monitors.show(session, args, self._clock.wall_ms())  # before what it calls
+        started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
+        view = session.view
+        view.now_ms = self.now_ms  # HOT: view.begin(), whose call is 1 % of a GET
+        view.reads_at = 0
+        if view.expired:
+            view.expired = []
+        reply: Answer
+        try:
+            if (row.control and not row.is_script) or (self.needs_checks and self.notices.classes):
+                self.notices.begin(row, args)
+            if row.control:
+                reply = row.run(self._context, args)
+            else:
+                made = row.run(view, args)
+                if isinstance(made, Batch):
+                    made = self._write_result(view, row, args, made)
+                reply = made
+                if row.lookup and (reply is None or row.many_keys):
+                    row.count_misses(reply)
+            if view.expired:
+                self._delete_expired(view)
+            self.reply_position = max(self.reply_position, view.reads_at)
+        except Exception as error:  # whatever it is, the client gets a reply and the node goes on
+            reply = self._raised(session, row, args, error)
+        if row.control:  # the commands of EXEC or of a script have overwritten it
+            session.last_row = row
+        if self.needs_checks and self.tracking.by_session:
+            self.tracking.note_read(session, row, args)
+        if type(reply) is Deferred:
+            self._block(session, row, args, reply, started_ns)
+        elif started_ns:
+            self._measure(session, row, args, started_ns)
+        if self.needs_checks and self.monitors.sessions and row.shown:
+            self.monitors.show(session, args, self._clock.wall_ms())
+        return reply
+
+    def _write_result(self, view: View, row: Row, args: list[bytes], batch: Batch) -> Reply:
+        """Write the batch that a data handler has returned, and return its reply."""
+        if not row.writes:
+            self._write_if_possible(view, batch)
+        elif type(batch) is not Batch or batch.changes:
+            self._write(view, batch)
+        elif row.command.touch is not None and (
+            self._watched or self.tracking.by_session or self.notices.classes
+        ):
+            self._write(view, Batch(None, [row.command.touch(view, args)]))
+        reply: Reply = batch.reply
+        return reply
+
+    def _raised(self, session: Session, row: Row, args: list[bytes], error: Exception) -> Answer:
+        """Go on after a handler has raised: it blocks, needs long work, or has failed."""
+        if isinstance(error, Postponed):
+            return self._postpone(session, row, args, error)
+        if not isinstance(error, MustWait):
+            return self._failed(row, session.view, error)
+        self.notices.command = row, args
+        reply: Answer = self.waiting.wait_for(*error.args)
+        self.depend_on(session.view.reads_at)
+        return reply
+
+    def _postpone(self, session: Session, row: Row, args: list[bytes], found: Postponed) -> Answer:
+        """Go on with a command that needs long work on a large collection (large_values.py)."""
+        view = session.view
+        try:
+            reply = self.large_values.postpone(session, row, args, found)
+            if isinstance(reply, AtOnce):
+                with self.store.lock:  # under which nothing is postponed
+                    view.begin(self.now_ms)
+                    reply = row.run(self._context if row.control else view, args)
+            if isinstance(reply, Batch):
+                reply = self._write_result(view, row, args, reply)
+            if row.lookup:
+                row.count_misses(reply)
+            if view.expired:
+                self._delete_expired(view)
+        except Exception as error:
+            return self._raised(session, row, args, error)
+        self.depend_on(view.reads_at)
+        return reply
+
+    def _failed(self, row: Row, view: View, error: Exception) -> ErrorReply:
+        """Return the error reply for a handler that raised. It may reveal what the handler read."""
+        row.failed += 1
+        view.expired = []
+        self.depend_on(view.reads_at)
+        return self._error(self.refusal(error))
+
+    def _block(
+        self, session: Session, row: Row, args: list[bytes], deferred: Deferred, started_ns: int
+    ) -> None:
+        """Mark a session as blocked until its deferred reply is there, and count that reply."""
+        session.blocked = deferred
+        blocked_ns = ask(self._monotonic_ns) if started_ns else 0
+
+        def over(reply: Reply) -> None:
+            session.blocked = None
+            if type(reply) is ErrorReply:
+                row.failed += 1
+                self.count_error(reply)
+            if started_ns:
+                waited_ns = 0 if row.measured_to_end else ask(self._monotonic_ns) - blocked_ns
+                self._measure(session, row, args, started_ns + waited_ns)
+
+        deferred.on_done(over)
+
+    def _measure(self, session: Session, row: Row, args: list[bytes], started_ns: int) -> None:
+        elapsed_us = (ask(self._monotonic_ns) - started_ns) // 1000
+        row.record(elapsed_us)
+        if elapsed_us < self._long_us:
+            return
+        time_s = self._clock.wall_ms() // 1000
+        if 0 <= self.settings.slowlog_us <= elapsed_us and row.slow_logged:
+            self.slowlog.record(args, elapsed_us, time_s, session.address, session.name)
+        self.latency.record("fast-command" if row.fast else "command", elapsed_us // 1000, time_s)
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    def _write(self, view: View, batch: Batch) -> None:
+        """Write a command's batch, preceded by the deletions of the expired keys that it found."""
+        if self._on_clear is not None and clears(batch):
+            batch = self._on_clear(batch)
+        if not (self.needs_checks or self._watched or self._check_values or view.expired):
+            self.reply_position = max(self.reply_position, self._writer.write(batch))
+            return  # HOT: no other client has to be notified
+        notices = self.notices.of(batch) if self.needs_checks and self.notices.classes else ()
+        touched: Iterable[Session] = ()
+        if self.needs_checks and self.waiting.by_key:
+            self.waiting.note(changes_of(batch))
+        if self._watched or self._check_values or view.expired:
+            changes = changes_of(batch)
+            if self._check_values:
+                self._check_sizes(changes)
+            if self._watched:
+                watches, spaces = self.watches, self.store.engine.spaces
+                touched = watches.touched_by(changes, spaces, self.now_ms)
+            if view.expired:
+                batch = Batch(None, [*self._take_expired(view), *changes])
+        position = self._writer.write(batch)
+        self.depend_on(position)
+        if notices:
+            self.notices.publish_events(notices, position)
+        if self.needs_checks and self.tracking.by_session:
+            self.tracking.note_changes(changes_of(batch), self.session, position)
+        execution = self.execution if touched else None
+        if execution is not None:
+            execution.touched.update(touched)
+        else:
+            for session in touched:
+                session.touched = True
+
+    def append(self, session: Session, changes: list[Change]) -> int:
+        """Write a batch for a control handler. Return its position."""
+        self._write(session.view, Batch(None, changes))
+        return self.reply_position
+
+    def _write_if_possible(self, view: View, batch: Batch) -> None:
+        """Write the batch of a read command, if possible. The reply is correct without it."""
+        if self.allows_own_writes():
+            try:
+                self._write(view, batch)
+            except StoreFull as error:
+                _logger.debug("the batch of a read command was not written: %s", error)
+
+    def _delete_expired(self, view: View) -> None:
+        """Delete the expired keys that a command found. If that fails, reads still hide them."""
+        if not self.allows_own_writes():
+            view.expired = []
+            return
+        try:
+            self.depend_on(self._writer.write(Batch(None, self._take_expired(view))))
+        except StoreFull as error:
+            _logger.debug("expired keys cannot be deleted yet: %s", error)
+
+    def _take_expired(self, view: View) -> list[Change]:
+        found, view.expired = dict.fromkeys(view.expired), []
+        return self.store.expiry.expire_deletes(self.store.engine.spaces, found, view.now_ms)
+
+    def _check_sizes(self, changes: list[Change]) -> None:
+        limit = self.store.options.max_value_bytes
+        for kind, _, _, value, number, type_ in changes:
+            size = len(value or b"") + (number if kind == PATCH else 0)
+            if kind in (PUT, PATCH) and type_ == TYPE_STRING and size > limit:
+                raise CommandError(f"ERR value is longer than {limit} bytes")

@@ -1,0 +1,237 @@
+"""NodeState: what all parts of a node share, such as the running command and its reply's position.
+
+A node is built in layers. Each is a subclass of the one below, so that compiled code reaches all of
+their fields and methods in C. A part is given the lowest layer that has what it needs:
+
+    Node       (node.py)       creates the parts; ticks, settings and statistics
+    Pipeline   (pipeline.py)   opens sessions, and checks their requests; for replication
+    Runner     (runner.py)     runs a handler, and writes its batch; for EXEC, scripts and MIGRATE
+    NodeState                  for all other parts
+
+Replication and the shard are above the pipeline. The layers below see them only as a NodeRole.
+
+Not here: the state of one client (session.py), and that of one feature (features/).
+Threading: the node's thread.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Final, Protocol
+
+from marram.commands.spec import WRONG_TYPE, CommandError
+from marram.errors import Closed, Corruption, Error, LogGone, ReadOnly, StoreFailed, StoreFull
+from marram.foundation.coding.batch import KEYSPACES, Change
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.env.api import Env
+from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.node.access.rights import User
+from marram.server.node.clients import Clients
+from marram.server.node.deferred import Deferred
+from marram.server.node.features.pubsub import Channels
+from marram.server.node.loop import Loop
+from marram.server.node.rows import Row, Rows
+from marram.server.node.session import Session, own_session
+from marram.server.node.settings import Settings
+from marram.storage.store.removal.eviction import LimitReached
+from marram.storage.store.store import Store
+
+_logger = logging.getLogger("marram.server.node")
+
+OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
+CLOSED: Final = "ERR the server is shutting down"
+
+Append = Callable[[Session, list[Change]], int]
+"""append(session, changes): write a batch for the running command, and return its position."""
+
+
+class NodeRole(Protocol):
+    """What commands must know of the node's role (server/replication/).
+
+    read_refusal, write_refusal: why reads or writes are refused; "" if they are not.
+    """
+
+    read_refusal: str
+    write_refusal: str
+
+    @property
+    def has_replicas(self) -> bool:
+        """Whether any replica is connected."""
+
+    @property
+    def redirects_clients(self) -> bool:
+        """Whether this node is in a cluster and does not lead."""
+
+    def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
+        """The error that sends a command to another node of the cluster; "" if it may run here."""
+
+    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
+        """Whether a command in a script uses a key of another shard."""
+
+    def level_of(self, session: Session) -> AbstractContextManager[None]:
+        """Give what is written in the block the session's ack level. Raises CommandError."""
+
+    def behind_bytes(self, sequence: int) -> int:
+        """About how many bytes of the log are after a position."""
+
+
+class Execution:
+    """A running EXEC or script, and the notifications that it has put off until its end."""
+
+    __slots__ = ("messages", "touched", "writes")
+
+    def __init__(self) -> None:
+        self.writes: bool = False  # its batch has begun
+        self.messages: list[tuple[Channels, bytes, bytes]] = []  # to publish
+        self.touched: set[Session] = set()  # the sessions whose watched keys it wrote
+
+
+class NodeState:
+    """The store, the sessions, and the command that is running."""
+
+    session: Session
+    """The session whose command is running."""
+
+    reply_position: int
+    """After execute(): the position to be committed before the reply is sent; 0 for none."""
+
+    now_ms: int
+    """The time of this turn, by the store's clock; begin_turn() sets it."""
+
+    needs_checks: bool
+    """The fast path is closed: a command may be refused or held back, or must be reported."""
+
+    is_member: bool
+    """The node belongs to a shard, so some slots may be served elsewhere."""
+
+    execution: Execution | None
+    """The EXEC or script that is running (features/transactions.py)."""
+
+    script_caller: Session | None
+    """The session whose script is running. `session` is the script's own meanwhile."""
+
+    # Node sets these.
+    clients: Clients
+    role: NodeRole
+
+    def __init__(self, store: Store, settings: Settings, env: Env, loop: Loop, rows: Rows) -> None:
+        self.store: Store = store
+        self.settings: Settings = settings
+        self.env: Env = env
+        self.loop: Loop = loop
+        self.rows: Rows = rows
+        self._views = [store.view(keyspace) for keyspace in range(KEYSPACES)]
+        self.session = own_session("", self._views[0], User(""))  # until the first command
+        self.execution = self.script_caller = None
+        self.reply_position = 0
+        self.now_ms = store.now_ms()
+        self.needs_checks = self.is_member = False
+        self.closed: bool = False
+        self.errors: dict[str, int] = {}  # the number of error replies, by error code
+        # HOT: every command reads these, so they are copied here.
+        self._max_key_bytes = store.options.max_key_bytes
+        self._clock = store.clock
+
+    def begin_turn(self) -> None:
+        """Read the clock. Every command until the next call runs at that time."""
+        self.now_ms = self._clock.now_ms()
+
+    def select(self, session: Session, keyspace: int) -> None:
+        """Change the keyspace a session works in."""
+        session.keyspace = keyspace
+        session.view = self._views[keyspace]
+        session.view.begin(self.now_ms)
+
+    def allows_own_writes(self) -> bool:
+        """Whether the node may write on its own initiative, for example to delete expired keys."""
+        store = self.store
+        refused = self.role.write_refusal or store.read_only or store.failure is not None
+        return not (self.clients.paused or self.closed or refused)
+
+    # -- commands ----------------------------------------------------------------------------------
+
+    def find(self, args: list[bytes]) -> Row | None:
+        """The row of a command, or of its subcommand; None if there is no such one."""
+        row = self.rows.find(args[0])
+        if row is not None and row.subs and len(args) > 1:
+            return row.subs.get(args[1].lower())
+        return row
+
+    def check_keys(self, row: Row, args: list[bytes]) -> str | None:
+        """Return why a key is invalid, or None. Script keys are not checked."""
+        if row.has_keys and not row.is_script and self._has_invalid_key_length(args):
+            for index in row.command.key_indexes(args):
+                if not 0 < len(args[index]) <= self._max_key_bytes:
+                    limit = f"longer than {self._max_key_bytes} bytes"
+                    return f"ERR key is {limit if args[index] else 'empty'}"
+        return None
+
+    def _has_invalid_key_length(self, args: list[bytes]) -> bool:
+        """A cheap pre-check: whether any argument, key or not, is too short or long for a key."""
+        for arg in args:  # noqa: SIM110 - HOT
+            if not 0 < len(arg) <= self._max_key_bytes:
+                return True
+        return False
+
+    def is_write(self, session: Session, row: Row) -> bool:
+        """Whether a command of a session may change data."""
+        if row.name == "exec":
+            return any(queued.writes for queued, _ in session.queue or ())
+        return row.writes
+
+    # -- replies -----------------------------------------------------------------------------------
+
+    def depend_on(self, position: int) -> None:
+        """Hold the running command's reply until `position` is committed."""
+        self.reply_position = max(self.reply_position, position)
+
+    def settle(self, deferred: Deferred, reply: Reply, position: int = 0) -> None:
+        """Resolve a deferred reply. Its callbacks also find `position` in `reply_position`."""
+        # Keep the position of the running command, which may be the one that ends this wait.
+        before = self.reply_position
+        self.reply_position = position
+        deferred.resolve(reply, position)
+        self.reply_position = before
+
+    def refusal(self, error: Exception) -> str:
+        """Return the error reply for an exception. Unexpected exceptions are logged.
+
+        A full disk is MISCONF, Redis's code for a disk that accepts no writes. OOM means that the
+        memory limit is reached, or that the system is out of memory.
+        """
+        if isinstance(error, CommandError):
+            return str(error)
+        if isinstance(error, WrongType):
+            return WRONG_TYPE
+        if isinstance(error, MemoryError):
+            return f"OOM {str(error) or 'not enough memory for this command'}"
+        if isinstance(error, StoreFull):
+            return OUT_OF_MEMORY if isinstance(error, LimitReached) else f"MISCONF {error}"
+        if isinstance(error, StoreFailed):
+            return f"MISCONF {error}"
+        if isinstance(error, ReadOnly):
+            return self.role.write_refusal or f"READONLY {error}"
+        if isinstance(error, Closed):
+            return CLOSED
+        if isinstance(error, LogGone):
+            return f"LOGGONE {error}"
+        if isinstance(error, Corruption):
+            _logger.error("corrupt data was read: %s", error)
+            return f"CORRUPTION {error}"
+        if isinstance(error, OSError):
+            _logger.error("a file could not be read: %s", error)
+            return f"IOERR {error.strerror or type(error).__name__}"
+        if isinstance(error, Error):
+            return f"ERR {error}"
+        _logger.error("a command raised an unexpected exception", exc_info=error)
+        return "ERR internal error"
+
+    def _error(self, refusal: str) -> ErrorReply:
+        return self.count_error(ErrorReply(refusal))
+
+    def count_error(self, reply: ErrorReply) -> ErrorReply:
+        """Count an error reply for INFO, and return it."""
+        self.errors[reply.code] = self.errors.get(reply.code, 0) + 1
+        return reply
