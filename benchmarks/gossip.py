@@ -90,14 +90,12 @@ def resting_ms(known: SlotMap) -> float:
     """What it takes a leader a second to see that it is connected to all other groups."""
     own, *others = known.groups
     groups = {group: known.groups[group] for group in others}
-    mesh = SimpleNamespace(
+    mesh: Any = SimpleNamespace(
         is_foreign=lambda peer: peer.shard_id != own, meet=lambda address, now_ns: None, peers=[]
     )
-    membership: Any = SimpleNamespace(
-        shard=SimpleNamespace(slot_map=replace(known, groups=groups)), mesh=mesh,
-        addresses=SimpleNamespace(heard_of=lambda members: []),
-    )  # fmt: skip
-    connections = ShardConnections(membership, "")
+    slots: Any = SimpleNamespace(slot_map=replace(known, groups=groups))
+    addresses: Any = SimpleNamespace(heard_of=lambda members: [])
+    connections = ShardConnections(slots, mesh, addresses, "")
     connections.tick(0)  # chooses whom to connect to
     for group in others:
         peer = SimpleNamespace(

@@ -32,7 +32,7 @@ from marram.server.node.node import Node
 from marram.server.node.reports.problems import REASONS
 from marram.server.node.reports.process import usage
 from marram.server.node.rows import Row
-from marram.server.replication.figures import lags
+from marram.server.replication.figures import lags, members_of
 from marram.server.replication.figures import stats as replication_stats
 from marram.server.shard.membership import Membership
 from marram.storage.log.figures import Figures
@@ -332,7 +332,7 @@ _CACHE_COUNTERS: Final = {
 
 
 def _about_shard(membership: Membership) -> Iterator[Metric]:
-    members = membership.members()
+    members = members_of(membership)
     yield _gauge("group_leads", "1 if this node leads its shard, and serves.", membership.leads)
     yield _gauge("group_epoch", "The newest epoch known here.", membership.epoch)
     yield _gauge("group_members", "Voters and learners of the shard.", len(members))

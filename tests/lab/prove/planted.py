@@ -68,9 +68,9 @@ BUGS = {
     ),
     "lease by the wall clock": Bug(
         "cluster --lease", "the election and its read lease use the wall clock",
-        "server/shard/membership.py", "self._now = env.monotonic_ns",
+        "server/shard/member.py", "self._now = env.monotonic_ns",
         "self._now = lambda: env.wall_ms() * _MS_NS\n"
-        "        self.tick = lambda _: Membership.tick(self, self._now())",
+        "        self.tick = lambda _: type(self).tick(self, self._now())",
     ),
     "vote counted twice": Bug(
         "cluster", "a candidate counts its own vote twice",
@@ -90,7 +90,7 @@ BUGS = {
     ),
     "slot with two owners": Bug(
         "shards", "a shard goes on serving slots that it has given away",
-        "server/shard/shard.py",
+        "server/shard/own_slots.py",
         "self.own, self.served = own, None if own == ALL_SLOTS else own.flags",
         'self.had = getattr(self, "had", own) | own\n'
         "            self.own, self.served = own, self.had.flags",

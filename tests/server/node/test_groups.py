@@ -256,7 +256,7 @@ def test_a_node_that_skips_the_challenge_is_not_believed(net: Net) -> None:
     world = net.world("a", cluster="new", password=b"secret")
     near, far = Wire(net, world), Wire(net, world)
     near.peer = far
-    peer = Peer(membership(net, "a"), "b:1001")
+    peer = Peer(membership(net, "a"), membership(net, "a"), "b:1001")
     peer.connected(near)
     reception = Reception(NO_PROOF, membership(net, "a").shard_id, b"n" * 16, True, "")
     peer.received(encode_ok(encode_message(reception)))

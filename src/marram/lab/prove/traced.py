@@ -30,7 +30,7 @@ from marram.cluster.replication.election import (
     VoteReply,
 )
 from marram.cluster.replication.messages import Ack, Ready
-from marram.server.replication.role import Replication
+from marram.server.replication.replication import Replication
 from marram.server.replication.upstream_connection import UpstreamConnection
 from marram.server.shard.membership import Membership
 
@@ -75,6 +75,7 @@ class _Tracer:
             self._write(member, "commit", b"", replication.node.store.committed)
 
     def replied(self, link: UpstreamConnection, todo: list[effects.Effect]) -> None:
+        assert isinstance(link._replication, Replication)
         member = link._replication.membership
         assert member is not None
         epoch = self._links.setdefault(link, member.epoch)

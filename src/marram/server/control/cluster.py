@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 from functools import partial
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from marram.commands.grammar import row
 from marram.commands.spec import (
@@ -28,10 +28,9 @@ from marram.foundation.coding.slots import SLOTS, Slots, slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, wire_to_text
 from marram.server.node.context import Context
+from marram.server.replication import figures
 from marram.server.replication.descriptions import GroupMember, ShardMembers
-
-if TYPE_CHECKING:
-    from marram.server.shard.membership import Membership
+from marram.server.shard.membership import Membership
 
 _SLICE: Final = knob("commands.cluster.slice", 1000)
 MASTER_NAME: Final = b"mymaster"
@@ -56,7 +55,7 @@ def _id(member: GroupMember) -> bytes:
 
 def _info(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
-    shards = cluster.shards()
+    shards = figures.shards(cluster)
     assigned = sum(len(shard.slots) for shard in shards)
     served = sum(len(shard.slots) for shard in shards if _is_led(shard))
     fields = {
@@ -81,7 +80,7 @@ def _myid(context: Context, args: Args) -> Reply:
 
 
 def _myshardid(context: Context, args: Args) -> Reply:
-    shards = _cluster(context).shards()
+    shards = figures.shards(_cluster(context))
     own = (shard for shard in shards if any(each.is_own for each in shard.members))
     return next((_digits(shard.group.hex()) for shard in own), None)
 
@@ -92,7 +91,7 @@ def _is_led(shard: ShardMembers) -> bool:
 
 def _slots(context: Context, args: Args) -> Reply:
     found: list[tuple[int, int, list[Reply]]] = []
-    for shard in _cluster(context).shards():
+    for shard in figures.shards(_cluster(context)):
         if _is_led(shard):
             nodes: list[Reply] = [
                 [each.host.encode(), each.port, _id(each), []] for each in shard.members
@@ -102,7 +101,7 @@ def _slots(context: Context, args: Args) -> Reply:
 
 
 def _shards(context: Context, args: Args) -> Reply:
-    return [_shard(shard) for shard in _cluster(context).shards() if _is_led(shard)]
+    return [_shard(shard) for shard in figures.shards(_cluster(context)) if _is_led(shard)]
 
 
 def _shard(shard: ShardMembers) -> Reply:
@@ -126,14 +125,14 @@ def _nodes(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
     return b"".join(
         _line(each, shard, cluster.epoch) + b"\n"
-        for shard in cluster.shards()
+        for shard in figures.shards(cluster)
         for each in shard.members
     )
 
 
 def _replicas(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
-    for shard in cluster.shards():
+    for shard in figures.shards(cluster):
         for each in shard.members:
             if _id(each) == args[2]:
                 if each.role != "leader":
@@ -196,7 +195,7 @@ def _getkeysinslot(context: Context, args: Args) -> Reply:
 def _links(context: Context, args: Args) -> Reply:
     return [
         {b"direction": b"to", b"node": _id(each)}
-        for each in _cluster(context).members()
+        for each in figures.members_of(_cluster(context))
         if each.is_heard and not each.is_own
     ]
 
@@ -217,7 +216,7 @@ def _refused(context: Context, args: Args) -> Reply:
 
 
 def _status(context: Context, args: Args) -> Reply:
-    return json.dumps(_cluster(context).status()).encode()
+    return json.dumps(figures.status(_cluster(context))).encode()
 
 
 def _remove(context: Context, args: Args) -> Reply:
@@ -266,13 +265,13 @@ def _feed(context: Context, args: Args) -> Reply:
     the other shards is [id, [host, port, node id], ...]; one that was removed has no nodes.
     """
     cluster = _cluster(context)
-    standing = cluster.standing()
-    if standing is None:
+    if not cluster.leads:
         return None
+    standing = figures.standing(cluster)
     context.depend_on(standing.position.sequence)  # the reply may reveal uncommitted batches
     others: list[Reply] = [
         [_hex(shard.group), *([each.host.encode(), each.port, _id(each)] for each in shard.members)]
-        for shard in cluster.shards()[1:]
+        for shard in figures.shards(cluster)[1:]
     ]
     others += [[_hex(group)] for group in standing.gone]
     newest = [each for id_, at in standing.newest.items() for each in (_hex(id_), at.encode())]
@@ -317,7 +316,7 @@ def _sentinels_view(context: Context) -> tuple[GroupMember | None, list[GroupMem
     cluster = context.node.replication.membership
     if cluster is None:
         raise CommandError("ERR SENTINEL is not available: this server is not in a cluster")
-    members = cluster.members()
+    members = figures.members_of(cluster)
     leader = next((each for each in members if each.role == "leader"), None)
     return leader, [each for each in members if each is not leader]
 

@@ -4,7 +4,7 @@ A position names a commit by its epoch and sequence number. POSITION returns the
 connection depends on. After WAITPOS with that position on any replica, reads there are at least as
 fresh; this gives read-your-writes across servers.
 
-Not here: the server's role, and tracking the replicas (server/cluster/).
+Not here: the server's role, and tracking the replicas (server/replication/).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -26,6 +26,7 @@ from marram.commands.spec import (
 )
 from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
+from marram.server.replication import figures
 
 _POSITION: Final = re.compile(rb"([0-9]{1,19})-([0-9]{1,19})")
 _REPLICAS_MAX: Final = 1000
@@ -49,7 +50,7 @@ def _replicaof(context: Context, args: Args) -> Reply:
 
 def _role(context: Context, args: Args) -> Reply:
     """ROLE."""
-    return context.node.replication.role()
+    return figures.role(context.node.replication)
 
 
 def _wait(context: Context, args: Args) -> Reply:

@@ -44,7 +44,7 @@ from marram.server.node.reports.rates import Counts
 from marram.server.node.reports.slowlog import SlowLog
 from marram.server.node.rows import Rows
 from marram.server.node.settings import Settings
-from marram.server.replication.role import Replication
+from marram.server.replication.replication import Replication
 from marram.storage.store.store import Store
 
 _TIMED_BELOW_US: Final = 1000

@@ -1,13 +1,16 @@
 """A primary and its replicas: marram.cluster's log shipping, on a store and sockets.
 
-role.py                 Replication: a node's role, its links, and what it refuses
+role.py                 ServerRole: a node's role, its links, and what it refuses
+replication.py          Replication: that role, and how a shard changes it
+state.py                what all links share
 hooks.py                what it needs of the server around it
 sockets.py              those hooks, on asyncio's sockets
 replica_connection.py   the link to a replica, at its upstream
 upstream_connection.py  the link to the upstream, at a replica
 bucket_link.py          the link to a primary's backups, at a replica
 push.py                 when new batches are sent to which replica
-ack_levels.py           the commit bound, and the commands that wait for replicas
+ack_levels.py           the commit bound, and the waits for replicas
+waits.py                the commands that wait for replicas, or for a position
 record.py               the files in which role and vote survive a restart
 secrets.py              a cache of the secrets derived from the password
 address.py              the syntax of addresses

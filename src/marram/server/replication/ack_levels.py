@@ -1,38 +1,25 @@
 """Ack levels on a node: the store's commit bound, and the clients that wait for replicas.
 
 AckLevels connects AckRules to the store and the event loop. It passes acknowledgements to the
-rules, sets the store's bound to theirs, and calls back each wait with its Verdict. Waits builds the
-commands WAIT, WAITAOF, ACKS and WAITPOS on that.
+rules, sets the store's bound to theirs, and calls back each wait with its Verdict.
 
 * After every change of the rules, the ended waits are called back and the store's bound is updated,
   before anything else runs.
 * A write with its own ack level is held before it is made (hold_after()), so that no commit group
   can commit it in between.
 
-Not here: when a level is reached (replication/acks.py); the commands' syntax
-(control/replication.py).
+Not here: when a level is reached (replication/acks.py); the commands that wait (waits.py).
 Threading: the thread that owns the node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable
 
 from marram.cluster.replication.acks import AckRules, Level, Verdict
-from marram.commands.spec import CommandError
 from marram.foundation.env.api import Env
-from marram.foundation.protocol.replies import ErrorReply
-from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.loop import Loop, Timer
-from marram.server.node.session import AckRequest
-from marram.server.node.work import Work
 from marram.storage.store.store import Store
-
-if TYPE_CHECKING:
-    from marram.server.node.session import Session
-    from marram.server.replication.role import Replication
 
 OnVerdict = Callable[[Verdict], None]
 
@@ -196,159 +183,6 @@ class AckLevels:
             on_done = self._callbacks.pop(verdict.ticket, None)
             if on_done is not None:
                 on_done(verdict)
-
-
-class Waits:
-    """The commands that wait for replicas or for a position: WAIT, WAITAOF, ACKS, WAITPOS."""
-
-    def __init__(self, replication: Replication) -> None:
-        self._replication = replication
-        self._node = replication.node
-        self._work = Work(replication.node.env, replication.node.loop, "marram-positions")
-
-    def wait_replicas(
-        self,
-        position: int,
-        replicas: int,
-        timeout_ms: int,
-        answer: Callable[[int], Any],
-        *,
-        on_disk: bool,
-    ) -> Any:
-        """WAIT: once so many replicas have the position, or on timeout, reply answer(how many).
-
-        timeout_ms: 0 for no limit. Raises CommandError on a replica.
-        """
-        if self._replication.is_replica:
-            raise CommandError("ERR WAIT cannot be used with replica instances")
-        level = Level.ON_DISK if on_disk else Level.RECEIVED
-        wanted = min(replicas, self._node.settings.replication.max_replicas + 1)
-        deferred = Deferred()
-
-        def on_done(verdict: Verdict) -> None:
-            self._node.settle(deferred, answer(verdict.replicas))
-
-        end = self._replication.levels.wait(position, wanted, level, timeout_ms, on_done)
-        if not deferred.done:
-            # Send the replicas what is durable now, without waiting for the end of a pause.
-            self._replication.pusher.push()
-
-        def cancel(with_error: bool) -> None:
-            if with_error:
-                self._node.settle(deferred, ErrorReply(UNBLOCKED))
-            end()
-
-        deferred.on_cancel = cancel
-        return deferred.reply if deferred.done else deferred
-
-    def count(self, position: int, *, on_disk: bool) -> int:
-        """How many replicas have a position: applied, or on disk."""
-        return self._replication.levels.rules.count(
-            position, Level.ON_DISK if on_disk else Level.RECEIVED
-        )
-
-    def ask_level(self, replicas: int, timeout_ms: int, *, on_disk: bool) -> None:
-        """ACKS: have the next write of the current session wait for replicas."""
-        session = self._node.session
-        acks = AckRequest(replicas, on_disk, timeout_ms) if replicas else None
-        session.modify_next(session.next_request._replace(acks=acks))
-
-    @contextmanager
-    def level_of(self, session: Session) -> Iterator[None]:
-        """Give what is written inside the block the ack level of the session's request, if any.
-
-        The write stays uncommitted until its level is reached. So its reply waits like any other,
-        and so do reads of what it wrote. On timeout, both are answered OUTCOMEUNKNOWN.
-
-        Raises CommandError, before the block runs, if too few replicas are connected.
-        """
-        node, levels, wish = self._node, self._replication.levels, session.request.acks
-        if wish is None or self._replication.write_refusal:
-            yield
-            return
-        if levels.replicas < wish.replicas:
-            raise CommandError(too_few(wish.replicas, levels.replicas))
-        before = node.store.last
-        levels.hold_after(before)
-        try:
-            yield
-        finally:
-            if node.store.last == before:
-                levels.release()
-            else:
-                self._hold(node.store.last, wish)
-
-    def _hold(self, position: int, wish: AckRequest) -> None:
-        def on_done(verdict: Verdict) -> None:
-            if not verdict.met:
-                self._replication.hooks.give_up(position, position)
-
-        timeout_ms = wish.timeout_ms or self._node.settings.replication.ack_timeout_ms
-        level = Level.ON_DISK if wish.on_disk else Level.RECEIVED
-        self._replication.levels.hold(position, wish.replicas, level, timeout_ms, on_done)
-        self._node.depend_on(position)
-
-    def wait_position(
-        self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Any]
-    ) -> Any:
-        """WAITPOS: reply answer(whether the store reached a position in time).
-
-        A position of an earlier epoch is looked up in the log, because a failover may have
-        discarded it. If it has, the reply is the error NOPOSITION.
-        """
-        store, feeds = self._node.store, self._node.feeds
-
-        def has_come() -> bool:
-            return epoch <= store.epoch and sequence <= store.committed
-
-        def look(_: object = None) -> Any:
-            if has_come():
-                return self._look_up(epoch, sequence, timeout_ms, answer)
-            return answer(False)
-
-        if has_come():
-            return look()
-        # The batches that arrive meanwhile may be of another history, so look() checks again.
-        return self._node.upkeep.wait_until(
-            lambda: has_come() or feeds.is_stopping, timeout_ms, look
-        )
-
-    def _look_up(
-        self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Any]
-    ) -> Any:
-        """Check that the committed batch `sequence` is really the one of `epoch`."""
-        node, store = self._node, self._node.store
-        history = store.history
-        if epoch == store.epoch and self._replication.is_verified:
-            return answer(True)
-        deferred = Deferred()
-
-        def reply_with(reply: Any) -> None:
-            if isinstance(reply, Deferred):
-                reply.on_done(lambda value: node.settle(deferred, value))
-            else:
-                node.settle(deferred, reply)
-
-        def found(mark: Any) -> None:
-            if isinstance(mark, Exception):
-                reply_with(ErrorReply(node.refusal(mark)))
-            elif mark is not None and mark.epoch > epoch:
-                text = f"NOPOSITION {epoch}-{sequence} was discarded by a failover"
-                reply_with(ErrorReply(text))
-            elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):
-                reply_with(answer(True))
-            else:
-                # Our batch is of an older epoch: is it also in the history of the present one?
-                reply_with(
-                    node.upkeep.wait_until(
-                        lambda: self._replication.is_verified and sequence <= store.committed,
-                        timeout_ms,
-                        answer,
-                    )
-                )
-
-        self._work.do(lambda: history.mark(sequence), found)
-        return deferred
 
 
 def too_few(wanted: int, have: int) -> str:

@@ -11,19 +11,17 @@ Threading: the thread that owns the node. Requests run on a worker, which change
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final
 
 from marram.errors import Corruption, Error, LogGone
 from marram.foundation.knobs import knob
 from marram.server.node.work import Work
+from marram.server.replication.state import ReplicationState
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.follower import Follower
 from marram.storage.bucket.segment import End
 from marram.storage.log.tail import Frame
-
-if TYPE_CHECKING:
-    from marram.server.replication.role import Replication
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -45,13 +43,16 @@ class BucketLink:
     is_verified: whether the archive was found to continue the store's history.
     """
 
-    def __init__(self, replication: Replication, url: str) -> None:
-        """Raises InvalidArgument."""
+    def __init__(
+        self, replication: ReplicationState, url: str, commit: Callable[[int], None]
+    ) -> None:
+        """commit: commits the store up to a position. Raises InvalidArgument."""
         node = replication.node
         self.upstream = url
         self.trouble = ""
         self.is_lost = self.is_verified = False
         self._replication = replication
+        self._commit = commit
         self._node = node
         self._store = node.store
         self._archive = Archive.open(node.env, url, node.settings.backup_key_file)
@@ -118,18 +119,14 @@ class BucketLink:
         replication, node, store = self._replication, self._node, self._store
         try:
             for frame in frames:
-                if node.observers.exist:
-                    replication.notify_clients(frame)
-                store.write_frame(frame)
-                replication.received_bytes += len(frame.payload)
-                replication.received_batches += frame.count
+                replication.write_frame(frame)
             if end is not None:
                 # Not hear_clock(): this time is old, so a promotion must not continue from it.
                 store.clock.hear(end.time_ms)
                 store.clock.ahead_ms = end.ahead_ms
                 store.watch_clocks()
         finally:
-            replication.committed_upstream(store.last)
+            self._commit(store.last)
             node.waiting.serve()
             replication.hooks.appended()
 

@@ -13,19 +13,18 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from marram.cluster.replication.lag import Lag
 from marram.cluster.replication.replica import State
 from marram.foundation.coding.slots import Slots
+from marram.foundation.protocol.replies import Reply
 from marram.server.replication.address import read_addresses
 from marram.server.replication.descriptions import GroupMember, ShardMembers, Standing
-
-if TYPE_CHECKING:
-    from marram.cluster.replication.lag import Lag
-    from marram.server.replication.replica_connection import ReplicaConnection
-    from marram.server.replication.role import Replication
-    from marram.server.replication.upstream_connection import UpstreamConnection
-    from marram.server.shard.membership import Membership
+from marram.server.replication.replica_connection import ReplicaConnection
+from marram.server.replication.replication import Replication
+from marram.server.replication.upstream_connection import UpstreamConnection
+from marram.server.shard.membership import Membership
 
 _LINK_STATES = {
     State.WAITING: "connect",
@@ -45,7 +44,7 @@ _LINK_STATES = {
 # -- replication -----------------------------------------------------------------------------------
 
 
-def role(replication: Replication) -> list[Any]:
+def role(replication: Replication) -> Reply:
     """The reply to ROLE."""
     store = replication.node.store
     if replication.is_replica:
@@ -259,7 +258,7 @@ def status(membership: Membership) -> dict[str, Any]:
     """
     members = members_of(membership)
     leader = next((each for each in members if each.role == "leader"), None)
-    problems = membership.replication.problems.present()
+    problems = membership.problems.present()
     own = {
         "id": membership.shard_id.hex(),
         "leader": None if leader is None else leader.node,

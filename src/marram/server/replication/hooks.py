@@ -1,20 +1,19 @@
-"""What replication needs of the server around the node, as three protocols.
+"""What replication needs of the server around the node, and what the server reports back.
 
 A node has no sockets, and does not drive its own commits. The server provides both: sockets.py
 implements ServerHooks and LinkTransport, and the Committer (server/commit.py) is the ReplyGate.
-Tests implement all three on a simulated network.
+Tests implement all three on a simulated network. The server passes the events of a socket that it
+has opened to an UpstreamEnd or a PeerEnd.
 
 Threading: the thread that owns the node.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from enum import Enum, auto
+from typing import Protocol
 
-if TYPE_CHECKING:
-    from marram.server.commit import PendingReplies
-    from marram.server.replication.upstream_connection import UpstreamConnection
-    from marram.server.shard.peers import Peer
+from marram.server.commit import PendingReplies
 
 
 class ReplyGate(Protocol):
@@ -58,6 +57,47 @@ class LinkTransport(Protocol):
         ...
 
 
+class UpstreamEnd(Protocol):
+    """A replica's end of its links to the upstream. link: the number of the present one."""
+
+    link: int
+
+    def connected(self, link: int, transport: LinkTransport) -> bool:
+        """The socket for that link is connected. Returns False if the link was given up."""
+        ...
+
+    def received(self, link: int, data: bytes) -> None:
+        """Handle bytes from the upstream."""
+        ...
+
+    def lost(self, link: int, why: str) -> None:
+        """Connecting failed, or the connection was lost."""
+        ...
+
+
+class Mismatch(Enum):
+    """Why two nodes that both run cannot complete a handshake."""
+
+    PASSWORD = auto()
+    TLS = auto()
+
+
+class PeerEnd(Protocol):
+    """This node's end of a connection to another node of the cluster."""
+
+    def connected(self, transport: LinkTransport) -> None:
+        """This node has connected."""
+        ...
+
+    def received(self, data: bytes) -> None:
+        """Handle bytes from the other node."""
+        ...
+
+    def lost(self, why: str, mismatch: Mismatch | None = None) -> None:
+        """Connecting failed, or the other node has closed the connection."""
+        ...
+
+
 class ServerHooks(Protocol):
     """The server's connections and its commits, as far as replication uses them."""
 
@@ -67,11 +107,11 @@ class ServerHooks(Protocol):
         """Close the connections of all clients, once they have their replies."""
         ...
 
-    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
+    def connect(self, host: str, port: int, upstream_connection: UpstreamEnd) -> None:
         """Connect to the upstream; then call connected() or lost(), with the present `link`."""
         ...
 
-    def meet(self, host: str, port: int, peer: Peer) -> None:
+    def meet(self, host: str, port: int, peer: PeerEnd) -> None:
         """Connect to another node of the cluster; then call the peer's connected() or lost()."""
         ...
 
@@ -103,11 +143,11 @@ class NoServer:
     def dismiss(self) -> None:
         """There are no connections."""
 
-    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
+    def connect(self, host: str, port: int, upstream_connection: UpstreamEnd) -> None:
         """Fail at once."""
         upstream_connection.lost(upstream_connection.link, "there is no network here")
 
-    def meet(self, host: str, port: int, peer: Peer) -> None:
+    def meet(self, host: str, port: int, peer: PeerEnd) -> None:
         """Fail at once."""
         peer.lost("there is no network here")
 

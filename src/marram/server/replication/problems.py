@@ -12,21 +12,18 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Iterator
+from typing import Final
 
 from marram.cluster.replication.quorum import reached
 from marram.cluster.replication.replica import State
 from marram.server.node.reports.problems import Problem
+from marram.server.replication.hooks import Mismatch
 from marram.server.replication.record import HOW_TO_REJOIN, removal
-from marram.server.shard.peers import Mismatch
+from marram.server.replication.role import ServerRole
+from marram.server.shard.health import FIX_VOTERS, NO_MAJORITY
+from marram.server.shard.membership import Membership
 
-if TYPE_CHECKING:
-    from marram.server.replication.role import Replication
-    from marram.server.shard.membership import Membership
-
-NO_MAJORITY: Final = "cannot commit writes: no majority of the voters is able to store them"
-FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
 _MISMATCHES: Final = {
     Mismatch.PASSWORD: (
         "wrong_password",
@@ -39,11 +36,12 @@ _MISMATCHES: Final = {
 }
 
 
-def find_problems(replication: Replication) -> Iterator[Problem]:
-    """All problems of a server."""
-    membership = replication.membership
+def find_problems(
+    replication: ServerRole, membership: Membership | None, own: Iterable[Problem]
+) -> Iterator[Problem]:
+    """All problems of a server. own: those that need no other server (Problems.own())."""
     node_id = b"" if membership is None else membership.node_id
-    for each in replication.problems.own():
+    for each in own:
         name = "this server" if membership is None else membership.name_of(node_id)
         yield each._replace(text=f"{name} {each.text}", node=node_id)
     if replication.replaced:
@@ -57,7 +55,8 @@ def find_problems(replication: Replication) -> Iterator[Problem]:
         yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
     if membership is None:
         yield from _of_primary(replication)
-        yield from _of_replica(replication, "Check the primary, or `marram promote` this replica")
+        advice = "Check the primary, or `marram promote` this replica"
+        yield from _of_replica(replication, None, advice)
     elif membership.is_removed:
         yield Problem("removed", removal(membership.removed_from), HOW_TO_REJOIN, node_id)
     elif membership.trouble:
@@ -73,7 +72,7 @@ def find_problems(replication: Replication) -> Iterator[Problem]:
 # -- a primary and its replicas --------------------------------------------------------------------
 
 
-def _of_primary(replication: Replication) -> Iterator[Problem]:
+def _of_primary(replication: ServerRole) -> Iterator[Problem]:
     if replication.is_replica:
         return
     start_replicas = "Start the replicas, or restart this server with a lower --min-acks"
@@ -89,8 +88,10 @@ def _of_primary(replication: Replication) -> Iterator[Problem]:
         yield Problem("too_few_replicas", replication.write_refusal, start_replicas)
 
 
-def _of_replica(replication: Replication, advice: str) -> Iterator[Problem]:
-    link, membership = replication.upstream_connection, replication.membership
+def _of_replica(
+    replication: ServerRole, membership: Membership | None, advice: str
+) -> Iterator[Problem]:
+    link = replication.upstream_connection
     if link is None:
         return
     node_id = b"" if membership is None else membership.node_id
@@ -127,7 +128,7 @@ def _of_nodes(membership: Membership) -> Iterator[Problem]:
     """What is wrong with each of the other nodes."""
     members, now_ns = membership.roster.members, membership.replication.node.env.monotonic_ns()
     for node in sorted(members.all_nodes - {membership.node_id}):
-        failure = membership.mesh.failure_of(node)
+        failure = membership.addresses.failure_of(node)
         if failure is not None and failure.mismatch is not None:
             reason, advice = _MISMATCHES[failure.mismatch]
             yield Problem(reason, f"{membership.name_of(node)} {failure.why}", advice, node)
@@ -156,7 +157,7 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
         yield _no_leader(membership)
     elif membership.leader != me:
         advice = "If that lasts, check its disk, and the network to the leader's frame port"
-        yield from _of_replica(membership.replication, advice)
+        yield from _of_replica(membership.replication, membership, advice)
     else:
         fit = {
             node: 1 for node in membership.roster.members.voting
@@ -170,7 +171,7 @@ def _no_leader(membership: Membership) -> Problem:
     voters = membership.roster.members.voting
     now_ns = membership.replication.node.env.monotonic_ns()
     absent = [node for node in voters if not membership.is_connected(node, now_ns)]
-    failures = [membership.mesh.failure_of(node) for node in absent]
+    failures = [membership.addresses.failure_of(node) for node in absent]
     mismatches = [each.mismatch for each in failures if each and each.mismatch is not None]
     connected = len(voters) - len(absent)
     if 2 * connected > len(voters):

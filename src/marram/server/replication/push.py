@@ -17,12 +17,13 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Sequence
+from typing import Final
 
 from marram.foundation.knobs import knob
-
-if TYPE_CHECKING:
-    from marram.server.replication.role import Replication
+from marram.server.node.state import NodeState
+from marram.server.replication.ack_levels import AckLevels
+from marram.server.replication.replica_connection import ReplicaConnection
 
 PUSH_S: Final = 0.005
 """The shortest pause between two pushes that no write or client waits for."""
@@ -38,16 +39,23 @@ _AHEAD_BYTES: Final = knob("cluster.push.ahead_bytes", 256 << 10)
 class Pusher:
     """Has the links of one node send their replicas what is new."""
 
-    def __init__(self, replication: Replication) -> None:
-        self._replication = replication
-        self._store = replication.node.store
-        self._now = replication.node.env.monotonic_ns
+    def __init__(
+        self, node: NodeState, links: Sequence[ReplicaConnection], levels: AckLevels,
+        note_log_end: Callable[[], None],
+    ) -> None:  # fmt: skip
+        """links: the caller keeps it up to date. note_log_end: called before each push."""
+        self._links = links
+        self._levels = levels
+        self._note_log_end = note_log_end
+        self._loop = node.loop
+        self._store = node.store
+        self._now = node.env.monotonic_ns
         self._paused_until_ns = 0
         self._is_due = False  # a timer ends the pause
 
     def send_ahead(self) -> None:
         """At a shard's leader: send the open commit group to all replicas, before its sync."""
-        store, links = self._store, self._replication.replica_connections
+        store, links = self._store, self._links
         if links and store.positions.open_bytes <= _AHEAD_BYTES:
             with store.lock:
                 frame = store.history.open_frame(store.now_ms())
@@ -58,17 +66,17 @@ class Pusher:
     def advanced(self) -> None:
         """More may be durable or committed: push now, or when the pause ends."""
         left_ns = self._paused_until_ns - self._now()
-        if self._replication.levels.is_urgent or left_ns <= 0:
+        if self._levels.is_urgent or left_ns <= 0:
             self.push()
         elif not self._is_due:
             self._is_due = True
-            self._replication.node.loop.call_later(left_ns / 1e9, self._end_pause)
+            self._loop.call_later(left_ns / 1e9, self._end_pause)
 
     def push(self) -> None:
         """Send all replicas the durable batches that they lack, and the newest `committed`."""
         began_ns = self._now()
-        self._replication.note_log_end()
-        for link in list(self._replication.replica_connections):
+        self._note_log_end()
+        for link in list(self._links):
             link.advanced()
         pause_ns = _PAUSE_FACTOR * (self._now() - began_ns)
         self._paused_until_ns = began_ns + min(max(_PUSH_NS, pause_ns), _PAUSE_MAX_NS)

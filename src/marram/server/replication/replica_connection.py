@@ -12,19 +12,21 @@ Threading: the thread that owns the node; reads that may block run in the link's
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol, TypeVar
 
 from marram.cluster.replication import effects as fx
 from marram.cluster.replication.codec import Decoder, encode, encode_message, refusal_line
 from marram.cluster.replication.lag import Lag
-from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Refusal
-from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
+from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Message, Refusal
+from marram.cluster.replication.primary import Phase, ReplicaFeed, UpstreamStatus, encode_rows
 from marram.errors import Error, LogGone
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.frames import encode_error, encode_ok
 from marram.server.listeners.paced import LONG_WRITE_BYTES
+from marram.server.node.state import NodeState
 from marram.server.node.work import Work
 from marram.server.replication.address import read_addresses
 from marram.server.replication.hooks import LinkTransport
@@ -32,8 +34,7 @@ from marram.storage.engines.contract import Pin
 from marram.storage.log.tail import Frame
 from marram.storage.store.history.history import LogTail, Mark
 
-if TYPE_CHECKING:
-    from marram.server.replication.role import Replication
+_logger = logging.getLogger("marram.server.node")
 
 LIVE_BYTES: Final = knob("cluster.replica_connection.live_bytes", 1 << 20)
 """How far behind its end the log is still read on the node's thread."""
@@ -45,13 +46,40 @@ _STATES: Final = {
     Phase.TAIL: "online",
 }
 
+T = TypeVar("T")
+
+
+class Upstream(Protocol):
+    """The server that feeds a replica (role.py). full_syncs: how many it has sent."""
+
+    full_syncs: int
+
+    def upstream_status(self) -> UpstreamStatus:
+        """Its positions and its clock."""
+
+    def behind_bytes(self, sequence: int) -> int:
+        """About how many bytes of the log are after a position."""
+
+    def admit(self, link: ReplicaConnection) -> None:
+        """The replica has logged in."""
+
+    def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
+        """The replica has acknowledged new positions."""
+
+    def observe_epoch(self, epoch: int) -> None:
+        """The replica knows of a higher epoch."""
+
+    def replica_left(self, link: ReplicaConnection, why: str) -> None:
+        """The link has ended."""
+
 
 class ReplicaConnection:
     """The link to one replica."""
 
     def __init__(
         self,
-        replication: Replication,
+        node: NodeState,
+        upstream: Upstream,
         transport: LinkTransport,
         feed: ReplicaFeed,
         peer: str,
@@ -61,14 +89,15 @@ class ReplicaConnection:
         self.feed = feed
         self.peer = peer
         self._number = number
-        self.since_ms: int = replication.node.now_ms
+        self.since_ms: int = node.now_ms
         self.full_syncs = 0
-        self._replication = replication
+        self._upstream = upstream
         self._transport = transport
-        self._store = replication.node.store
-        self._now = replication.node.env.monotonic_ns
+        self._store = node.store
+        self._env = node.env
+        self._now = node.env.monotonic_ns
         self._decoder = Decoder(GREETING_FRAME_BYTES)
-        self._work = Work(replication.node.env, replication.node.loop, "marram-feed")
+        self._work = Work(node.env, node.loop, "marram-feed")
         self._out: list[bytes] = []
         self._is_answered = False
         self._tail: LogTail | None = None
@@ -111,7 +140,7 @@ class ReplicaConnection:
 
     def hello(self, hello: Hello) -> None:
         """Handle the request that turned the connection into a link."""
-        self.do(self.feed.hello(hello, self._replication.node.env.random_bytes(16), self._now()))
+        self.do(self.feed.hello(hello, self._env.random_bytes(16), self._now()))
 
     def received(self, data: bytes) -> None:
         """Handle bytes from the replica."""
@@ -129,16 +158,16 @@ class ReplicaConnection:
 
     def advanced(self) -> None:
         """More is durable, or committed."""
-        self.do(self.feed.advanced(self._replication.upstream_status(), self._now()))
+        self.do(self.feed.advanced(self._upstream.upstream_status(), self._now()))
 
     def send_ahead(self, frame: fx.LogFrame) -> None:
         """Send the batches that follow the durable log, if the replica was sent all of that."""
-        self.do(self.feed.ahead(frame, self._replication.upstream_status(), self._now()))
+        self.do(self.feed.ahead(frame, self._upstream.upstream_status(), self._now()))
 
     def tick(self, now_ns: int) -> None:
         """Tick the machine if its deadline has come."""
         if self.feed.deadline_ns <= now_ns:
-            self.do(self.feed.tick(self._replication.upstream_status(), now_ns))
+            self.do(self.feed.tick(self._upstream.upstream_status(), now_ns))
 
     def stop(self, code: Code, text: str) -> None:
         """End the link from this side."""
@@ -158,7 +187,7 @@ class ReplicaConnection:
         if self._out:
             self._flush()
 
-    def _send(self, message: Any) -> None:
+    def _send(self, message: Message | Hello) -> None:
         if self._is_answered:
             self._out += encode(message)
             return
@@ -176,21 +205,24 @@ class ReplicaConnection:
             self._transport.write(data)
         out.clear()
 
-    def _report(self, job: Callable[[], Any], then: Callable[[Any], list[fx.Effect]]) -> None:
+    def _report(self, job: Callable[[], T], then: Callable[[T], list[fx.Effect]]) -> None:
         """Run a job on the worker, and pass its outcome to the machine if the link is open."""
 
-        def on_done(outcome: Any) -> None:
+        def on_done(outcome: T | Exception) -> None:
             if not self.is_open:
                 return
             if isinstance(outcome, LogGone):
                 self.do(self.feed.log_gone())
             elif isinstance(outcome, Exception):
-                self._replication.note_trouble(self, outcome)
+                self._note_trouble(outcome)
                 self.do(self.feed.failed(str(outcome) or type(outcome).__name__))
             else:
                 self.do(then(outcome))
 
         self._work.do(job, on_done)
+
+    def _note_trouble(self, error: Exception) -> None:
+        _logger.error("cannot feed replica %s: %s", self.name, error)
 
     def _close(self, effect: fx.Close) -> None:
         """Release all that the link holds, and close it."""
@@ -200,7 +232,7 @@ class ReplicaConnection:
             self._work.do(tail.close, lambda _: None)  # after any read that is still running
         self._store.history.unhold(self._hold_name)
         self._transport.close()
-        self._replication.replica_left(self, effect.why)
+        self._upstream.replica_left(self, effect.why)
 
     def _find_marks(self, effect: fx.FindMarks) -> None:
         store, history = self._store, self._store.history
@@ -217,18 +249,18 @@ class ReplicaConnection:
         self._report(find, lambda found: self.feed.found(found[0], found[1], found[2], self._now()))
 
     def _admit(self, effect: fx.Admit) -> None:
-        self._replication.admit(self)
+        self._upstream.admit(self)
 
     def _hold(self, effect: fx.Hold) -> None:
         self._store.history.hold(self._hold_name, effect.after)
 
     def _acked(self, effect: fx.Acked) -> None:
-        self._replication.acked(self, effect.received, effect.durable)
+        self._upstream.acked(self, effect.received, effect.durable)
 
     def _open_tail(self, effect: fx.OpenTail) -> None:
         def opened(tail: LogTail) -> list[fx.Effect]:
             self._tail = tail
-            return self.feed.tail_opened(self._replication.upstream_status(), self._now())
+            return self.feed.tail_opened(self._upstream.upstream_status(), self._now())
 
         history = self._store.history
         self._report(lambda: history.tail(effect.after), opened)
@@ -241,11 +273,11 @@ class ReplicaConnection:
             tail.skip_to(sent)  # past the batches that were sent ahead
             return tail.read(effect.max_bytes)
 
-        if self._replication.behind_bytes(sent) > LIVE_BYTES:
+        if self._upstream.behind_bytes(sent) > LIVE_BYTES:
             self._report(
                 read,
                 lambda frames: self.feed.frames(
-                    frames, self._replication.upstream_status(), self._now()
+                    frames, self._upstream.upstream_status(), self._now()
                 ),
             )
             return
@@ -254,10 +286,10 @@ class ReplicaConnection:
         except LogGone:
             self.do(self.feed.log_gone())
         except (Error, OSError) as error:
-            self._replication.note_trouble(self, error)
+            self._note_trouble(error)
             self.do(self.feed.failed(str(error)))
         else:
-            self.do(self.feed.frames(frames, self._replication.upstream_status(), self._now()))
+            self.do(self.feed.frames(frames, self._upstream.upstream_status(), self._now()))
 
     def _pin_state(self, effect: fx.PinState) -> None:
         store = self._store
@@ -266,15 +298,15 @@ class ReplicaConnection:
             self._pin, mark = found
             self._rows = store.rows(self._pin, 0)
             self.full_syncs += 1
-            self._replication.full_syncs += 1
+            self._upstream.full_syncs += 1
             about = sum(space.estimate_count() for space in store.engine.spaces)
-            return self.feed.pinned(mark, about, self._replication.upstream_status(), self._now())
+            return self.feed.pinned(mark, about, self._upstream.upstream_status(), self._now())
 
-        def unused(outcome: Any) -> None:
+        def unused(outcome: tuple[Pin, Mark] | Exception) -> None:
             if not isinstance(outcome, Exception):
                 store.release(outcome[0])
 
-        def on_done(outcome: Any) -> None:
+        def on_done(outcome: tuple[Pin, Mark] | Exception) -> None:
             # If the link has ended meanwhile, the pin must be released.
             if self.is_open and not isinstance(outcome, Exception):
                 self.do(pinned(outcome))
@@ -309,7 +341,7 @@ class ReplicaConnection:
         self._rows = iter(())
 
     def _higher_epoch(self, effect: fx.HigherEpoch) -> None:
-        self._replication.observe_epoch(effect.epoch)
+        self._upstream.observe_epoch(effect.epoch)
 
 
 _STEPS: Final[dict[type[Any], Callable[[ReplicaConnection, Any], None]]] = {

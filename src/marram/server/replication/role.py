@@ -19,19 +19,18 @@ Both use the same steps: step_down(), and then begin_following(), or prepare_to_
   closed. A replica that knows the password logs in within a round trip, before it is the oldest.
 
 Not here: the work of a link (replica_connection.py, upstream_connection.py, bucket_link.py);
-when replicas are sent batches (push.py); waiting for acknowledgements (ack_levels.py).
+when replicas are sent batches (push.py); waiting for acknowledgements (ack_levels.py); what
+is different in a cluster (replication.py).
 Threading: the thread that owns the node.
 """
 
 from __future__ import annotations
 
-import hashlib
 import logging
 from collections import deque
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from marram.cluster.replication.acks import AckRules, Level
 from marram.cluster.replication.codec import decode_hello, refusal_line
@@ -40,28 +39,19 @@ from marram.cluster.replication.messages import Code, Refusal
 from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed, UpstreamStatus
 from marram.cluster.replication.replica import FollowerOptions
 from marram.commands.spec import CommandError
-from marram.errors import InvalidArgument, ProtocolError
-from marram.foundation.coding.batch import changes_of
-from marram.foundation.protocol.replies import OK, ErrorReply, Simple
-from marram.server.node.deferred import Deferred
+from marram.errors import ProtocolError
+from marram.foundation.protocol.replies import OK, ErrorReply, Reply, Simple
+from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.pipeline import Pipeline
-from marram.server.node.reports.problems import Problems
-from marram.server.node.rows import Row
-from marram.server.node.session import Session
 from marram.server.node.work import Work
-from marram.server.replication import figures
-from marram.server.replication.ack_levels import AckLevels, Waits, too_few
+from marram.server.replication.ack_levels import AckLevels, too_few
 from marram.server.replication.address import join_address, read_addresses, split_address
-from marram.server.replication.hooks import LinkTransport, NoServer, ServerHooks
-from marram.server.replication.problems import find_problems
+from marram.server.replication.hooks import LinkTransport
 from marram.server.replication.push import Pusher
-from marram.server.replication.record import Record, read_ballot, read_record, write_record
+from marram.server.replication.record import Record, read_record, write_record
 from marram.server.replication.replica_connection import ReplicaConnection
-from marram.server.replication.secrets import Secrets
+from marram.server.replication.state import ReplicationState
 from marram.server.replication.upstream_connection import UpstreamConnection
-from marram.server.shard.membership import Membership
-from marram.storage.log.tail import Frame
-from marram.storage.store.history.frames import batches_of
 from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
@@ -77,46 +67,30 @@ NO_ONE: Final = "none"
 _CHANGING: Final = "READONLY the role of this server is being changed"
 
 
-class Replication:
+class ServerRole(ReplicationState):
     """A node's role, and its links to replicas and to its upstream."""
 
-    def __init__(self, node: Pipeline, count_rejected: Callable[[], int]) -> None:
-        """count_rejected: as for Problems."""
+    def __init__(self, node: Pipeline) -> None:
         store = node.store
-        self.node = node
-        self.hooks: ServerHooks = NoServer()
-        self.address = ""
-        """Where this server is reached: "resp=host:port http=host:port ..."."""
-        self.run_id: bytes = node.env.random_bytes(16)
-        # Derived from the store's location, not stored in it: a copied directory is a new replica.
-        where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")
-        self.node_id: bytes = hashlib.sha256(where).digest()[:16]
+        super().__init__(node)
         self.replica_connections: list[ReplicaConnection] = []
         self.upstream_connection: UpstreamConnection | None = None
         self.bucket_link: BucketLink | None = None  # instead, if the upstream is a URL
         self.is_there: bool = False
         """Whether any link or change feed must be notified of each commit (server/commit.py)."""
         self.levels: AckLevels = AckLevels(store, node.env, node.loop, self._committed_moved)
-        self.waits: Waits = Waits(self)
-        self.pusher: Pusher = Pusher(self)
+        self.pusher: Pusher = Pusher(node, self.replica_connections, self.levels, self.note_log_end)
         self.timeline: Timeline = Timeline(store.last, node.env.monotonic_ns())
         self.read_refusal: str = ""
         """Why reads are refused; "" if they are not."""
         self.write_refusal: str = ""
         """Why writes are refused; "" if they are not."""
         self.full_syncs = 0  # sent to replicas
-        self.received_bytes = 0
-        self.received_batches = 0
-        self.diverged_files: list[str] = []
         self.deposed_by: int = 0
         self.replaced: str = ""
         """Why the bucket that is the store's home is another server's now; "" if it is not."""
         self._store: Store = store
         self._work = Work(node.env, node.loop, "marram-role")
-        self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
-        self.membership: Membership | None = None
-        """This node's part in a cluster; None if it is in none."""
-        self.problems: Problems = Problems(node, lambda: find_problems(self), count_rejected)
         self._is_changing = False
         self._is_stopping = False
         self._route: tuple[bytes, ...] = ()  # to the primary, as our own replicas know it
@@ -132,25 +106,9 @@ class Replication:
 
     # -- starting ----------------------------------------------------------------------------------
 
-    def open(self, upstream: str, cluster: str = "", other_shard: str = "") -> None:
-        """Take the role that the options and the files say. It blocks: call it before serving.
-
-        upstream: "host:port" or a URL to follow; NO_ONE to be the primary; "" for what the file
-        `role` says.
-        cluster: NEW to found a shard; "host:port" to join one; "" for what the file `member` says.
-        other_shard: see Membership.
-        Raises Error, OSError.
-        """
+    def _take_recorded_role(self, upstream: str) -> None:
+        """Take the role that `upstream` and the file `role` say; see Replication.open()."""
         store, env = self._store, self._store.env
-        ballot = read_ballot(env, store.directory)
-        if cluster or ballot is not None:
-            if upstream:
-                raise InvalidArgument("a node of a cluster follows the elected leader only")
-            self.membership = Membership(self, ballot, cluster, other_shard)
-            self.node_id = self.membership.node_id
-            self.node.is_member = True
-            self.membership.open()
-            return
         record = read_record(env, store.directory)
         if upstream == NO_ONE:
             if record != Record():
@@ -182,8 +140,6 @@ class Replication:
     def stop(self, then: Callable[[], None]) -> None:
         """The server is stopping: close all links, and call then() once their jobs are done."""
         self._is_stopping = True
-        if self.membership is not None:
-            self.membership.close()
         for link in list(self.replica_connections):
             link.stop(Code.RESTART, "the server stops")
         self._leave_bucket()
@@ -193,33 +149,12 @@ class Replication:
         else:
             upstream_connection.stop(then)
 
-    def role(self) -> Any:
-        """The reply to ROLE, in Redis's format."""
-        return figures.role(self)
-
     # -- queries -----------------------------------------------------------------------------------
 
     @property
     def is_replica(self) -> bool:
         """Whether the store follows another."""
         return bool(self._store.read_only)
-
-    @property
-    def is_member(self) -> bool:
-        """Whether this node is in a cluster."""
-        return self.node.is_member
-
-    @property
-    def has_replicas(self) -> bool:
-        """Whether any replica is connected."""
-        return bool(self.replica_connections)
-
-    @property
-    def is_leading(self) -> bool:
-        """Whether this node leads, and the store's `committed` is final. Any thread may ask."""
-        return not (
-            self.is_replica or self.deposed_by or self.read_refusal or self.redirects_clients
-        )
 
     @property
     def upstream(self) -> str:
@@ -229,19 +164,12 @@ class Replication:
 
     @property
     def epoch(self) -> int:
-        """The newest epoch known here: the store's, or the election's if that is higher."""
-        return max(self._store.epoch, 0 if self.membership is None else self.membership.epoch)
-
-    @property
-    def redirects_clients(self) -> bool:
-        """Whether this node is in a cluster and does not lead, so that it redirects clients."""
-        return self.membership is not None and not self.membership.leads
+        """The newest epoch known here."""
+        return self._store.epoch
 
     @property
     def primary(self) -> dict[str, str]:
         """Where the primary serves clients, by protocol; empty where that is not known."""
-        if self.membership is not None:
-            return self.membership.address_of(self.membership.leader)
         if not self.is_replica:
             return {}
         upstream_connection = self.upstream_connection
@@ -262,18 +190,6 @@ class Replication:
         return not self.is_replica or (
             self.bucket_link is not None and self.bucket_link.is_verified
         )
-
-    def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
-        """The error that sends a command to another node of the cluster; "" if it may run here."""
-        return "" if self.membership is None else self.membership.refusal(session, row, args)
-
-    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
-        """Whether a command in a script uses a key of another shard."""
-        return self.membership is not None and self.membership.uses_foreign_key(row, args)
-
-    def level_of(self, session: Session) -> AbstractContextManager[None]:
-        """Give what is written in the block the session's ack level. Raises CommandError."""
-        return self.waits.level_of(session)
 
     def upstream_status(self) -> UpstreamStatus:
         """This node's positions and clock, as it sends them to its replicas."""
@@ -306,7 +222,7 @@ class Replication:
 
     # -- changing the role -------------------------------------------------------------------------
 
-    def follow(self, host: str, port: int) -> Any:
+    def follow(self, host: str, port: int) -> Answer:
         """REPLICAOF host port. Raises CommandError."""
         self._check_change()
         upstream_connection = self.upstream_connection
@@ -319,7 +235,7 @@ class Replication:
         store, env = self._store, self._store.env
         upstream = join_address(host, port)
 
-        def recorded(outcome: Any) -> None:
+        def recorded(outcome: Exception | None) -> None:
             known = self.upstream_status().committed
             if isinstance(outcome, Exception):
                 self._changed(deferred, ErrorReply(self.node.refusal(outcome)))
@@ -335,7 +251,7 @@ class Replication:
         self._work.do(lambda: write_record(env, store.directory, Record(upstream)), recorded)
         return deferred
 
-    def promote(self) -> Any:
+    def promote(self) -> Answer:
         """REPLICAOF NO ONE: become the primary, in a new epoch. Raises CommandError."""
         self._check_change()
         if not self.is_replica and not self.deposed_by:
@@ -350,7 +266,7 @@ class Replication:
                 epoch, lambda: write_record(env, store.directory, Record()), raised
             )
 
-        def raised(outcome: Any) -> None:
+        def raised(outcome: Exception | None) -> None:
             if isinstance(outcome, Exception):
                 if upstream:
                     self._follow_upstream(upstream, known)
@@ -372,7 +288,7 @@ class Replication:
         if self._is_stopping:
             raise CommandError("ERR the server is shutting down")
 
-    def _changed(self, deferred: Deferred, reply: Any) -> None:
+    def _changed(self, deferred: Deferred, reply: Reply) -> None:
         self._is_changing = False
         self._update_refusals()
         self.node.settle(deferred, reply)
@@ -403,14 +319,17 @@ class Replication:
         else:
             upstream_connection.stop(then)
 
-    def begin_following(self, host: str, port: int, known: int) -> None:
-        """Follow a server, after step_down(). known: up to where our history is committed."""
+    def begin_following(self, host: str, port: int, known: int, name: str = "") -> None:
+        """Follow a server, after step_down().
+
+        known: up to where our history is committed. name: as in UpstreamConnection.
+        """
         settings = self.node.settings.replication
         self._store.group_commit.set_bound(known)
         self._awaits_commit = self._awaits_commit and known < self._opened_at
         self.deposed_by = 0
         options = FollowerOptions(max_frame_bytes=settings.max_frame_bytes)
-        self.upstream_connection = UpstreamConnection(self, host, port, options, known)
+        self.upstream_connection = UpstreamConnection(self, self, host, port, options, known, name)
         self.look_for_audience()
         _logger.info("follows %s", self.upstream_connection.name)
         self._update_refusals()
@@ -423,7 +342,7 @@ class Replication:
             return
         from marram.server.replication.bucket_link import BucketLink
 
-        self.bucket_link, self.deposed_by = BucketLink(self, upstream), 0
+        self.bucket_link, self.deposed_by = BucketLink(self, upstream, self.committed_upstream), 0
         _logger.info("follows %s", upstream)
         self._update_refusals()
         self.bucket_link.start()
@@ -434,7 +353,7 @@ class Replication:
         self.bucket_link = None
 
     def prepare_to_lead(
-        self, epoch: int, note: Callable[[], None], then: Callable[[Any], None]
+        self, epoch: int, note: Callable[[], None], then: Callable[[Exception | None], None]
     ) -> None:
         """On a worker, raise the epoch durably and call note(); then call then(None or error)."""
         store = self._store
@@ -462,8 +381,6 @@ class Replication:
 
     def _rules(self) -> AckRules:
         """The rules by which writes are committed, for a leadership that begins now."""
-        if self.membership is not None:
-            return self.membership.rules(self._store.last)
         settings = self.node.settings.replication
         level = Level.ON_DISK if settings.ack_on_disk else Level.RECEIVED
         return AckRules(settings.min_acks, level, self._store.last)
@@ -475,9 +392,6 @@ class Replication:
 
     def observe_epoch(self, epoch: int) -> None:
         """Another server knows of an epoch above ours. A primary is deposed by that."""
-        if self.membership is not None:
-            self.membership.observe_epoch(epoch)
-            return
         if self.is_replica or self._is_changing or epoch <= max(self._store.epoch, self.deposed_by):
             return
         self.deposed_by = epoch
@@ -495,7 +409,7 @@ class Replication:
             self.replaced = why
             self._update_refusals()
 
-    def _recorded(self, outcome: Any) -> None:
+    def _recorded(self, outcome: Exception | None) -> None:
         if isinstance(outcome, Exception):
             _logger.error("the record of the role could not be written: %s", outcome)
 
@@ -516,17 +430,7 @@ class Replication:
             raise CommandError(f"ERR {error}") from None
         settings = self.node.settings.replication
         unauthenticated = [link for link in self.replica_connections if not link.feed.node_id]
-        known = len(self.replica_connections) - len(unauthenticated)
-        refusal = None
-        if self._is_changing or self._is_stopping:
-            refusal = Refusal(Code.RESTART, self._store.epoch, "the role is being changed")
-        elif self.membership is not None and self.membership.is_removed:
-            refusal = Refusal(Code.BEHIND, self._store.epoch, self.membership.trouble)
-        elif self.is_replica and not self._store.last:
-            refusal = Refusal(Code.BEHIND, self._store.epoch, "this replica holds nothing yet")
-        elif known >= settings.max_replicas:
-            text = f"{known} replicas are connected, which is the limit (--max-replicas)"
-            refusal = Refusal(Code.BUSY, self._store.epoch, text)
+        refusal = self._link_refusal(len(self.replica_connections) - len(unauthenticated))
         if refusal is not None:
             raise CommandError(refusal_line(refusal))
         if len(unauthenticated) >= UNAUTHENTICATED_MAX:
@@ -540,10 +444,21 @@ class Replication:
             self._host(), options, secret, self.timeline, self.node.env.monotonic_ns()
         )
         self._links += 1
-        link = ReplicaConnection(self, transport, feed, peer, self._links)
+        link = ReplicaConnection(self.node, self, transport, feed, peer, self._links)
         self.replica_connections.append(link)
         self.look_for_audience()
         return link
+
+    def _link_refusal(self, known: int) -> Refusal | None:
+        """Why no further replica is accepted. known: how many have logged in."""
+        if self._is_changing or self._is_stopping:
+            return Refusal(Code.RESTART, self._store.epoch, "the role is being changed")
+        if self.is_replica and not self._store.last:
+            return Refusal(Code.BEHIND, self._store.epoch, "this replica holds nothing yet")
+        if known >= self.node.settings.replication.max_replicas:
+            text = f"{known} replicas are connected, which is the limit (--max-replicas)"
+            return Refusal(Code.BUSY, self._store.epoch, text)
+        return None
 
     def look_for_audience(self) -> None:
         """Update `is_there`, after a link or a change feed was opened or closed."""
@@ -574,8 +489,6 @@ class Replication:
         self.levels.acked(link.feed.node_id, received, durable)
         if self.write_refusal or self.read_refusal:
             self._update_refusals()
-        if self.membership is not None:
-            self.membership.acked()
 
     def replica_left(self, link: ReplicaConnection, why: str) -> None:
         """A link ended."""
@@ -586,13 +499,7 @@ class Replication:
             _logger.info("replica %s left: %s", link.name, why)
         if node_id and all(other.feed.node_id != node_id for other in self.replica_connections):
             self.levels.left(node_id)
-            if self.membership is not None:
-                self.membership.unlinked(link)
             self._update_refusals()
-
-    def note_trouble(self, link: ReplicaConnection, error: Exception) -> None:
-        """Log that this node's files could not be read for a replica."""
-        _logger.error("cannot feed replica %s: %s", link.name, error)
 
     def _restart_links(self, why: str) -> None:
         for link in list(self.replica_connections):
@@ -613,11 +520,6 @@ class Replication:
             self._awaits_commit = False
             self._update_refusals()
 
-    def notify_clients(self, frame: Frame) -> None:
-        """Notify the clients that watch, wait for or cache the keys which a frame changes."""
-        for position, batch in enumerate(batches_of(frame), frame.first_sequence):
-            self.node.observers.replicated(changes_of(batch), position)
-
     def history_changed(self, last: int, before: int) -> None:
         """A rollback or a full sync has replaced our history: it ends at `last`, not `before`."""
         store = self._store
@@ -631,17 +533,7 @@ class Replication:
         self._restart_links("another history")
         self._update_refusals()
 
-    def note_diverged_file(self, path: str | None) -> None:
-        """Record the file to which diverged batches were saved, if there is one."""
-        if path is not None:
-            self.diverged_files.append(path)
-
     # -- positions ---------------------------------------------------------------------------------
-
-    def send_ahead(self) -> None:
-        """The open commit group is about to be written: a shard's leader sends it meanwhile."""
-        if self.membership is not None and self.membership.leads:
-            self.pusher.send_ahead()
 
     def advanced(self) -> None:
         """More may be durable or committed: notify change feeds and links."""
@@ -667,9 +559,8 @@ class Replication:
         if self.replica_connections and self._store.committed == self._store.last:
             self.pusher.advanced()
 
-    def tick(self) -> None:
-        """Drive the links, the timeouts and the election. Called every 100 ms."""
-        now_ns = self.node.env.monotonic_ns()
+    def _tick_links(self, now_ns: int) -> None:
+        """Drive the links, and the timeouts of the writes that wait for them."""
         self.pusher.push()
         for link in list(self.replica_connections):
             link.tick(now_ns)
@@ -677,12 +568,6 @@ class Replication:
             self.upstream_connection.synced()
             self.upstream_connection.tick(now_ns)
         self._give_up(now_ns)
-        if self.problems.tick(now_ns) and self.membership is not None:
-            self.membership.health.report(now_ns)
-        if self.membership is not None:
-            self.membership.tick(now_ns)
-        if self.read_refusal or self.write_refusal:
-            self._update_refusals()
 
     def _give_up(self, now_ns: int) -> None:
         """Answer OUTCOMEUNKNOWN to the writes that have waited too long for replicas."""
@@ -706,9 +591,6 @@ class Replication:
             self.node.roles_changed()
 
     def _refusals(self) -> tuple[str, str]:
-        if self.membership is not None and self.membership.is_removed:
-            refusal = f"CLUSTERDOWN {self.membership.trouble}"
-            return refusal, refusal
         if self.is_replica:
             at = self.primary.get("resp", "")
             where = f"; writes go to the primary at {at}" if at else ""

@@ -14,13 +14,15 @@ Threading: the thread that owns the node; secrets are derived in the given Work.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from marram.server.node.access.passwords import derive_secret
 from marram.server.node.settings import Settings
 from marram.server.node.work import Work
 
 _KEPT_MAX: Final = 64  # servers whose secrets are kept
+
+K = TypeVar("K")
 
 
 class Secrets:
@@ -59,7 +61,7 @@ class Secrets:
         _keep(self._accepted, parameters, secret)
 
 
-def _keep(cache: dict[Any, bytes], key: Any, secret: bytes) -> None:
+def _keep(cache: dict[K, bytes], key: K, secret: bytes) -> None:
     if len(cache) >= _KEPT_MAX:
         cache.clear()
     cache[key] = secret

@@ -16,7 +16,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from marram.cluster.replication.codec import decode_hello
 from marram.commands.spec import CommandError
@@ -28,10 +28,9 @@ from marram.server.listeners.socket_info import keep_alive
 from marram.server.listeners.transport import Receiver, Transport
 from marram.server.node.node import Node
 from marram.server.replication.address import join_address
-from marram.server.replication.hooks import ReplyGate
+from marram.server.replication.hooks import Mismatch, PeerEnd, ReplyGate, UpstreamEnd
 from marram.server.replication.replica_connection import ReplicaConnection
-from marram.server.replication.upstream_connection import UpstreamConnection
-from marram.server.shard.peers import Mismatch, Peer
+from marram.server.shard.peers import Peer
 
 if TYPE_CHECKING:
     from marram.server.listeners.connection import ConnectionRegistry
@@ -135,9 +134,7 @@ class ReplicaLink(Link):
 class UpstreamLink(Link):
     """The socket to the upstream. link: UpstreamConnection.link, when connecting began."""
 
-    def __init__(
-        self, hooks: EventLoopHooks, upstream_connection: UpstreamConnection, link: int
-    ) -> None:
+    def __init__(self, hooks: EventLoopHooks, upstream_connection: UpstreamEnd, link: int) -> None:
         super().__init__(hooks)
         self._upstream_connection = upstream_connection
         self._link = link
@@ -162,7 +159,7 @@ class UpstreamLink(Link):
 class MemberLink(Link):
     """The socket of a Peer: a connection between two nodes of a cluster."""
 
-    def __init__(self, hooks: EventLoopHooks, peer: Peer) -> None:
+    def __init__(self, hooks: EventLoopHooks, peer: PeerEnd) -> None:
         super().__init__(hooks)
         self._peer = peer
 
@@ -171,15 +168,15 @@ class MemberLink(Link):
         super().connection_made(transport)
         self._peer.connected(self)
 
-    def begin(self, transport: Paced, value: bytes) -> None:
-        """Take over a connection that the other node opened. value: as for ReplicaLink."""
+    def begin(self, transport: Paced, peer: Peer, value: bytes) -> None:
+        """Take over a connection that `peer` has opened. value: as for ReplicaLink."""
         transport.pass_to(self)
         super().connection_made(transport)
         try:
-            self._peer.accepted(self, value)
+            peer.accepted(self, value)
         except ProtocolError as error:
             self.write(encode_error(f"ERR {error}"))
-            self._peer.close(str(error))
+            peer.close(str(error))
 
     def data_received(self, data: bytes) -> None:
         """Pass the bytes to the Peer."""
@@ -194,7 +191,8 @@ class MemberLink(Link):
 
 def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) -> None:
     """Turn a client's connection into a link, as its first request asks."""
-    hooks = cast(EventLoopHooks, node.replication.hooks)
+    hooks = node.replication.hooks
+    assert isinstance(hooks, EventLoopHooks), "only a server has sockets"
     if request.op is Op.REPLICATE:
         ReplicaLink(hooks, node).begin(transport, request.value, peer)
         return
@@ -203,9 +201,8 @@ def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) ->
         transport.write(encode_error("ERR this server is not a node of a cluster"))
         transport.close()
     else:
-        MemberLink(hooks, membership.mesh.accept(peer.rpartition(":")[0])).begin(
-            transport, request.value
-        )
+        other = membership.mesh.accept(peer.rpartition(":")[0])
+        MemberLink(hooks, other).begin(transport, other, request.value)
 
 
 def _cannot_connect(host: str, port: int, error: OSError) -> str:
@@ -232,7 +229,7 @@ class EventLoopHooks:
         self.links: set[Link] = set()
         self._dialling: set[asyncio.Task[None]] = set()
 
-    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
+    def connect(self, host: str, port: int, upstream_connection: UpstreamEnd) -> None:
         """Open a link to the upstream, in the background."""
         link = upstream_connection.link
 
@@ -241,7 +238,7 @@ class EventLoopHooks:
 
         self._dial(host, port, lambda: UpstreamLink(self, upstream_connection, link), failed)
 
-    def meet(self, host: str, port: int, peer: Peer) -> None:
+    def meet(self, host: str, port: int, peer: PeerEnd) -> None:
         """Open a link to another node of the cluster, in the background."""
 
         def failed(error: OSError) -> None:

@@ -19,7 +19,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, Protocol, TypeVar
 
 from marram.cluster.replication import effects as fx
 from marram.cluster.replication.codec import (
@@ -31,7 +31,6 @@ from marram.cluster.replication.codec import (
 from marram.cluster.replication.messages import (
     GREETING_FRAME_BYTES,
     NO_STORE,
-    Batches,
     Code,
     FromUpstream,
     Hello,
@@ -42,15 +41,13 @@ from marram.foundation.knobs import knob
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
 from marram.server.node.work import Work
 from marram.server.replication.hooks import LinkTransport
+from marram.server.replication.state import ReplicationState
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
 from marram.storage.store.history.diverged import save_diverged
 from marram.storage.store.history.history import Mark
 from marram.storage.store.history.install import Installation
 from marram.storage.store.history.rollback import truncate
-
-if TYPE_CHECKING:
-    from marram.server.replication.role import Replication
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -63,22 +60,50 @@ _FAR_BYTES: Final = knob("cluster.upstream_connection.far_bytes", 8 << 20)
 _STALL_POLL_S: Final = 0.01
 _SHOWN: Final = 60  # so many bytes of an unexpected reply are quoted in the error
 
+T = TypeVar("T")
+
+
+class Replica(Protocol):
+    """The server that follows (role.py)."""
+
+    @property
+    def epoch(self) -> int:
+        """The newest epoch that it knows."""
+
+    def observe_epoch(self, epoch: int) -> None:
+        """The upstream of a shard's member is in a higher epoch."""
+
+    def epoch_changed(self) -> None:
+        """The store has adopted the upstream's epoch."""
+
+    def history_changed(self, last: int, before: int) -> None:
+        """A rollback or a full sync has replaced the history: it ends at `last`, not `before`."""
+
+    def committed_upstream(self, sequence: int) -> None:
+        """The upstream has committed up to `sequence`."""
+
 
 class UpstreamConnection:
     """The link to one upstream, renewed whenever it breaks, until stop()."""
 
     def __init__(
         self,
-        replication: Replication,
+        replication: ReplicationState,
+        replica: Replica,
         host: str,
         port: int,
         options: FollowerOptions,
         committed: int,
+        name: str = "",
     ) -> None:
-        """committed: up to where the history here is known to be committed; 0 if unknown."""
+        """committed: up to where the history here is known to be committed; 0 if unknown.
+
+        name: the upstream in messages; "" for its address.
+        """
         self.host = host
         self.port = port
         self._replication = replication
+        self._replica = replica
         self._node = replication.node
         self._store = replication.node.store
         self._now = replication.node.env.monotonic_ns
@@ -95,12 +120,10 @@ class UpstreamConnection:
         self._out: list[bytes] = []
         self._installation: Installation | None = None
         self._sync_mark = Mark(0, 0, 0)
-        self._waiting: deque[Any] = deque()  # messages that arrived during a stall
+        self._waiting: deque[FromUpstream] = deque()  # messages that arrived during a stall
         self._logged_trouble = ""
         self._presented: tuple[bytes, bytes] | None = None  # (parameters, secret) of this login
-        membership = replication.membership
-        self.name: str = self.upstream if membership is None else membership.name_of_leader()
-        """The upstream in messages."""
+        self.name: str = name or self.upstream
 
     @property
     def upstream(self) -> str:
@@ -168,7 +191,7 @@ class UpstreamConnection:
             if self._waiting or self._must_wait():
                 self._stall(messages[at:])
                 return
-            self.do(self.follower.receive(cast(FromUpstream, message), self._now()))
+            self.do(self.follower.receive(message, self._now()))
             if link != self.link:
                 return
         self._decoder.max_frame_bytes = self.follower.frame_limit_bytes
@@ -181,7 +204,7 @@ class UpstreamConnection:
 
     # -- the greeting ------------------------------------------------------------------------------
 
-    def _greeted(self, parser: FrameReplyParser, data: bytes) -> list[Any]:
+    def _greeted(self, parser: FrameReplyParser, data: bytes) -> list[FromUpstream]:
         """Parse the reply to Hello, and return its messages; none while it is incomplete."""
         now_ns = self._now()
         try:
@@ -219,7 +242,7 @@ class UpstreamConnection:
             store.positions.open_bytes > UNWRITTEN_BYTES or store.engine.throttle() >= 1.0
         )
 
-    def _stall(self, messages: list[Any]) -> None:
+    def _stall(self, messages: list[FromUpstream]) -> None:
         was_waiting = bool(self._waiting)
         self._waiting += messages
         if not was_waiting:
@@ -267,9 +290,9 @@ class UpstreamConnection:
 
     def _report(
         self,
-        job: Callable[[], Any],
-        then: Callable[[Any], list[fx.Effect]],
-        always: Callable[[Any], None] | None = None,
+        job: Callable[[], T],
+        then: Callable[[T], list[fx.Effect]],
+        always: Callable[[T], None] | None = None,
     ) -> None:
         """Run a job on the worker, and pass its outcome to the Follower unless the link has ended.
 
@@ -277,19 +300,18 @@ class UpstreamConnection:
         """
         link = self.link
 
-        def run() -> tuple[bool, Any]:
-            return (True, job()) if link == self.link else (False, None)
+        def run() -> tuple[T] | None:
+            return (job(),) if link == self.link else None
 
-        def on_done(outcome: Any) -> None:
+        def on_done(outcome: tuple[T] | Exception | None) -> None:
             if isinstance(outcome, Exception):
                 if link == self.link:
                     self._failed(outcome)
-                return
-            was_done, value = outcome
-            if was_done and always is not None:
-                always(value)
-            if was_done and link == self.link:
-                self.do(then(value))
+            elif outcome is not None:
+                if always is not None:
+                    always(outcome[0])
+                if link == self.link:
+                    self.do(then(outcome[0]))
 
         self._work.do(run, on_done)
 
@@ -305,7 +327,7 @@ class UpstreamConnection:
         link = self.link
         store = self._store
 
-        def on_done(outcome: Any) -> None:
+        def on_done(outcome: Exception | None) -> None:
             if link != self.link:
                 return
             if isinstance(outcome, Exception):
@@ -322,7 +344,7 @@ class UpstreamConnection:
         store = self._store
         store_id = store.store_id if store.last else NO_STORE
         return StoreState(
-            store_id, self._replication.epoch, store.history.newest(), store.history.oldest,
+            store_id, self._replica.epoch, store.history.newest(), store.history.oldest,
             store.generations.position,
         )  # fmt: skip
 
@@ -365,12 +387,12 @@ class UpstreamConnection:
         if self._node.is_member:
             # In a cluster, the election decides which node to follow in a later epoch, and must
             # persist that epoch before anything is acknowledged in it. So this link ends.
-            self._replication.observe_epoch(effect.epoch)
+            self._replica.observe_epoch(effect.epoch)
             return
         self._report(
             lambda: self._store.raise_epoch(effect.epoch),
             lambda _: self.follower.epoch_raised(effect.epoch, self._now()),
-            lambda _: self._replication.epoch_changed(),
+            lambda _: self._replica.epoch_changed(),
         )
 
     def _save_diverged(self, effect: fx.SaveDiverged) -> None:
@@ -389,7 +411,7 @@ class UpstreamConnection:
 
         def note(outcome: tuple[str | None, Mark]) -> None:
             self._replication.note_diverged_file(outcome[0])
-            self._replication.history_changed(outcome[1].sequence, before)
+            self._replica.history_changed(outcome[1].sequence, before)
 
         self._report(
             roll_back, lambda outcome: self.follower.rolled_back(outcome[1], self._now()), note
@@ -404,10 +426,8 @@ class UpstreamConnection:
                     batches.first, batches.count, batches.epoch, batches.time_ms, batches.payload,
                     batches.chain,
                 )  # fmt: skip
-                if node.observers.exist:
-                    self._replication.notify_clients(frame)
-                store.write_frame(frame)
-                self._received_frame(batches)
+                self._replication.write_frame(frame)
+                self._note_resumed()
         except (ValueError, Error, OSError) as error:
             self._failed(error)
             return
@@ -415,9 +435,7 @@ class UpstreamConnection:
         self._replication.hooks.appended()
         self.do(self.follower.appended(store.last, self._now()))
 
-    def _received_frame(self, batches: Batches) -> None:
-        self._replication.received_bytes += len(batches.payload)
-        self._replication.received_batches += batches.count
+    def _note_resumed(self) -> None:
         if self._logged_trouble:
             self._logged_trouble = ""
             _logger.info("replication from %s has resumed", self.name)
@@ -426,7 +444,7 @@ class UpstreamConnection:
         if self._presented is not None:
             self._replication.secrets.accepted(*self._presented)
             self._presented = None
-        self._replication.committed_upstream(effect.sequence)
+        self._replica.committed_upstream(effect.sequence)
 
     def _follow_time(self, effect: fx.FollowTime) -> None:
         self._store.hear_clock(effect.time_ms, effect.ahead_ms)
@@ -462,7 +480,7 @@ class UpstreamConnection:
         self._report(
             finish,
             lambda _: self.follower.installed(self._now()),
-            lambda _: self._replication.history_changed(mark.sequence, before),
+            lambda _: self._replica.history_changed(mark.sequence, before),
         )
 
     def _abort_install(self, effect: fx.AbortInstall) -> None:

@@ -3,6 +3,7 @@
 A shard that elects its leader (docs/internals/raft.md):
 
     membership.py           Membership: carries out what the election decides
+    member.py               the state that it shares with its parts
     election_log.py         the leaders so far, and why each was replaced
     mesh.py                 the connections to the other nodes
     peers.py                one of them, and its handshake
@@ -16,7 +17,8 @@ A shard that elects its leader (docs/internals/raft.md):
 
 Several shards (docs/internals/sharding.md):
 
-    shard.py                Shard: the slots served here, gossip, and giving slots away
+    own_slots.py            the slots served here, and the rows that record them
+    shard.py                Shard: gossip, and giving slots away
     shard_connections.py    requests between shards
     slot_migration.py       importing slots, and deleting the keys left behind
 """

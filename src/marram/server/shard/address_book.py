@@ -11,31 +11,45 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 from marram.cluster.replication.member_messages import Located
 from marram.server.replication.address import read_addresses
-
-if TYPE_CHECKING:
-    from marram.server.shard.membership import Membership
-    from marram.server.shard.peers import Peer
+from marram.server.shard.member import MemberState
+from marram.server.shard.mesh import Failure, Mesh
+from marram.server.shard.peers import Peer
 
 
 class AddressBook:
     """The addresses of other nodes, as this member knows them."""
 
-    def __init__(self, membership: Membership) -> None:
-        self._membership = membership
+    def __init__(self, state: MemberState, mesh: Mesh) -> None:
+        self._mesh = mesh
+        self._state = state
         self._hints: dict[bytes, str] = {}  # from Located: the frame port, by node id
 
     def of(self, member: bytes) -> dict[str, str]:
         """A member's addresses, by protocol."""
-        membership = self._membership
         host = ""
-        for peer in membership.mesh.peers:  # the newest connection counts
+        for peer in self._mesh.peers:  # the newest connection counts
             if peer.node_id == member:
                 host = peer.host or host
         return read_addresses(self.announced().get(member, ""), host)
+
+    def name_of(self, member: bytes) -> str:
+        """A member in messages: by its id, and the address at which it serves clients."""
+        known = self.of(member)  # empty while this node joins
+        dialled = [peer.address for peer in self._mesh.peers if peer.node_id == member]
+        address = known.get("resp") or known.get("frame") or max(dialled, default="")
+        return f"node {member.hex()[:8]}" + (f" at {address}" if address else "")
+
+    def failure_of(self, member: bytes) -> Failure | None:
+        """Why the last attempt to connect to a member failed; None if it did not."""
+        failures, peers = self._mesh.failures, self._mesh.peers
+        if not failures:
+            return None
+        connected = [peer.address for peer in peers if peer.node_id == member and peer.address]
+        addresses = connected or sorted(self.to_try(member))
+        return next((failures[at] for at in addresses if at in failures), None)
 
     def to_try(self, member: bytes) -> set[str]:
         """The frame ports to try for a member that is not connected."""
@@ -43,17 +57,17 @@ class AddressBook:
 
     def announced(self) -> Mapping[bytes, str]:
         """The addresses that each member announced last, as they belong in the membership row."""
-        membership = self._membership
+        state = self._state
         announced = {peer.node_id: peer.announced for peer in self._incoming()}
         return {
-            **membership.roster.addresses,
+            **state.roster.addresses,
             **announced,
-            membership.node_id: membership.replication.address,
+            state.node_id: state.replication.address,
         }
 
     def hear(self, peer: Peer, message: Located) -> None:
         """Record a hint about a node of any shard, if it comes from a member of this one."""
-        if not self._membership.mesh.is_foreign(peer):
+        if not self._mesh.is_foreign(peer):
             self._hints[message.node_id] = message.address
 
     def heard_of(self, members: Iterable[bytes]) -> list[str]:
@@ -66,17 +80,17 @@ class AddressBook:
         places = self._places()
         if met.node_id not in places:
             return
-        for member in self._membership.mesh.reached():
+        for member in self._mesh.reached():
             if member.node_id != met.node_id:
                 member.send(Located(met.node_id, places[met.node_id]))
-        if met.node_id in self._membership.roster.members.all_nodes:
+        if met.node_id in self._state.roster.members.all_nodes:
             for node_id in places.keys() - {met.node_id}:
                 met.send(Located(node_id, places[node_id]))
 
     def _places(self) -> dict[bytes, str]:
         """The frame port of each connected node: the announced one, or else the one we dialled."""
         places: dict[bytes, str] = {}
-        for peer in self._membership.mesh.peers:
+        for peer in self._mesh.peers:
             at = read_addresses(peer.announced, peer.host).get("frame", "")
             if peer.is_open and peer.node_id and (at or peer.node_id not in places):
                 places[peer.node_id] = at or peer.address
@@ -84,8 +98,7 @@ class AddressBook:
 
     def _incoming(self) -> list[Peer]:
         """The connections that members of this shard opened to us, the newest one last."""
-        membership = self._membership
         return [
-            peer for peer in membership.mesh.peers
-            if peer.announced and peer.is_open and not membership.mesh.is_foreign(peer)
+            peer for peer in self._mesh.peers
+            if peer.announced and peer.is_open and not self._mesh.is_foreign(peer)
         ]  # fmt: skip

@@ -12,15 +12,15 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from marram.cluster.replication.codec import encode_message
 from marram.cluster.replication.member_messages import Published
+from marram.server.replication.state import ReplicationState
+from marram.server.shard.mesh import Mesh
 from marram.server.shard.outbox import Outbox
-
-if TYPE_CHECKING:
-    from marram.server.shard.membership import Membership
-    from marram.server.shard.peers import Peer
+from marram.server.shard.peers import Peer
+from marram.server.shard.shard_connections import ShardConnections
 
 UNSENT_MAX: Final = 16 << 20
 
@@ -28,22 +28,23 @@ UNSENT_MAX: Final = 16 << 20
 class Broadcast:
     """Sends what is published here to the other nodes, and delivers what they send."""
 
-    def __init__(self, membership: Membership) -> None:
-        self._membership = membership
-        self._outbox = Outbox(membership.replication)
+    def __init__(self, replication: ReplicationState, mesh: Mesh, shards: ShardConnections) -> None:
+        self._node = replication.node
+        self._mesh = mesh
+        self._shards = shards
+        self._outbox = Outbox(replication)
 
     def publish_here(self, channel: bytes, message: bytes, position: int) -> None:
         """SPUBLISH: send to the members of this shard, once `position` is committed."""
         published = Published(channel, message, is_sharded=True)
-        self._outbox.put(position, lambda: _send_to(self._membership.mesh.reached(), published))
+        self._outbox.put(position, lambda: _send_to(self._mesh.reached(), published))
 
     def publish(self, channel: bytes, message: bytes, position: int) -> None:
         """PUBLISH: send to all nodes, once `position` is committed."""
 
         def send() -> None:
-            membership = self._membership
-            _send_to(membership.mesh.reached(), Published(channel, message))
-            others = membership.shard.connections.reached()
+            _send_to(self._mesh.reached(), Published(channel, message))
+            others = self._shards.reached()
             _send_to(others, Published(channel, message, is_for_all=True))
 
         self._outbox.put(position, send)
@@ -52,8 +53,8 @@ class Broadcast:
         """Deliver what was published on another node; pass it on if that is of another shard."""
         channel, message = published.channel, published.message
         if published.is_for_all:
-            _send_to(self._membership.mesh.reached(), Published(channel, message))
-        node = self._membership.replication.node
+            _send_to(self._mesh.reached(), Published(channel, message))
+        node = self._node
         channels = node.shard_channels if published.is_sharded else node.channels
         channels.deliver(channel, message, 0)
 

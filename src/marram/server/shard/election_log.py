@@ -11,12 +11,11 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from marram.cluster.replication.election import ElectionMessage, RequestVote, TimeoutNow
-
-if TYPE_CHECKING:
-    from marram.server.shard.membership import Membership
+from marram.server.node.state import NodeState
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -37,9 +36,12 @@ class Leadership(NamedTuple):
 class ElectionLog:
     """leaderships: the most recent ones, the oldest first."""
 
-    def __init__(self, membership: Membership) -> None:
+    def __init__(self, node: NodeState, node_id: bytes, name_of: Callable[[bytes], str]) -> None:
+        """name_of: names a member in messages."""
         self.leaderships: deque[Leadership] = deque(maxlen=_LEADERSHIPS_MAX)
-        self._membership = membership
+        self._node = node
+        self._node_id = node_id
+        self._name_of = name_of
         self._leader = b""  # the one that the election knew last
         self._why = "this node has started, and has heard from no leader"
 
@@ -47,13 +49,13 @@ class ElectionLog:
         """The election has learned of a leader, which may be this node."""
         self._leader = leader
         if not self.leaderships or self.leaderships[-1][1:] != (epoch, leader):
-            now_ms = self._membership.replication.node.env.wall_ms()
+            now_ms = self._node.env.wall_ms()
             self.leaderships.append(Leadership(now_ms, epoch, leader))
 
     def lost_leader(self, cause: Cause) -> None:
         """The election knows no leader any more."""
         self._why = self._in_words(cause)
-        is_own = self._leader == self._membership.node_id
+        is_own = self._leader == self._node_id
         _logger.warning("%s: %s", "leads no longer" if is_own else "lost its leader", self._why)
 
     def campaigns(self, epoch: int) -> None:
@@ -61,15 +63,14 @@ class ElectionLog:
         _logger.info("begins an election for epoch %d: %s", epoch, self._why)
 
     def _in_words(self, cause: Cause) -> str:
-        membership = self._membership
         if isinstance(cause, str):
             return cause
         if cause is None:
-            timeout_ms = membership.replication.node.settings.replication.election_timeout_ms
-            if self._leader == membership.node_id:
+            timeout_ms = self._node.settings.replication.election_timeout_ms
+            if self._leader == self._node_id:
                 return f"no majority has answered its heartbeats for {timeout_ms} ms"
-            return f"{membership.name_of(self._leader)} has sent no heartbeat for {timeout_ms} ms"
-        name, message = membership.name_of(cause[0]), cause[1]
+            return f"{self._name_of(self._leader)} has sent no heartbeat for {timeout_ms} ms"
+        name, message = self._name_of(cause[0]), cause[1]
         if isinstance(message, TimeoutNow):
             return f"{name} hands over to this node"
         if isinstance(message, RequestVote):

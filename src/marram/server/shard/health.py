@@ -16,17 +16,19 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from marram.cluster.replication.member_messages import MEMBERS_VERSION, Health
 from marram.cluster.replication.quorum import reached
-from marram.server.node.reports.problems import ROOMY_BYTES
-from marram.server.replication.problems import FIX_VOTERS, NO_MAJORITY
-
-if TYPE_CHECKING:
-    from marram.server.shard.membership import Membership
+from marram.server.node.reports.problems import ROOMY_BYTES, Problems
+from marram.server.shard.member import MemberState
+from marram.server.shard.mesh import Mesh
 
 _logger = logging.getLogger("marram.server.node")
+
+NO_MAJORITY: Final = "cannot commit writes: no majority of the voters is able to store them"
+FIX_VOTERS: Final = "Fix the other voters: `marram cluster status` says what is wrong with each"
 
 _FRESH_NS: Final = 3 * 10**9  # an older report does not count: its sender may be frozen
 _AGAIN_NS: Final = 5 * 10**9  # after a handover that failed
@@ -36,12 +38,22 @@ _SHORT_BYTES: Final = 8 << 20  # with less spare disk space, a leader tries to h
 class HealthReports:
     """This member's health, and the last report of each other member."""
 
-    def __init__(self, membership: Membership) -> None:
+    def __init__(
+        self,
+        state: MemberState,
+        mesh: Mesh,
+        problems: Problems,
+        resign: Callable[[Callable[[], None]], None],
+    ) -> None:
+        """resign: as Membership.resign()."""
         self.own: Health = Health(False, "")
-        self._membership = membership
+        self._state = state
+        self._mesh = mesh
+        self._problems = problems
+        self._resign = resign
         self._is_short = False
         self._reports: dict[bytes, tuple[int, Health]] = {}  # by member: (when received, report)
-        self._now = membership.replication.node.env.monotonic_ns
+        self._now = state.replication.node.env.monotonic_ns
         self._handed_over_ns = -_AGAIN_NS
 
     def heard(self, member: bytes, report: Health) -> None:
@@ -67,16 +79,16 @@ class HealthReports:
         """After each check for problems: send the report, and hand over if necessary."""
         was_short = self._is_short
         self.own, self._is_short = self._check()
-        for peer in self._membership.mesh.reached():
+        for peer in self._mesh.reached():
             if peer.version >= MEMBERS_VERSION:
                 peer.send(self.own)
-        may_hand_over = self._membership.leads and now_ns > self._handed_over_ns + _AGAIN_NS
+        may_hand_over = self._state.leads and now_ns > self._handed_over_ns + _AGAIN_NS
         if was_short and self._is_short and may_hand_over:  # twice, so the reports are up to date
             self._hand_over(now_ns)
 
     def _check(self) -> tuple[Health, bool]:
         """Return this node's report, and whether it is too short of space to lead."""
-        problems = self._membership.replication.problems
+        problems = self._problems
         problem = problems.of_store()
         if problem is not None and problem.reason != "memory_limit":  # the others have that too
             return Health(False, str(problem)), True
@@ -88,11 +100,10 @@ class HealthReports:
 
     def _hand_over(self, now_ns: int) -> None:
         """Resign, if a majority has room without this node."""
-        membership = self._membership
-        sets = membership.roster.members.sets
-        fit = {peer.node_id: 1 for peer in membership.mesh.reached() if self.has_room(peer.node_id)}
+        sets = self._state.roster.members.sets
+        fit = {peer.node_id: 1 for peer in self._mesh.reached() if self.has_room(peer.node_id)}
         if reached(fit, *sets) == 1:
             self._handed_over_ns = now_ns
             why = self.own.trouble or "is short of disk space"
             _logger.warning("hands over to a node that has room for writes: this one %s", why)
-            membership.resign(lambda: None)
+            self._resign(lambda: None)

@@ -1,7 +1,7 @@
 """A node as a member of its shard: the shell that carries out the election's effects.
 
 Membership passes messages and ticks to the Election. It persists the votes in the file `member`,
-and calls Replication (role.py) to lead, follow or step down. It also reads the membership row from
+and calls ServerRole (role.py) to lead, follow or step down. It also reads the membership row from
 the log, and sets the heartbeat that reads wait for. docs/internals/raft.md maps all this to Raft's
 paper.
 
@@ -32,16 +32,13 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
-from marram.cluster.replication.acks import AckRules
 from marram.cluster.replication.election import (
-    UNKNOWN_VOTE,
     Effect,
-    Election,
     ElectionMessage,
-    ElectionOptions,
     Follow,
+    HeartbeatReply,
     Lead,
     LeaderHeartbeat,
     PersistVote,
@@ -49,42 +46,42 @@ from marram.cluster.replication.election import (
     Role,
     SendMessage,
     StepDown,
+    TimeoutNow,
+    VoteReply,
 )
 from marram.cluster.replication.member_messages import (
     NO_SHARD,
+    Health,
     Introduction,
+    Located,
+    Published,
     Reception,
     Removed,
+    Request,
+    Response,
 )
 from marram.cluster.replication.members import MEMBERS_KEY, Members, Roster, decode
-from marram.cluster.replication.primary import Phase
 from marram.commands.spec import CommandError
 from marram.errors import Error, InvalidArgument, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, put
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.protocol.replies import OK, ErrorReply
-from marram.server.node.deferred import Deferred
+from marram.server.node.deferred import Answer, Deferred
+from marram.server.node.loop import Timer
+from marram.server.node.reports.problems import Problems
 from marram.server.node.work import Work
-from marram.server.replication import figures
 from marram.server.replication.address import split_address
-from marram.server.replication.descriptions import GroupMember, ShardMembers, Standing
 from marram.server.replication.record import Ballot, copied_from, why_removed, write_ballot
+from marram.server.replication.role import ServerRole
 from marram.server.shard.address_book import AddressBook
 from marram.server.shard.broadcast import Broadcast
 from marram.server.shard.election_log import Cause, ElectionLog
 from marram.server.shard.health import HealthReports
+from marram.server.shard.member import MemberState
 from marram.server.shard.mesh import Mesh
 from marram.server.shard.peers import Peer
 from marram.server.shard.reconfiguration import Reconfiguration
-from marram.server.shard.routing import refusal, uses_foreign_key
 from marram.server.shard.shard import Shard
-
-if TYPE_CHECKING:
-    from marram.server.node.loop import Timer
-    from marram.server.node.rows import Row
-    from marram.server.node.session import Session
-    from marram.server.replication.replica_connection import ReplicaConnection
-    from marram.server.replication.role import Replication
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -98,72 +95,47 @@ _STILL_LEADS: Final = ErrorReply("ERR no other node took over in time: this serv
 _POLL_S: Final = 0.002  # how often a resigning leader checks whether a voter has its whole log
 
 
-def _log_failure(outcome: Any) -> None:
+def _log_failure(outcome: Exception | None) -> None:
     if isinstance(outcome, Exception):
         _logger.error("the file `member` could not be written: %s", outcome)
 
 
-class Membership:
+class Membership(MemberState):
     """This node's membership of its shard."""
 
     def __init__(
-        self, replication: Replication, ballot: Ballot | None, contact: str, other_shard: str = ""
-    ) -> None:
-        """ballot: the content of the file `member`; None if this node is not a member yet.
+        self, replication: ServerRole, problems: Problems, ballot: Ballot | None, contact: str,
+        other_shard: str = "",
+    ) -> None:  # fmt: skip
+        """ballot, contact: as for MemberState.
 
-        contact: "host:port" of a member of the shard to join; NEW to found one; or "".
         other_shard: for a new shard of an existing cluster, "host:port" of a node of that cluster.
         """
-        self.replication = replication
-        self.contact = contact
-        node, env = replication.node, replication.node.env
-        self.is_new: bool = ballot is None
-        if ballot is None:
-            ballot = Ballot(env.random_bytes(16))
-        self.node_id: bytes = ballot.node_id
-        self.roster: Roster = Roster(NO_SHARD, Members())
-        self.trouble: str = ""
-        """Why this node has withdrawn, for the operator; "" if it has not."""
+        super().__init__(replication, ballot, contact)
+        node = replication.node
+        self.problems: Problems = problems
         self.elections: int = 0
-        self.election_log: ElectionLog = ElectionLog(self)
-        self.heard_ns: dict[bytes, int] = {}  # when each member's last election message arrived
-        self._unlinked_at: dict[bytes, int] = {}  # each member's position when its link ended
-        self._ballot = ballot
-        self._store = replication.node.store
-        self._now = env.monotonic_ns
-        settings = node.settings.replication
-        epoch, vote = ballot.epoch, ballot.vote
-        if self._store.epoch > epoch:
-            epoch, vote = self._store.epoch, UNKNOWN_VOTE
-        options = ElectionOptions(
-            settings.election_timeout_ms * _MS_NS, settings.read_lease_ms * _MS_NS
-        )
-
-        def random() -> float:
-            return int.from_bytes(env.random_bytes(4), "little") / (1 << 32)
-
-        self.election: Election = Election(self.node_id, epoch, vote, options, random, self._now())
-        self.mesh: Mesh = Mesh(self, "" if contact == NEW else contact)
+        self.mesh: Mesh = Mesh(self, self, "" if contact == NEW else contact)
         self._row: bytes | None = None
-        self.row_at: int = 0
-        """The position of the last membership row that this leader wrote, or of its first batch."""
         self._row_tip = (0, 0)  # the newest batch when the present row was first seen here
         self._known = 0  # known to be committed, as of the last step-down
         self._next_role: Lead | Follow | None = None  # asked for by the election, and not yet done
         self._running_steps = 0  # steps of a change of role that have not finished
-        self._is_leader = False
         self._is_serving = False  # it leads, and its first batch is committed
         self._was_leading = False  # the connected clients may still take this node for the leader
         self._leaderless_since_ns = self._now()  # since when no leader is known
         self._has_withdrawn = False
         self._timer: Timer | None = None
         self._is_heartbeat_wanted = False
-        self._votes = Work(env, node.loop, "marram-vote")
-        self.shard: Shard = Shard(self, other_shard)
-        self.addresses: AddressBook = AddressBook(self)
-        self.broadcast: Broadcast = Broadcast(self)
-        self._reconfiguration = Reconfiguration(self)
-        self.health: HealthReports = HealthReports(self)
+        self._votes = Work(node.env, node.loop, "marram-vote")
+        self.addresses: AddressBook = AddressBook(self, self.mesh)
+        self.election_log: ElectionLog = ElectionLog(node, self.node_id, self.name_of)
+        self.shard: Shard = Shard(self, self.mesh, self.addresses, other_shard)
+        self.broadcast: Broadcast = Broadcast(replication, self.mesh, self.shard.connections)
+        self._reconfiguration = Reconfiguration(
+            self, self.addresses, self.write, self.transfer_if_possible
+        )
+        self.health: HealthReports = HealthReports(self, self.mesh, problems, self.resign)
 
     # -- starting and stopping ---------------------------------------------------------------------
 
@@ -272,47 +244,6 @@ class Membership:
 
     # -- queries -----------------------------------------------------------------------------------
 
-    @property
-    def epoch(self) -> int:
-        """The newest epoch known here."""
-        return self.election.epoch
-
-    @property
-    def shard_id(self) -> bytes:
-        """The shard's id; NO_SHARD while it joins, even if its store still has another shard's."""
-        return NO_SHARD if self.is_joining else self.roster.shard_id
-
-    @property
-    def is_joining(self) -> bool:
-        """Whether this node asks to become a member."""
-        is_member = self.node_id in self.roster.members.all_nodes
-        return bool(self.contact) and not is_member and not self.is_removed
-
-    @property
-    def is_removed(self) -> bool:
-        """Whether this node knows that it was removed (rule removed-node-stays-out)."""
-        return bool(self._ballot.removed_by)
-
-    @property
-    def removed_from(self) -> bytes:
-        """The id of the shard that removed this node; b"" if none did."""
-        return self._ballot.removed_by
-
-    @property
-    def leads(self) -> bool:
-        """Whether this node is the leader, and has committed a batch of its own epoch."""
-        return self._is_leader and self.replication.levels.rules.is_known
-
-    @property
-    def leader(self) -> bytes:
-        """The leader's node id; b"" if none is known."""
-        return self.election.leader
-
-    @property
-    def is_seeking(self) -> bool:
-        """Whether commands are being held back until there is a leader."""
-        return bool(self.replication.node.clients.is_leaderless)
-
     def is_connected(self, member: bytes, now_ns: int) -> bool:
         """Whether a member is connected. A leader also requires that it answers heartbeats."""
         if member == self.node_id:
@@ -321,36 +252,9 @@ class Membership:
             self.node_id != self.leader or now_ns - self.heard_ns.get(member, now_ns) < _SILENT_NS
         )
 
-    def link_to(self, member: bytes) -> ReplicaConnection | None:
-        """The link on which a member replicates this node; None if there is none."""
-        links = self.replication.replica_connections
-        return next((link for link in links if link.feed.node_id == member), None)
-
-    def is_followed_by(self, member: bytes) -> bool:
-        """Whether a member receives this node's log: it has a link, and needs no full copy."""
-        link = self.link_to(member)
-        return link is not None and link.feed.phase is Phase.TAIL
-
-    def position_of(self, member: bytes) -> int:
-        """At the leader: the newest batch that a member is known to have on disk.
-
-        One that has not followed this leader lacks at least all batches of this leadership.
-        """
-        link = self.link_to(member)
-        if link is not None and link.feed.phase is Phase.TAIL:
-            return link.feed.durable
-        return self._unlinked_at.get(member, self.replication.levels.rules.since - 1)
-
     def name_of(self, member: bytes) -> str:
-        """A member in messages: by its id, and the address at which it serves clients."""
-        known = self.address_of(member)  # empty while this node joins
-        dialled = [peer.address for peer in self.mesh.peers if peer.node_id == member]
-        address = known.get("resp") or known.get("frame") or max(dialled, default="")
-        return f"node {member.hex()[:8]}" + (f" at {address}" if address else "")
-
-    def name_of_leader(self) -> str:
-        """The leader in messages, with its epoch."""
-        return f"{self.name_of(self.leader)} in epoch {self.epoch}"
+        """A member in messages."""
+        return self.addresses.name_of(member)
 
     def describe(self) -> str:
         """How many members this one has a connection to, for messages."""
@@ -358,21 +262,9 @@ class Membership:
         met = {peer.node_id for peer in self.mesh.peers} & others
         return f"{len(met) + 1} of {len(others) + 1} nodes are connected"
 
-    def refusal(self, session: Session, row: Row, args: list[bytes]) -> str:
-        """Why this node does not run a command; "" if it may. See routing.py."""
-        return refusal(self, session, row, args)
-
-    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
-        """Whether a command in a script uses a key of another shard; see routing.py."""
-        return uses_foreign_key(self, row, args)
-
     def address_of(self, member: bytes) -> dict[str, str]:
         """Where a member is reached, by protocol."""
         return self.addresses.of(member)
-
-    def rules(self, since: int) -> AckRules:
-        """The rules that commit writes, for a leadership whose first batch is `since`."""
-        return AckRules(since=since, me=self.node_id, voters=self.roster.members.sets)
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -385,11 +277,11 @@ class Membership:
             self.mesh.close_all("the store failed")  # so that the others elect a leader at once
             return
         self._load_rows()
-        self.mesh.dial(now_ns)
+        self.mesh.dial(now_ns, self.addresses.to_try)
         self._step(self.election.tick(self._tip, now_ns))
         self.shard.tick(now_ns)
         if not self._ballot.has_joined and self._is_committed_member():
-            self._record(has_joined=True)
+            self._record(replace(self._ballot, has_joined=True))
         if self.leads:
             with suppress(StoreFull):  # health.py reports it
                 self._reconfiguration.advance(now_ns)
@@ -400,11 +292,6 @@ class Membership:
         """A member has more on disk, so this leader's first batch may be committed now."""
         if self._is_leader and not self._is_serving and self.leads:
             self._begin_serving()
-
-    def unlinked(self, link: ReplicaConnection) -> None:
-        """A member's link has ended: remember how far it got, so that its lag stays known."""
-        if self._is_leader and link.feed.durable:
-            self._unlinked_at[link.feed.node_id] = link.feed.durable
 
     def ask(self) -> None:
         """A read waits for confirmation: make sure that a heartbeat is sent after it.
@@ -453,7 +340,7 @@ class Membership:
         self._arm()
 
     def _persist_vote(self, persist: PersistVote) -> None:
-        def persisted(outcome: Any) -> None:
+        def persisted(outcome: Exception | None) -> None:
             if has_failed := isinstance(outcome, Exception):
                 _logger.error("a vote could not be written to disk: %s", outcome)
             if not self._has_withdrawn:
@@ -462,11 +349,13 @@ class Membership:
 
         if persist.vote == self.node_id:
             self.election_log.campaigns(persist.epoch)
-        self._record(persisted, epoch=persist.epoch, vote=persist.vote)
+        self._record(replace(self._ballot, epoch=persist.epoch, vote=persist.vote), persisted)
 
-    def _record(self, then: Callable[[Any], None] = _log_failure, **changes: Any) -> None:
-        """Change fields of the file `member`, on a worker; then call then(None, or the error)."""
-        ballot = self._ballot = replace(self._ballot, **changes)
+    def _record(
+        self, ballot: Ballot, then: Callable[[Exception | None], None] = _log_failure
+    ) -> None:
+        """Replace the file `member`, on a worker; then call then(None, or the error)."""
+        self._ballot = ballot
         store = self._store
         self._votes.do(lambda: write_ballot(store.env, store.directory, ballot), then)
 
@@ -512,7 +401,7 @@ class Membership:
             return
         self._running_steps += 1
 
-        def raised(outcome: Any) -> None:
+        def raised(outcome: Exception | None) -> None:
             self._running_steps -= 1
             if self._next_role is not role:
                 self._take_next_role()
@@ -537,7 +426,8 @@ class Membership:
             _logger.error("%s leads, but its address is not known", self.name_of(role.leader))
             return
         host, port = split_address(address)
-        self.replication.begin_following(host, port, self._known)
+        name = f"{self.name_of(self.leader)} in epoch {self.epoch}"
+        self.replication.begin_following(host, port, self._known, name)
         self.replication.node.clients.await_leader(False)
         if self._was_leading:
             # Clients of Redis Sentinel ask for the leader again only when their connection closes.
@@ -609,19 +499,47 @@ class Membership:
 
     def received(self, peer: Peer, message: Reception) -> None:
         """This node has connected to another, which answers with `message`."""
+        self.mesh.met(peer)
+        if not peer.is_open:
+            return
         if message.is_removed:
-            self.removed_by(peer)
+            self._removed_by(peer)
         elif self.is_joining and message.leader and message.leader != peer.address:
             self.mesh.meet(message.leader, self._now())
+        self.greeted(peer)
 
-    def removed_by(self, peer: Peer) -> None:
+    def greeted(self, peer: Peer) -> None:
+        """A handshake is complete."""
+        self.addresses.spread(peer)
+
+    def take(self, peer: Peer, message: object) -> None:
+        """Pass a message from an authenticated node to the part that handles it."""
+        match message:
+            case RequestVote() | VoteReply() | LeaderHeartbeat() | HeartbeatReply() | TimeoutNow():
+                self._heard(peer, message)
+            case Published():
+                self.broadcast.deliver(message)
+            case Located():
+                self.addresses.hear(peer, message)
+            case Health():
+                self.health.heard(peer.node_id, message)
+            case Removed():
+                self._removed_by(peer)
+            case Request():
+                self.shard.requests.run(peer, message)
+            case Response():
+                self.shard.connections.answered(message)
+            case _:
+                peer.close(f"{type(message).__name__} out of place")
+
+    def _removed_by(self, peer: Peer) -> None:
         """That member reports that this node was removed from its shard."""
         if not self._has_withdrawn:
             self._be_removed(peer.shard_id)
 
     def _be_removed(self, by: bytes) -> None:
         """Record the removal durably, and stop serving (rule removed-node-stays-out)."""
-        self._record(removed_by=by)
+        self._record(replace(self._ballot, removed_by=by))
         self._stop_serving()
         self.replication.hooks.dismiss()  # disconnect the clients, so that they try other nodes
         self.mesh.close_all("this node was removed")
@@ -629,7 +547,7 @@ class Membership:
     def _stop_serving(self) -> None:
         self._withdraw(why_removed(self._ballot.removed_by))
 
-    def heard(self, peer: Peer, message: ElectionMessage) -> None:
+    def _heard(self, peer: Peer, message: ElectionMessage) -> None:
         """Pass a member's message to the election."""
         if self._has_withdrawn or self.mesh.is_foreign(peer):
             return
@@ -714,25 +632,9 @@ class Membership:
 
     # -- for commands ------------------------------------------------------------------------------
 
-    def members(self) -> list[GroupMember]:
-        """The members of this shard, the leader first."""
-        return figures.members_of(self)
-
-    def status(self) -> dict[str, Any]:
-        """The cluster as plain values, with what is wrong and what to do about it."""
-        return figures.status(self)
-
-    def shards(self) -> list[ShardMembers]:
-        """All shards of the cluster, this one first."""
-        return figures.shards(self)
-
     def share(self) -> bytes:
         """The slots of this shard, as text; b"" unless this node leads."""
         return str(self.shard.own).encode() if self.leads else b""
-
-    def standing(self) -> Standing | None:
-        """The position of this shard's change feed, and its sources; None on a follower."""
-        return figures.standing(self) if self.leads else None
 
     def remove(self, node: str) -> None:
         """Remove a member, or a whole shard. node: a prefix of its id. Raises CommandError."""
@@ -748,7 +650,7 @@ class Membership:
         self._reconfiguration.replace(old, new)
         self.replication.node.depend_on(self.row_at)
 
-    def hand_over(self, node: str = "") -> Any:
+    def hand_over(self, node: str = "") -> Answer:
         """Transfer leadership. node: a prefix of the successor's id, or "". Raises CommandError."""
         self._check_leads()
         to = self._reconfiguration.find(node) if node else b""

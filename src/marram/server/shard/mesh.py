@@ -15,16 +15,15 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable, Collection, Iterable
+from typing import Final, NamedTuple
 
 from marram.cluster.replication.election import ElectionMessage
 from marram.cluster.replication.member_messages import NO_SHARD
 from marram.server.replication.address import split_address
-from marram.server.shard.peers import Mismatch, Peer
-
-if TYPE_CHECKING:
-    from marram.server.shard.membership import Membership
+from marram.server.replication.hooks import Mismatch
+from marram.server.shard.member import MemberState
+from marram.server.shard.peers import Peer, PeerEvents
 
 _MS_NS: Final = 1_000_000
 _DIAL_NS: Final = 300 * _MS_NS  # between two tries to reach a member
@@ -41,32 +40,36 @@ class Failure(NamedTuple):
 class Mesh:
     """All Peers of a node. contact: "host:port" of the member to join by, or ""."""
 
-    def __init__(self, membership: Membership, contact: str) -> None:
+    def __init__(self, state: MemberState, events: PeerEvents, contact: str) -> None:
         self.peers: list[Peer] = []
         """The connections to nodes of any shard, also unfinished ones; the newest one last."""
         self.failures: dict[str, Failure] = {}
         """By address, for those whose last attempt failed."""
-        self._membership = membership
+        self._state = state
+        self._events = events
         self._contact = contact
         self._dialled_ns: dict[str, int] = {}  # by address: when it was last dialled
 
     # -- opening and closing -----------------------------------------------------------------------
 
-    def dial(self, now_ns: int) -> None:
-        """Connect to each member without an outgoing connection; to the contact if none leads."""
-        membership = self._membership
+    def dial(self, now_ns: int, to_try: Callable[[bytes], Iterable[str]]) -> None:
+        """Connect to each member without an outgoing connection; to the contact if none leads.
+
+        to_try: returns the addresses at which a member may be.
+        """
+        state = self._state
         connected = {peer.node_id for peer in self.peers if peer.address}
-        for member in membership.roster.members.all_nodes - connected - {membership.node_id}:
-            for address in membership.addresses.to_try(member):
+        for member in state.roster.members.all_nodes - connected - {state.node_id}:
+            for address in to_try(member):
                 self.meet(address, now_ns)
-        password = membership.replication.node.settings.replication.password
+        password = state.replication.node.settings.replication.password
         for peer in [each for each in self.peers if each.address and each.password != password]:
-            if peer.node_id in membership.roster.members.all_nodes:
+            if peer.node_id in state.roster.members.all_nodes:
                 self.meet(peer.address, now_ns, is_probe=True)
-        if not self._contact or membership.leader:
+        if not self._contact or state.leader:
             return
         for peer in [each for each in self.peers if each.node_id and each.address]:
-            if membership.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
+            if state.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
                 peer.close("this node was not admitted, and asks again")
         self.meet(self._contact, now_ns)  # even as a member: all the others may have moved
 
@@ -80,13 +83,13 @@ class Mesh:
         if is_known or now_ns - self._dialled_ns.get(address, -_DIAL_NS) < _DIAL_NS:
             return
         self._dialled_ns[address] = now_ns
-        peer = Peer(self._membership, address, is_probe=is_probe)
+        peer = Peer(self._state, self._events, address, is_probe=is_probe)
         self.peers.append(peer)
-        self._membership.replication.hooks.meet(*split_address(address), peer)
+        self._state.replication.hooks.meet(*split_address(address), peer)
 
     def accept(self, host: str) -> Peer:
         """Register a connection that another node opened from `host`."""
-        peer = Peer(self._membership, host=host)
+        peer = Peer(self._state, self._events, host=host)
         self.peers.append(peer)
         return peer
 
@@ -117,23 +120,15 @@ class Mesh:
         """Whether there is a connection to that node."""
         return any(peer.node_id == node_id for peer in self.peers)
 
-    def failure_of(self, member: bytes) -> Failure | None:
-        """Why the last attempt to connect to a member failed; None if it did not."""
-        if not self.failures:
-            return None
-        connected = [peer.address for peer in self.peers if peer.node_id == member and peer.address]
-        addresses = connected or sorted(self._membership.addresses.to_try(member))
-        return next((self.failures[at] for at in addresses if at in self.failures), None)
-
     def is_foreign(self, peer: Peer) -> bool:
         """Whether the other node is of another shard. One without a shard yet may join this one."""
-        return len({peer.shard_id, self._membership.shard_id} - {NO_SHARD}) > 1
+        return len({peer.shard_id, self._state.shard_id} - {NO_SHARD}) > 1
 
     def reached(self) -> Collection[Peer]:
         """One connection to each connected member of this shard."""
         return {
             peer.node_id: peer for peer in self.peers
-            if peer.is_open and peer.node_id in self._membership.roster.members.all_nodes
+            if peer.is_open and peer.node_id in self._state.roster.members.all_nodes
         }.values()  # fmt: skip
 
     def send(self, member: bytes, message: ElectionMessage) -> None:

@@ -10,12 +10,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from marram.server.commit import PendingReplies
-
-if TYPE_CHECKING:
-    from marram.server.replication.role import Replication
+from marram.server.replication.state import ReplicationState
 
 
 class Outbox(PendingReplies):
@@ -23,7 +20,7 @@ class Outbox(PendingReplies):
 
     __slots__ = ("_replication", "_waiting")
 
-    def __init__(self, replication: Replication) -> None:
+    def __init__(self, replication: ReplicationState) -> None:
         super().__init__()
         self._replication = replication
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()

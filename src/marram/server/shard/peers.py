@@ -1,4 +1,4 @@
-"""One connection between two nodes of a cluster: its handshake, and the dispatch of its messages.
+"""One connection between two nodes of a cluster: its handshake, and its framing.
 
 In the handshake (replication/credentials.py) both ends prove that they know the password, and
 exchange node and shard ids. The Hello is a request of the framed protocol, with op 7.
@@ -12,30 +12,16 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final, Protocol
 
 from marram.cluster.replication.codec import Decoder, decode_hello, encode_hello, encode_message
 from marram.cluster.replication.credentials import Handshake
-from marram.cluster.replication.election import (
-    HeartbeatReply,
-    LeaderHeartbeat,
-    RequestVote,
-    TimeoutNow,
-    VoteReply,
-)
 from marram.cluster.replication.member_messages import (
     MEMBERS_VERSION,
     NO_SHARD,
-    Health,
     Introduction,
-    Located,
-    Published,
     Reception,
-    Removed,
-    Request,
-    Response,
 )
 from marram.cluster.replication.messages import (
     GREETING_FRAME_BYTES,
@@ -51,20 +37,30 @@ from marram.foundation.protocol.frames import (
     encode_ok,
     encode_request,
 )
-from marram.server.replication.hooks import LinkTransport
-
-if TYPE_CHECKING:
-    from marram.server.shard.membership import Membership
+from marram.server.replication.hooks import LinkTransport, Mismatch
+from marram.server.shard.member import MemberState
 
 MEET_S: Final = 10.0
 _OTHER_PASSWORD: Final = "does not have the same password as this node"
 
 
-class Mismatch(Enum):
-    """Why two nodes that both run cannot complete a handshake."""
+class PeerEvents(Protocol):
+    """Handles what happens on the connections of a node (membership.py)."""
 
-    PASSWORD = auto()
-    TLS = auto()
+    def introduced(self, peer: Peer, message: Introduction) -> tuple[bool, str]:
+        """The other node has connected. Return whether it was removed, and where to ask next."""
+
+    def greeted(self, peer: Peer) -> None:
+        """That node has been sent its Reception."""
+
+    def received(self, peer: Peer, message: Reception) -> None:
+        """This node has connected, and the other has answered."""
+
+    def take(self, peer: Peer, message: object) -> None:
+        """A message has arrived after the handshake."""
+
+    def left(self, peer: Peer, why: str) -> None:
+        """The connection has ended."""
 
 
 class Peer:
@@ -76,8 +72,9 @@ class Peer:
     """
 
     def __init__(
-        self, membership: Membership, address: str = "", host: str = "", *, is_probe: bool = False
-    ) -> None:
+        self, member: MemberState, events: PeerEvents, address: str = "", host: str = "", *,
+        is_probe: bool = False,
+    ) -> None:  # fmt: skip
         self.address = address
         self.is_probe = is_probe
         self.host: str = address.rpartition(":")[0] or host
@@ -90,20 +87,21 @@ class Peer:
         self.version: int = VERSION
         """The newest version of the protocol that both ends speak."""
         self.is_open: bool = True
-        self.password: bytes = membership.replication.node.settings.replication.password
+        self.password: bytes = member.replication.node.settings.replication.password
         """This node's password when the connection began."""
         self.mismatch: Mismatch | None = None
         """Why the handshake has failed, if the other node is known to run."""
-        self._membership = membership
-        self._replication = membership.replication
-        self._env = membership.replication.node.env
+        self._member = member
+        self._events = events
+        self._replication = member.replication
+        self._env = member.replication.node.env
         self._transport: LinkTransport | None = None
         self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
         self._decoder = Decoder(GREETING_FRAME_BYTES)
-        self._handshake = Handshake(membership.replication.run_id)
+        self._handshake = Handshake(member.replication.run_id)
         self._parameters = b""  # from which this node derived the handshake's secret
         self._is_introduced = False  # this node has connected, and sent its proof
-        membership.replication.node.loop.call_later(MEET_S, self._give_up)
+        member.replication.node.loop.call_later(MEET_S, self._give_up)
 
     # -- the connection ----------------------------------------------------------------------------
 
@@ -138,7 +136,7 @@ class Peer:
             self._transport.close()
         self._end(why, mismatch)
 
-    def send(self, message: Any) -> None:
+    def send(self, message: object) -> None:
         """Send a message."""
         self.write(encode_message(message))
 
@@ -167,7 +165,7 @@ class Peer:
     def _end(self, why: str, mismatch: Mismatch | None) -> None:
         if self.is_open:
             self.is_open, self.mismatch = False, mismatch
-            self._membership.left(self, why)
+            self._events.left(self, why)
 
     def _answer(self, parser: FrameReplyParser, data: bytes) -> bytes:
         """Unwrap the Challenge from its reply of the framed protocol; b"" while incomplete."""
@@ -184,10 +182,9 @@ class Peer:
         self.close(f"{self.address} answered: {replies[0].message}")
         return b""
 
-    def _take(self, message: Any) -> None:
-        membership, is_challenged = self._membership, self._handshake.is_challenged
+    def _take(self, message: object) -> None:
         match message:
-            case Challenge() if self.address and not is_challenged:
+            case Challenge() if self.address and not self._handshake.is_challenged:
                 self._challenged(message)
             case Introduction() if not self.address and not self.node_id:
                 self._introduced(message)
@@ -195,22 +192,8 @@ class Peer:
                 self._received(message)
             case _ if not self.node_id:
                 self.close(f"{type(message).__name__} out of place")
-            case RequestVote() | VoteReply() | LeaderHeartbeat() | HeartbeatReply() | TimeoutNow():
-                membership.heard(self, message)
-            case Published():
-                membership.broadcast.deliver(message)
-            case Located():
-                membership.addresses.hear(self, message)
-            case Health():
-                membership.health.heard(self.node_id, message)
-            case Removed():
-                membership.removed_by(self)
-            case Request():
-                membership.shard.requests.run(self, message)
-            case Response():
-                membership.shard.connections.answered(message)
             case _:
-                self.close(f"{type(message).__name__} out of place")
+                self._events.take(self, message)
 
     def _challenged(self, challenge: Challenge) -> None:
         self.version = min(challenge.version, MEMBERS_VERSION)
@@ -234,12 +217,12 @@ class Peer:
             self._introduce()
 
     def _introduce(self) -> None:
-        membership, self._is_introduced = self._membership, True
+        member, self._is_introduced = self._member, True
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # large messages may follow the Reception
         self.send(
             Introduction(
-                self._handshake.proof(), membership.shard_id, membership.node_id,
-                membership.is_joining, self._replication.address,
+                self._handshake.proof(), member.shard_id, member.node_id,
+                member.is_joining, self._replication.address,
             )
         )  # fmt: skip
 
@@ -250,10 +233,10 @@ class Peer:
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES
         self.node_id, self.shard_id = message.node_id, message.shard_id
         self.announced = message.address
-        is_removed, leader = self._membership.introduced(self, message)
-        membership, proof = self._membership, self._handshake.proof()
-        self.send(Reception(proof, membership.shard_id, membership.node_id, is_removed, leader))
-        membership.addresses.spread(self)
+        is_removed, leader = self._events.introduced(self, message)
+        member, proof = self._member, self._handshake.proof()
+        self.send(Reception(proof, member.shard_id, member.node_id, is_removed, leader))
+        self._events.greeted(self)
 
     def _received(self, message: Reception) -> None:
         if not self._handshake.accepts(message.proof):
@@ -262,11 +245,7 @@ class Peer:
         self.node_id, self.shard_id = message.node_id, message.shard_id
         if self._parameters:
             self._replication.secrets.accepted(self._parameters, self._handshake.digest)
-        self._membership.mesh.met(self)
-        if not self.is_open:
-            return
-        self._membership.received(self, message)
-        self._membership.addresses.spread(self)
+        self._events.received(self, message)
 
     def _give_up(self) -> None:
         """Close the connection if the handshake has not finished."""

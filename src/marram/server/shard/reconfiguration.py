@@ -15,16 +15,16 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from marram.cluster.replication.member_messages import Introduction
-from marram.cluster.replication.members import Kind, Members, due_changes
+from marram.cluster.replication.members import Kind, Members, Roster, due_changes
 from marram.cluster.replication.primary import Phase
 from marram.commands.spec import CommandError
-
-if TYPE_CHECKING:
-    from marram.server.shard.membership import Membership
+from marram.server.shard.address_book import AddressBook
+from marram.server.shard.member import MemberState
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -35,24 +35,31 @@ _CAUGHT_UP: Final = 1000  # batches; a learner that lacks no more is fit to vote
 class Reconfiguration:
     """Changes the membership row. Only a leader uses it."""
 
-    def __init__(self, membership: Membership) -> None:
-        self._membership = membership
-        self._store = membership.replication.node.store
+    def __init__(
+        self, state: MemberState, addresses: AddressBook, write: Callable[[Roster], None],
+        transfer: Callable[[], None],
+    ) -> None:  # fmt: skip
+        """write: writes a new row. transfer: transfers leadership, if a successor is ready."""
+        self._state = state
+        self._addresses = addresses
+        self._write = write
+        self._transfer = transfer
+        self._store = state.replication.node.store
 
     def advance(self, now_ns: int) -> None:
         """Take the next step that is due, if the last one is committed. Raises StoreFull."""
-        membership = self._membership
-        members = membership.roster.members
-        if self._store.committed < membership.row_at:
+        state = self._state
+        members = state.roster.members
+        if self._store.committed < state.row_at:
             return
         self._note_addresses()
-        leaving = members.leaving - {membership.node_id}  # the next leader removes this one
+        leaving = members.leaving - {state.node_id}  # the next leader removes this one
         if members.old:
             self._change(members.leave())
         elif leaving:
             self._remove(min(leaving))
-        elif membership.node_id not in members.voters:
-            membership.transfer_if_possible()
+        elif state.node_id not in members.voters:
+            self._transfer()
         else:
             changes = due_changes(members, self._ready(), self._lost(now_ns))
             if changes:
@@ -60,17 +67,17 @@ class Reconfiguration:
 
     def admit(self, message: Introduction) -> None:
         """Add a node that asks to join, as a learner."""
-        roster = self._membership.roster
+        roster = self._state.roster
         if message.node_id in roster.members.all_nodes or roster.members.old:
             return  # it asks again
         members = roster.members.change([(Kind.LEARNER, message.node_id)])
         addresses = {**roster.addresses, message.node_id: message.address}
         _logger.info("node %s joins, at %s", message.node_id.hex()[:8], message.address)
-        self._membership.write(replace(roster, members=members, addresses=addresses))
+        self._write(replace(roster, members=members, addresses=addresses))
 
     def find(self, node: str) -> bytes:
         """The member whose id, in hex, begins with `node`. Raises CommandError."""
-        all_nodes = self._membership.roster.members.all_nodes
+        all_nodes = self._state.roster.members.all_nodes
         found = [each for each in all_nodes if each.hex().startswith(node)]
         if len(found) != 1:
             raise CommandError(f"ERR {len(found)} nodes have an id that begins with {node!r}")
@@ -88,7 +95,7 @@ class Reconfiguration:
         So the shard never has fewer voters. Raises CommandError; with TRYAGAIN if waiting helps.
         """
         leaving, joining = self.find(old), self.find(new)
-        members, name = self._stable_members(), self._membership.name_of(joining)
+        members, name = self._stable_members(), self._addresses.name_of(joining)
         if leaving == joining or joining in members.leaving:
             raise CommandError(f"ERR {name} is being removed, and can replace no node")
         if leaving not in members.voters:  # it was silent for so long that it lost its vote
@@ -104,49 +111,49 @@ class Reconfiguration:
 
     def _stable_members(self) -> Members:
         """The members, unless the voters are being changed. Raises CommandError otherwise."""
-        members = self._membership.roster.members
+        members = self._state.roster.members
         if members.old:
             raise CommandError("TRYAGAIN the voters are being changed: try again in a moment")
         return members
 
     def _remove(self, member: bytes) -> None:
         """Take the next step of a removal."""
-        membership = self._membership
-        members = membership.roster.members
+        state = self._state
+        members = state.roster.members
         if member in members.voting:
             # First make it a learner: until that change is committed, its vote may be needed.
             self._change(members.enter([(Kind.LEAVING, member)]))
         elif member not in members.leaving:
             self._change(members.change([(Kind.LEAVING, member)]))
-        elif member != membership.node_id:  # a leader that is leaving is about to hand over
-            _logger.info("%s is removed", membership.name_of(member))
-            membership.write(membership.roster.without(member))
+        elif member != state.node_id:  # a leader that is leaving is about to hand over
+            _logger.info("%s is removed", self._addresses.name_of(member))
+            self._write(state.roster.without(member))
 
     def _change(self, members: Members) -> None:
         names = [member.hex()[:8] for member in sorted(members.voters)]
         _logger.info("voters %s: %s", "change to" if members.old else "are", ", ".join(names))
-        self._membership.write(replace(self._membership.roster, members=members))
+        self._write(replace(self._state.roster, members=members))
 
     def _ready(self) -> list[bytes]:
         """Learners that have caught up."""
         last = self._store.last
         return [
             link.feed.node_id
-            for link in self._membership.replication.replica_connections
+            for link in self._state.replication.replica_connections
             if link.feed.phase is Phase.TAIL and last - link.feed.durable <= _CAUGHT_UP
         ]
 
     def _lost(self, now_ns: int) -> list[bytes]:
         """The voters that have been silent for _LOST_NS."""
-        membership = self._membership
+        state = self._state
         return [
             member
-            for member in membership.roster.members.voters - {membership.node_id}
-            if now_ns - membership.heard_ns.setdefault(member, now_ns) > _LOST_NS
+            for member in state.roster.members.voters - {state.node_id}
+            if now_ns - state.heard_ns.setdefault(member, now_ns) > _LOST_NS
         ]
 
     def _note_addresses(self) -> None:
-        roster, announced = self._membership.roster, self._membership.addresses.announced()
+        roster, announced = self._state.roster, self._addresses.announced()
         addresses = {each: announced[each] for each in roster.members.all_nodes & announced.keys()}
         if addresses != roster.addresses:
-            self._membership.write(replace(roster, addresses=addresses))
+            self._write(replace(roster, addresses=addresses))

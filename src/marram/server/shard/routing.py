@@ -4,7 +4,7 @@ The errors are those of Redis Cluster (MOVED, CROSSSLOT, ...), so its clients fo
 clients expect, all keys of a command must be in one slot. marram's own client may combine any keys
 that one shard owns.
 
-Not here: which node is the leader (membership.py), and which slots this shard owns (shard.py).
+Not here: which node is the leader (membership.py), and which slots this shard owns (own_slots.py).
 Threading: pure functions.
 """
 
@@ -12,14 +12,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from marram.foundation.coding.slots import slot_of
-
-if TYPE_CHECKING:
-    from marram.server.node.rows import Row
-    from marram.server.node.session import Session
-    from marram.server.shard.membership import Membership
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
+from marram.server.shard.membership import Membership
+from marram.server.shard.own_slots import keys_of, slots_of_command
 
 OWN_CLIENT: Final = b"marram"
 """The library name by which marram's own clients introduce themselves."""
@@ -35,7 +34,7 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     channels = row.command.channels
     if channels is not None and channels.is_sharded and channels.is_checked:
         return _refused_channel(membership, channels.named_in(args))
-    slots, writes = _slots_of(session, row, args)
+    slots, writes = slots_of_command(session, row, args)
     if slots is None:
         return ""
     if len(slots) > 1 and session.lib_name != OWN_CLIENT:
@@ -65,17 +64,9 @@ def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> boo
     served = membership.shard.served
     if served is None:
         return False
-    return not all(served[slot_of(key)] for key in _keys(row, args)) or bool(
+    return not all(served[slot_of(key)] for key in keys_of(row, args)) or bool(
         _cross_slot_option(row, args)
     )
-
-
-def is_moving(membership: Membership, session: Session, row: Row, args: list[bytes]) -> bool:
-    """Whether a command has to wait, because one of its slots is being handed to another shard."""
-    if not membership.leads:
-        return False
-    slots, _ = _slots_of(session, row, args)
-    return any(membership.shard.is_leaving(slot) for slot in slots or ())
 
 
 def _moved(membership: Membership, slot: int) -> str:
@@ -94,19 +85,6 @@ def redirect(slot: int, address: str) -> str:
     """
     host, _, port = address.rpartition(":")
     return f"MOVED {slot} {host.strip('[]')}:{port}"
-
-
-def _slots_of(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | None, bool]:
-    """The slots of a command's keys (None if any node may run it), and whether it writes."""
-    if row.name == "exec" and session.queue is not None:
-        keys = [key for queued, words in session.queue for key in _keys(queued, words)]
-        writes = any(queued.writes for queued, _ in session.queue)
-        return ({slot_of(key) for key in keys} or None), writes
-    if not row.command.routed_by_keys:
-        return set(), row.writes
-    if row.reveals or row.writes:
-        return {slot_of(key) for key in _keys(row, args)}, row.writes
-    return None, False
 
 
 def _cross_slot_option(row: Row, args: list[bytes]) -> str:
@@ -129,9 +107,3 @@ def _refused_channel(membership: Membership, names: Sequence[bytes]) -> str:
         return CROSSSLOT
     slot = slots.pop()
     return "" if slot in membership.shard.own else _moved(membership, slot)
-
-
-def _keys(row: Row, args: list[bytes]) -> list[bytes]:
-    if not row.has_keys:
-        return []
-    return [args[index] for index in row.command.key_indexes(args)]

@@ -18,35 +18,37 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from marram.cluster.replication.member_messages import NO_SHARD, Request, Response
 from marram.errors import ProtocolError
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.foundation.protocol.resp import RequestParser, encode
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 from marram.server.node.deferred import Deferred
+from marram.server.node.session import Session
 from marram.server.replication.address import read_addresses
+from marram.server.replication.state import ReplicationState
+from marram.server.shard.address_book import AddressBook
+from marram.server.shard.mesh import Mesh
 from marram.server.shard.outbox import Outbox
-
-if TYPE_CHECKING:
-    from marram.server.node.session import Session
-    from marram.server.replication.role import Replication
-    from marram.server.shard.membership import Membership
-    from marram.server.shard.peers import Peer
+from marram.server.shard.own_slots import OwnSlots
+from marram.server.shard.peers import Peer
 
 NOT_LEADER: Final = "NOTLEADER"
 """The error code by which a follower refuses a request. The leader's address follows it."""
 _TIMEOUT_NS: Final = 10 * 10**9
 
-Answered = Callable[[Any], None]
+Answered = Callable[[Reply], None]
 
 
 class ShardConnections:
     """Sends commands to other shards. contact: "host:port" of a node of another shard, or ""."""
 
-    def __init__(self, membership: Membership, contact: str) -> None:
-        self._membership = membership
+    def __init__(self, slots: OwnSlots, mesh: Mesh, addresses: AddressBook, contact: str) -> None:
+        self._slots = slots
+        self._mesh = mesh
+        self._addresses = addresses
         self._contact = contact
         self._numbers = count(1)
         self._waiting: dict[int, tuple[int, bytes, Answered]] = {}  # (deadline, shard, callback)
@@ -61,7 +63,7 @@ class ShardConnections:
             then(None)
             return
         number = next(self._numbers)
-        self._waiting[number] = (self._now() + _TIMEOUT_NS, shard_id, then)
+        self._waiting[number] = (self._slots.now_ns() + _TIMEOUT_NS, shard_id, then)
         peer.send(Request(number, encode_command(args)))
 
     def answered(self, response: Response) -> None:
@@ -81,22 +83,21 @@ class ShardConnections:
 
     def shard_ids(self) -> list[bytes]:
         """The ids of all shards that requests can be sent to."""
-        known = self._membership.shard.slot_map
+        known = self._slots.slot_map
         return sorted({*known.present, *(self._chosen.keys() - known.groups.keys())})
 
     def reached(self) -> list[Peer]:
         """One connection to each known shard that is connected."""
-        known = self._membership.shard.slot_map.present  # others may be of another cluster
-        peers = filter(self._is_of_other_shard, self._membership.mesh.peers)
+        known = self._slots.slot_map.present  # others may be of another cluster
+        peers = filter(self._is_of_other_shard, self._mesh.peers)
         return list({peer.shard_id: peer for peer in peers if peer.shard_id in known}.values())
 
     def tick(self, now_ns: int) -> None:
         """Connect to the shards that are not connected, and time out requests."""
-        membership = self._membership
         # Built once for all shards: there may be hundreds of them, and of connections.
-        met = {peer.address: peer for peer in membership.mesh.peers if peer.address}
+        met = {peer.address: peer for peer in self._mesh.peers if peer.address}
         if self._contact and not self.reached():  # none is known yet, or all have moved
-            membership.mesh.meet(self._contact, now_ns)
+            self._mesh.meet(self._contact, now_ns)
             peer = met.get(self._contact)
             if peer is not None and self._is_of_other_shard(peer):
                 self._chosen.setdefault(peer.shard_id, peer.address)
@@ -106,7 +107,7 @@ class ShardConnections:
             if is_other or shard_id not in self._chosen:
                 self._choose(shard_id)
             if shard_id in self._chosen and (peer is None or peer.shard_id != shard_id):
-                membership.mesh.meet(self._chosen[shard_id], now_ns)
+                self._mesh.meet(self._chosen[shard_id], now_ns)
         for number, (until_ns, shard_id, then) in list(self._waiting.items()):
             if now_ns > until_ns:
                 del self._waiting[number]
@@ -128,12 +129,12 @@ class ShardConnections:
 
     def _is_of_other_shard(self, peer: Peer) -> bool:
         """Whether the other end is connected, authenticated, and of another shard."""
-        return peer.is_open and bool(peer.node_id) and self._membership.mesh.is_foreign(peer)
+        return peer.is_open and bool(peer.node_id) and self._mesh.is_foreign(peer)
 
     def _peer_of(self, shard_id: bytes) -> Peer | None:
         """The connection to the member that was chosen."""
         address = self._chosen.get(shard_id)
-        found = (peer for peer in self._membership.mesh.peers if peer.address == address)
+        found = (peer for peer in self._mesh.peers if peer.address == address)
         return next(
             (p for p in found if self._is_of_other_shard(p) and p.shard_id == shard_id), None
         )
@@ -148,20 +149,17 @@ class ShardConnections:
 
     def _next_of(self, shard_id: bytes) -> str:
         """The address of the member after the one that was chosen; of the leader at first."""
-        info = self._membership.shard.slot_map.groups.get(shard_id)
+        info = self._slots.slot_map.groups.get(shard_id)
         members = () if info is None else info.members
         gossiped = [read_addresses(at).get("frame", "") for _, at in members]
-        heard = self._membership.addresses.heard_of(bytes.fromhex(node) for node, _ in members)
+        heard = self._addresses.heard_of(bytes.fromhex(node) for node, _ in members)
         addresses = list(dict.fromkeys([*gossiped, *heard]))
         before = self._chosen.get(shard_id)
         at = addresses.index(before) + 1 if before in addresses else 0
         return addresses[at % len(addresses)] if addresses else ""
 
-    def _now(self) -> int:
-        return self._membership.replication.node.env.monotonic_ns()
 
-
-def _ignore_reply(reply: Any) -> None:
+def _ignore_reply(reply: Reply) -> None:
     """Ignore the reply to a request that has been given up."""
 
 
@@ -172,7 +170,7 @@ class ShardRequests:
     clients may do everything anyway (node/access/users.py).
     """
 
-    def __init__(self, replication: Replication) -> None:
+    def __init__(self, replication: ReplicationState) -> None:
         self._replication = replication
         self._outbox = Outbox(replication)
         self._sessions: dict[Peer, Session] = {}
@@ -209,13 +207,13 @@ class ShardRequests:
         self._sessions[peer] = session
         return session
 
-    def _came_later(self, peer: Peer, number: int, deferred: Deferred, reply: Any) -> None:
+    def _came_later(self, peer: Peer, number: int, deferred: Deferred, reply: Reply) -> None:
         self._answer(peer, number, reply, deferred.reply_position)
 
-    def _answer(self, peer: Peer, number: int, reply: Any, position: int) -> None:
+    def _answer(self, peer: Peer, number: int, reply: Reply, position: int) -> None:
         response = Response(number, encode(reply, 2))
         self._outbox.put(position, lambda: peer.send(response))
 
 
-def _ignore_push(message: Any, position: int) -> None:
+def _ignore_push(message: Reply, position: int) -> None:
     """Ignore a push message: shards subscribe to nothing."""

@@ -37,8 +37,9 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from marram.cluster.replication.flow import Throttle
 from marram.cluster.sharding import slot_map
@@ -48,11 +49,10 @@ from marram.foundation.coding.batch import delete
 from marram.foundation.coding.event import Event, change_of, from_fields, read_feed_position
 from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.shard.own_slots import OwnSlots
+from marram.server.shard.shard_connections import ShardConnections
 from marram.storage.store.clock import APART_MS
-
-if TYPE_CHECKING:
-    from marram.server.shard.shard import Shard
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -66,17 +66,24 @@ _PAUSE_S: Final = 0.002
 class SlotImporter:
     """On a leader, imports slots: one Arrival at a time, and one request for changes at a time."""
 
-    def __init__(self, shard: Shard) -> None:
+    def __init__(
+        self, shard: OwnSlots, connections: ShardConnections, on_retry: Callable[[], None],
+        on_taken: Callable[[], None],
+    ) -> None:  # fmt: skip
+        """on_retry: calls advance() after a failed step. on_taken: called once slots are taken."""
         self.rows: int = 0
         """How many changes the present import has applied, including the keys of its copy."""
         self._failed_at = 0  # `rows` at the last failure; a copy past it clears `trouble`
         self._shard = shard
+        self._connections = connections
+        self._on_retry = on_retry
+        self._on_taken = on_taken
         self._arrival: Arrival | None = None  # the running import; callbacks of others are stale
         self._after = b""  # where the source's feed continues
         self._given: tuple[str, slot_map.SlotMap] | None = None  # the reply to CLUSTER GIVE
         self._ahead_ms = 0  # how far the store's clock is ahead of the source's wall clock
         self._throttle = Throttle(0, 0)
-        self._seen: tuple[Any, Any] = (None, None)  # the import and map that _has_all() last passed
+        self._seen: tuple[object, object] = (None, None)  # what _has_all() last passed
         # The number of an import that this leader began, until it asks the source; otherwise 0.
         self._unasked = 0
 
@@ -163,11 +170,11 @@ class SlotImporter:
             b"CHANGES", self._after, b"SLOTS", str(arrival.slots).encode(), b"SNAPSHOT",
             b"COUNT", b"%d" % _COUNT, b"BLOCK", b"%d" % (1 if self._given else _WAIT_MS),
         ]  # fmt: skip
-        ask = self._shard.connections.ask
+        ask = self._connections.ask
         ask(arrival.source, [b"TIME"], self._time_fetched)
         ask(arrival.source, args, lambda reply: self._fetched(arrival, reply))
 
-    def _time_fetched(self, reply: Any) -> None:
+    def _time_fetched(self, reply: Reply) -> None:
         """Note the offset of the source's wall clock. If TIME failed, so will CHANGES."""
         if isinstance(reply, list):
             seconds, microseconds = map(int, reply)
@@ -176,13 +183,11 @@ class SlotImporter:
             if abs(self._ahead_ms - store.clock.ahead_ms) <= APART_MS:
                 self._ahead_ms = store.clock.ahead_ms
 
-    def _fetched(self, arrival: Arrival, reply: Any) -> None:
+    def _fetched(self, arrival: Arrival, reply: Reply) -> None:
         if arrival is not self._arrival:
             return
         try:
-            if reply is None or isinstance(reply, ErrorReply):
-                raise Error("its leader does not answer" if reply is None else reply.text)
-            onward, fields = reply
+            onward, fields = _list_of(reply)
             events = from_fields(fields)
             self._apply(arrival, onward, events)
         except (Error, ValueError) as error:
@@ -236,15 +241,13 @@ class SlotImporter:
         shard, self._unasked = self._shard, 0
         slots = str(arrival.slots).encode()
         args = [b"CLUSTER", b"GIVE", slots, shard.shard_id.hex().encode()]
-        shard.connections.ask(arrival.source, args, lambda reply: self._was_given(arrival, reply))
+        self._connections.ask(arrival.source, args, lambda reply: self._was_given(arrival, reply))
 
-    def _was_given(self, arrival: Arrival, reply: Any) -> None:
+    def _was_given(self, arrival: Arrival, reply: Reply) -> None:
         if arrival is not self._arrival:
             return
         try:
-            if reply is None or isinstance(reply, ErrorReply):
-                raise ValueError("its leader does not answer" if reply is None else reply.text)
-            position, text = reply
+            position, text = _list_of(reply)
             self._given = str(read_feed_position(position.decode())), slot_map.decode(text)
         except ValueError as error:
             self._retry_later(arrival, str(error))
@@ -266,7 +269,7 @@ class SlotImporter:
             self._retry_later(arrival, str(error))
             return
         _logger.info("imported %d slots, with %d changes", len(arrival.slots), self.rows)
-        shard.gossip_to_all()
+        self._on_taken()
 
     def _retry_later(self, arrival: Arrival, why: str) -> None:
         """A step failed: a little later, resume from what is recorded in the log."""
@@ -277,7 +280,7 @@ class SlotImporter:
     def _retry(self, arrival: Arrival) -> None:
         if self._arrival in (arrival, None):
             self._arrival = None
-            self._shard.advance()
+            self._on_retry()
 
 
 class OrphanSweeper:
@@ -287,7 +290,7 @@ class OrphanSweeper:
     left. The change feed skips these deletions, because the keys still exist in another shard.
     """
 
-    def __init__(self, shard: Shard) -> None:
+    def __init__(self, shard: OwnSlots) -> None:
         self._shard = shard
         self._slots: Slots = NO_SLOTS  # of the running pass
 
@@ -317,3 +320,10 @@ class OrphanSweeper:
             self._slots = NO_SLOTS
             return
         shard.later(_PAUSE_S, lambda: self._slice(keys[-1] + b"\0"))
+
+
+def _list_of(reply: Reply) -> list[Any]:
+    """Return the source's reply, which must be a list. Raises ValueError, which says why not."""
+    if isinstance(reply, list):
+        return reply
+    raise ValueError(reply.text if isinstance(reply, ErrorReply) else "its leader does not answer")

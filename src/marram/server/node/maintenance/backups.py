@@ -32,7 +32,7 @@ RETRY_S: Final = 300
 
 
 class Leadership(Protocol):
-    """What a continuous backup must know of the node's role (server/replication/role.py)."""
+    """What a continuous backup must know of the node's role (server/replication/)."""
 
     read_refusal: str
 

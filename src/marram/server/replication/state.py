@@ -1,0 +1,60 @@
+"""ReplicationState: what all links of a node share, whatever its role.
+
+Replication is built in layers, each a subclass of the one below:
+
+    Replication        (replication.py)   adds the membership of a shard, if the node is in one
+    ServerRole         (role.py)          primary or replica; the shard's election changes it, too
+    ReplicationState                      for the links, which ServerRole creates
+
+Not here: the role, and the links themselves.
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+from marram.foundation.coding.batch import changes_of
+from marram.server.node.pipeline import Pipeline
+from marram.server.node.work import Work
+from marram.server.replication.hooks import NoServer, ServerHooks
+from marram.server.replication.secrets import Secrets
+from marram.storage.log.tail import Frame
+from marram.storage.store.history.frames import batches_of
+
+
+class ReplicationState:
+    """Who this node is to other servers, how it reaches them, and what it has received."""
+
+    def __init__(self, node: Pipeline) -> None:
+        store = node.store
+        self.node = node
+        self.hooks: ServerHooks = NoServer()
+        self.address = ""
+        """Where this server is reached: "resp=host:port http=host:port ..."."""
+        self.run_id: bytes = node.env.random_bytes(16)
+        # Derived from the store's location, not stored in it: a copied directory is a new replica.
+        where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")
+        self.node_id: bytes = hashlib.sha256(where).digest()[:16]
+        self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
+        self.received_bytes = 0
+        self.received_batches = 0
+        self.diverged_files: list[str] = []
+
+    def write_frame(self, frame: Frame) -> None:
+        """Apply batches from the upstream, and notify the clients that observe their keys.
+
+        Raises as Store.write_frame() does. Call node.waiting.serve() afterwards.
+        """
+        observers = self.node.observers
+        if observers.exist:
+            for position, batch in enumerate(batches_of(frame), frame.first_sequence):
+                observers.replicated(changes_of(batch), position)
+        self.node.store.write_frame(frame)
+        self.received_bytes += len(frame.payload)
+        self.received_batches += frame.count
+
+    def note_diverged_file(self, path: str | None) -> None:
+        """Record the file to which diverged batches were saved, if there is one."""
+        if path is not None:
+            self.diverged_files.append(path)

@@ -1,0 +1,170 @@
+"""The commands that wait for replicas or for a position: WAIT, WAITAOF, ACKS and WAITPOS.
+
+Not here: when a level is reached (ack_levels.py); the commands' syntax (control/replication.py).
+Threading: the thread that owns the node. A Work looks positions up in the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from marram.cluster.replication.acks import Level, Verdict
+from marram.commands.spec import CommandError
+from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
+from marram.server.node.session import AckRequest, Session
+from marram.server.node.work import Work
+from marram.server.replication.ack_levels import too_few
+from marram.server.replication.role import ServerRole
+from marram.storage.store.history.history import Mark
+
+
+class Waits:
+    """Completes the replies of those commands."""
+
+    def __init__(self, replication: ServerRole) -> None:
+        self._replication = replication
+        self._node = replication.node
+        self._work = Work(replication.node.env, replication.node.loop, "marram-positions")
+
+    def wait_replicas(
+        self,
+        position: int,
+        replicas: int,
+        timeout_ms: int,
+        answer: Callable[[int], Reply],
+        *,
+        on_disk: bool,
+    ) -> Answer:
+        """WAIT: once so many replicas have the position, or on timeout, reply answer(how many).
+
+        timeout_ms: 0 for no limit. Raises CommandError on a replica.
+        """
+        if self._replication.is_replica:
+            raise CommandError("ERR WAIT cannot be used with replica instances")
+        level = Level.ON_DISK if on_disk else Level.RECEIVED
+        wanted = min(replicas, self._node.settings.replication.max_replicas + 1)
+        deferred = Deferred()
+
+        def on_done(verdict: Verdict) -> None:
+            self._node.settle(deferred, answer(verdict.replicas))
+
+        end = self._replication.levels.wait(position, wanted, level, timeout_ms, on_done)
+        if not deferred.done:
+            # Send the replicas what is durable now, without waiting for the end of a pause.
+            self._replication.pusher.push()
+
+        def cancel(with_error: bool) -> None:
+            if with_error:
+                self._node.settle(deferred, ErrorReply(UNBLOCKED))
+            end()
+
+        deferred.on_cancel = cancel
+        return deferred.reply if deferred.done else deferred
+
+    def count(self, position: int, *, on_disk: bool) -> int:
+        """How many replicas have a position: applied, or on disk."""
+        return self._replication.levels.rules.count(
+            position, Level.ON_DISK if on_disk else Level.RECEIVED
+        )
+
+    def ask_level(self, replicas: int, timeout_ms: int, *, on_disk: bool) -> None:
+        """ACKS: have the next write of the current session wait for replicas."""
+        session = self._node.session
+        acks = AckRequest(replicas, on_disk, timeout_ms) if replicas else None
+        session.modify_next(session.next_request._replace(acks=acks))
+
+    @contextmanager
+    def level_of(self, session: Session) -> Iterator[None]:
+        """Give what is written inside the block the ack level of the session's request, if any.
+
+        The write stays uncommitted until its level is reached. So its reply waits like any other,
+        and so do reads of what it wrote. On timeout, both are answered OUTCOMEUNKNOWN.
+
+        Raises CommandError, before the block runs, if too few replicas are connected.
+        """
+        node, levels, wish = self._node, self._replication.levels, session.request.acks
+        if wish is None or self._replication.write_refusal:
+            yield
+            return
+        if levels.replicas < wish.replicas:
+            raise CommandError(too_few(wish.replicas, levels.replicas))
+        before = node.store.last
+        levels.hold_after(before)
+        try:
+            yield
+        finally:
+            if node.store.last == before:
+                levels.release()
+            else:
+                self._hold(node.store.last, wish)
+
+    def _hold(self, position: int, wish: AckRequest) -> None:
+        def on_done(verdict: Verdict) -> None:
+            if not verdict.met:
+                self._replication.hooks.give_up(position, position)
+
+        timeout_ms = wish.timeout_ms or self._node.settings.replication.ack_timeout_ms
+        level = Level.ON_DISK if wish.on_disk else Level.RECEIVED
+        self._replication.levels.hold(position, wish.replicas, level, timeout_ms, on_done)
+        self._node.depend_on(position)
+
+    def wait_position(
+        self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Reply]
+    ) -> Answer:
+        """WAITPOS: reply answer(whether the store reached a position in time).
+
+        A position of an earlier epoch is looked up in the log, because a failover may have
+        discarded it. If it has, the reply is the error NOPOSITION.
+        """
+        store, feeds = self._node.store, self._node.feeds
+
+        def has_come() -> bool:
+            return epoch <= store.epoch and sequence <= store.committed
+
+        def look(_: object = None) -> Answer:
+            if has_come():
+                return self._look_up(epoch, sequence, timeout_ms, answer)
+            return answer(False)
+
+        if has_come():
+            return look()
+        # The batches that arrive meanwhile may be of another history, so look() checks again.
+        return self._node.upkeep.wait_until(
+            lambda: has_come() or feeds.is_stopping, timeout_ms, look
+        )
+
+    def _look_up(
+        self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Reply]
+    ) -> Answer:
+        """Check that the committed batch `sequence` is really the one of `epoch`."""
+        node, store = self._node, self._node.store
+        history = store.history
+        if epoch == store.epoch and self._replication.is_verified:
+            return answer(True)
+        deferred = Deferred()
+
+        reply_with = partial(node.upkeep.settle_with, deferred)
+
+        def found(mark: Mark | Exception | None) -> None:
+            if isinstance(mark, Exception):
+                reply_with(ErrorReply(node.refusal(mark)))
+            elif mark is not None and mark.epoch > epoch:
+                text = f"NOPOSITION {epoch}-{sequence} was discarded by a failover"
+                reply_with(ErrorReply(text))
+            elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):
+                reply_with(answer(True))
+            else:
+                # Our batch is of an older epoch: is it also in the history of the present one?
+                reply_with(
+                    node.upkeep.wait_until(
+                        lambda: self._replication.is_verified and sequence <= store.committed,
+                        timeout_ms,
+                        answer,
+                    )
+                )
+
+        self._work.do(lambda: history.mark(sequence), found)
+        return deferred

@@ -1,0 +1,220 @@
+"""OwnSlots: the slots that this node's shard serves, and the rows in which it records them.
+
+A shard keeps its slot map and its migrations in rows of its own log. The leader writes them, and
+the followers read them from the log, so all members agree.
+
+* The batch that gives a slot away also ends serving it here. Until the target confirms that it has
+  the slot, the keys stay here, and commands on them wait, for HOLD_NS at most.
+* Keys of foreign slots are here only during a migration, and only then are ranges filtered for
+  them. At other times DBSIZE and SCAN cost the same as in a shard that has all slots.
+
+Not here: what changes the rows. That is the subclass Shard (shard.py), and slot_migration.py.
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from marram.cluster.sharding import moves, slot_map
+from marram.cluster.sharding.moves import Arrival, Moves, Sources, read_sources
+from marram.cluster.sharding.slot_map import SlotMap
+from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, Change, put
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.event import MOVED_KEY, TAKEN_KEY, WITHIN_KEY
+from marram.foundation.coding.slots import ALL_SLOTS, Slots, slot_of
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
+from marram.server.replication.address import read_addresses
+from marram.server.shard.member import MemberState
+from marram.server.shard.outbox import Outbox
+from marram.storage.store.store import ARRIVES_KEY, Store
+
+SLOT_MAP_KEY: Final = b"atlas"
+MOVES_KEY: Final = b"moves"
+SOURCES_KEY: Final = b"sources"
+HOLD_NS: Final = 2 * 10**9  # how long commands on a slot that was given away wait for its target
+
+
+class OwnSlots:
+    """This node's view of its shard's slots."""
+
+    def __init__(self, state: MemberState) -> None:
+        self.slot_map: SlotMap = SlotMap()
+        self.moves: Moves = Moves()
+        self.own: Slots = ALL_SLOTS
+        self.served: bytes | None = None
+        """A byte for each slot, 1 where it is served here; None: all are."""
+        self.role_changes: int = 0
+        """How often this node has begun or ceased to lead. Each change voids older callbacks."""
+        self.trouble: str = ""
+        self.store: Store = state.replication.node.store
+        self.now_ns: Callable[[], int] = state.replication.node.env.monotonic_ns
+        self.sync_rate: int = state.replication.node.settings.replication.sync_rate
+        self._state = state
+        self._outbox = Outbox(state.replication)
+        self._rows: tuple[bytes | None, bytes | None] = (None, None)
+        self._row_at = 0
+        self._given_ns = 0
+        self._shares: dict[bytes, Slots] = {}  # a cache of slots_of()
+
+    @property
+    def shard_id(self) -> bytes:
+        """This shard's id."""
+        return self._state.shard_id
+
+    # -- the rows ----------------------------------------------------------------------------------
+
+    def load(self) -> None:
+        """Read the rows if they have changed, and apply them to the store and the node."""
+        rows = self._read(SLOT_MAP_KEY), self._read(MOVES_KEY)
+        if rows == self._rows:
+            return
+        self._rows = rows
+        self.slot_map = SlotMap() if rows[0] is None else slot_map.decode(rows[0])
+        self._shares = {}
+        self.moves = Moves() if rows[1] is None else moves.decode(rows[1])
+        roster = self._state.roster
+        own = self.slot_map.slots_of(roster.shard_id, *roster.before)
+        own = ALL_SLOTS if rows[0] is None else own
+        has_lost = bool(self.own - own)
+        if own != self.own:
+            self.own, self.served = own, None if own == ALL_SLOTS else own.flags
+        arrival, node = self.moves.arrival, self._state.replication.node
+        has_foreign_keys = arrival is not None or self.moves.leaving or self.moves.orphaned
+        self.store.serve(
+            self.served if has_foreign_keys else None, 0 if arrival is None else arrival.since_ms
+        )
+        has_all = arrival is None and self.served is None
+        node.show_slots(self.served, None if has_all else self.on_clear)
+        if self.served is not None:
+            node.shard_channels.leave(lambda channel: slot_of(channel) in self.own)
+        is_leaving = bool(self.moves.leaving)
+        node.clients.is_moving = self._is_moving if is_leaving else None
+        if has_lost:
+            node.transactions.watches.touch_moved(self.own)
+            node.waiting.end_moved(self.own)
+            node.tracking.forget_all(self.store.last)
+
+    def write(
+        self, known: SlotMap | None = None, moves: Moves | None = None, also: Sequence[Change] = ()
+    ) -> None:
+        """As the leader, write a slot map or moves in one batch. Raises as Store.write() does."""
+        rows = list(also)
+        rows += [] if known is None else [self._row(SLOT_MAP_KEY, known.encode())]
+        if moves is not None:
+            since_ms = 0 if moves.arrival is None else moves.arrival.since_ms
+            rows += [
+                self._row(MOVES_KEY, moves.encode()), self._row(ARRIVES_KEY, b"%d" % since_ms)
+            ]  # fmt: skip
+        self._row_at = self._append(rows)
+        self.load()
+
+    def write_moved(self, changes: Sequence[Change], progress: bytes | None = None) -> None:
+        """Write changes that only move keys, which the change feed skips. Raises like write()."""
+        moved = self.moved if progress is None else progress
+        self._append([self._row(MOVED_KEY, moved), *changes])
+
+    @property
+    def moved(self) -> bytes:
+        """The progress of the running import, as this leader or an earlier one last wrote it."""
+        return self._read(MOVED_KEY) or b""
+
+    def write_taken(self, known: SlotMap, moves: Moves, arrival: Arrival, position: str) -> None:
+        """Record that an import is complete, and its slots are served here. Raises like write().
+
+        position: up to where the changes of the source were imported.
+        """
+        before = self.sources
+        newest = {**before.newest, arrival.source: position}
+        sources = Sources(before.origin or str(self.store.position_at(self.store.last)), newest)
+        taken = f"{arrival.source.hex()} {position} {arrival.slots}".encode()
+        rows = [self._row(TAKEN_KEY, taken), self._row(SOURCES_KEY, sources.encode())]
+        self.write(known, moves, rows)
+
+    def on_clear(self, batch: Batch) -> Batch:
+        """Limit a batch that deletes ranges to this shard's slots; return the batch to write."""
+        if self.served is None:
+            return batch
+        within = self._row(WITHIN_KEY, str(self.own).encode())
+        return Batch(batch.reply, [within, *batch.changes])
+
+    @property
+    def sources(self) -> Sources:
+        """Where this shard's slots came from."""
+        row = self._read(SOURCES_KEY)
+        return Sources() if row is None else read_sources(row)
+
+    def _append(self, changes: list[Change]) -> int:
+        position = self.store.write(Batch(None, changes))
+        self._state.replication.hooks.appended()
+        return position
+
+    def _row(self, key: bytes, value: bytes) -> Change:
+        return put(OWN_KEYSPACE, key, value)
+
+    def _read(self, key: bytes) -> bytes | None:
+        stored = self.store.engine.spaces[OWN_KEYSPACE].get(key)
+        return None if stored is None else entry_of(stored).value
+
+    # -- callbacks ---------------------------------------------------------------------------------
+
+    def later(self, delay_s: float, call: Callable[[], None]) -> None:
+        """Call it after a delay, unless this node's role has changed by then."""
+        role_changes = self.role_changes
+        self._state.replication.node.loop.call_later(
+            delay_s, lambda: call() if role_changes == self.role_changes else None
+        )
+
+    def after(self, position: int, call: Callable[[], None]) -> None:
+        """Call it once a position is committed, unless this node's role has changed by then."""
+        role_changes = self.role_changes
+        self._outbox.put(position, lambda: call() if role_changes == self.role_changes else None)
+
+    # -- queries -----------------------------------------------------------------------------------
+
+    def is_leaving(self, slot: int) -> bool:
+        """Whether commands on a slot wait until its target confirms that it has the slot."""
+        return slot in self.moves.unconfirmed and self.now_ns() - self._given_ns < HOLD_NS
+
+    def slots_of(self, shard_id: bytes) -> Slots:
+        """The slots of another shard."""
+        share = self._shares.get(shard_id)
+        if share is None:
+            share = self._shares[shard_id] = self.slot_map.slots_of(shard_id)
+        return share
+
+    def address_of(self, slot: int, protocol: str) -> str:
+        """The address of the leader of the shard that has a slot; "" if that is not known."""
+        info = self.slot_map.groups.get(self.slot_map.claim(slot).group)
+        if info is None or not info.members:
+            return ""
+        return read_addresses(info.members[0][1]).get(protocol, "")
+
+    def _is_moving(self, session: Session, row: Row, args: list[bytes]) -> bool:
+        """Whether a command has to wait, because one of its slots is being handed over."""
+        if not self._state.leads:
+            return False
+        slots, _ = slots_of_command(session, row, args)
+        return any(self.is_leaving(slot) for slot in slots or ())
+
+
+def slots_of_command(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | None, bool]:
+    """The slots of a command's keys (None if any node may run it), and whether it writes."""
+    if row.name == "exec" and session.queue is not None:
+        keys = [key for queued, words in session.queue for key in keys_of(queued, words)]
+        writes = any(queued.writes for queued, _ in session.queue)
+        return ({slot_of(key) for key in keys} or None), writes
+    if not row.command.routed_by_keys:
+        return set(), row.writes
+    if row.reveals or row.writes:
+        return {slot_of(key) for key in keys_of(row, args)}, row.writes
+    return None, False
+
+
+def keys_of(row: Row, args: list[bytes]) -> list[bytes]:
+    """The keys among a command's arguments."""
+    if not row.has_keys:
+        return []
+    return [args[index] for index in row.command.key_indexes(args)]
