@@ -116,7 +116,7 @@ class NetHooks:
 
     def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
         link = upstream_connection.link
-        near = self._dial(port)
+        near = self._dial(host, port)
         if near is None:
             upstream_connection.lost(link, "cannot connect: Connection refused")
             return
@@ -125,7 +125,7 @@ class NetHooks:
         upstream_connection.connected(link, near)
 
     def meet(self, host: str, port: int, peer: Peer) -> None:
-        near = self._dial(port)
+        near = self._dial(host, port)
         if near is None:
             peer.lost("cannot connect: Connection refused")
             return
@@ -133,8 +133,9 @@ class NetHooks:
         near.lost = lambda: peer.lost("the connection was closed")
         peer.connected(near)
 
-    def _dial(self, port: int) -> Wire | None:
-        target = self.net.at(port)
+    def _dial(self, host: str, port: int) -> Wire | None:
+        # A connection to the wildcard address stays on the machine that opens it.
+        target = None if host in ("0.0.0.0", "::") else self.net.at(port)
         if target is None or self.net.is_cut(self.world, target):
             return None
         near, far = Wire(self.net, self.world), Wire(self.net, target)
@@ -165,6 +166,8 @@ class Net:
         self.cuts: set[frozenset[int]] = set()
         self.unsynced: set[World] = set()
         """The worlds whose commit groups step() leaves open, as if their sync took long."""
+        self.listens_on = ""
+        """The host that new worlds announce; "" for their names."""
         self.now_ms = 0
         self.delay_ms: Callable[[], int] = lambda: 0
         """How long what is sent now is under way."""
@@ -193,7 +196,8 @@ class Net:
         world.env.hostname = lambda: name  # type: ignore[method-assign]
         part = world.node.replication
         part.node_id = name.encode().ljust(16, b".")
-        part.address = f"resp={name}:7379 http={name}:7380 frame={name}:{port_of(name)}"
+        host = self.listens_on or name
+        part.address = f"resp={host}:7379 http={host}:7380 frame={host}:{port_of(name)}"
         part.hooks = NetHooks(self, world)
         self.worlds[name] = world
         part.open(*(f"{at}:{port_of(at)}" if len(at) == 1 else at for at in (of, cluster, beside)))
@@ -249,7 +253,7 @@ class Net:
             if request.op is Op.MEET:
                 membership = world.node.replication.membership
                 assert membership is not None
-                peer = membership.mesh.accept("")
+                peer = membership.mesh.accept(wire.peer.host.name)
                 wire.received = peer.received
                 wire.lost = lambda: peer.lost("the connection was closed")
                 peer.accepted(wire, request.value)

@@ -94,6 +94,25 @@ def test_moved_keys_keep_their_ttl_although_the_wall_clocks_differ(net: Net, ahe
     assert b("GET", "late") == b"v"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]"])
+def test_a_node_that_listens_on_a_wildcard_is_named_by_an_address_that_reaches_it(
+    net: Net, wildcard: str
+) -> None:
+    net.listens_on = wildcard
+    clients = begin(net, "abc")
+    net.world("d", cluster="b")
+    net.advance(3000)
+    for name, slots in (("b", "0-99"), ("c", "100-199")):
+        move(net, clients[name], slots)
+    net.stop("d")
+    net.advance(5000)
+    assert clients["b"].error("GET", "k") == f"MOVED {slot_of(b'k')} a:7379"
+    for name, client in clients.items():
+        hosts = [[node[0] for node in run[2:]] for run in client("CLUSTER", "SLOTS")]
+        assert hosts == [[b"b", b"d"], [b"c"], [b"a"]], f"as {name} describes the cluster"
+
+
 def test_unchanged_gossip_is_not_decoded_again(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     clients = begin(net, "abc")
     move(net, clients["b"], "0-99")

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from marram.errors import InvalidArgument
 
-_EVERY = ("", "0.0.0.0", "[::]")
+WILDCARDS = ("", "0.0.0.0", "[::]")
+"""The hosts that mean every address of a machine. No other machine reaches it by them."""
 
 
 def split_address(text: str) -> tuple[str, int]:
@@ -49,6 +50,6 @@ def read_addresses(text: str, host: str = "") -> dict[str, str]:
     found = dict(word.partition("=")[::2] for word in text.split() if "=" in word)
     for name, at in found.items():
         own, _, port = at.rpartition(":")
-        if host and own in _EVERY:
+        if host and own in WILDCARDS:
             found[name] = f"{host}:{port}"
     return found

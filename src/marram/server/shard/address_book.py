@@ -4,6 +4,10 @@ An address has three sources. What a connected member announces of itself comes 
 the membership row, which the leader corrects to match. Last, members pass on where they have met
 other nodes (Located). Such a hint is only tried: the node there must still authenticate (peers.py).
 
+A node that listens on a wildcard such as 0.0.0.0 announces that. The others replace it by the host
+at which they have met the node. They also send the node that host, so that it can name itself to
+clients and to other shards.
+
 Not here: the connections (peers.py, mesh.py).
 Threading: the thread that owns the node.
 """
@@ -11,12 +15,15 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import Final
 
 from marram.cluster.replication.member_messages import Located
-from marram.server.replication.address import read_addresses
+from marram.server.replication.address import WILDCARDS, read_addresses
 from marram.server.shard.member import MemberState
 from marram.server.shard.mesh import Failure, Mesh
 from marram.server.shard.peers import Peer
+
+_LOOPBACK: Final = ("127.", "localhost", "[::1]", "[::ffff:127.")
 
 
 class AddressBook:
@@ -26,10 +33,11 @@ class AddressBook:
         self._mesh = mesh
         self._state = state
         self._hints: dict[bytes, str] = {}  # from Located: the frame port, by node id
+        self._hosts: dict[bytes, str] = {}  # where each node was met last, this one included
 
     def of(self, member: bytes) -> dict[str, str]:
         """A member's addresses, by protocol."""
-        host = ""
+        host = self._hosts.get(member, "")
         for peer in self._mesh.peers:  # the newest connection counts
             if peer.node_id == member:
                 host = peer.host or host
@@ -66,8 +74,11 @@ class AddressBook:
         }
 
     def hear(self, peer: Peer, message: Located) -> None:
-        """Record a hint about a node of any shard, if it comes from a member of this one."""
-        if not self._mesh.is_foreign(peer):
+        """Record where a member has met a node of any shard, or where any node has met this one."""
+        if message.node_id == self._state.node_id:
+            self._note_host(message)
+        elif not self._mesh.is_foreign(peer):
+            self._note_host(message)
             self._hints[message.node_id] = message.address
 
     def heard_of(self, members: Iterable[bytes]) -> list[str]:
@@ -76,16 +87,27 @@ class AddressBook:
         return [places[member] for member in members if member in places]
 
     def spread(self, met: Peer) -> None:
-        """After a handshake, send this shard the new peer's address, and a member all of ours."""
+        """After a handshake, send the peer and this shard its address, and a member all ours."""
         places = self._places()
         if met.node_id not in places:
             return
+        located = Located(met.node_id, places[met.node_id])
+        self._note_host(located)
+        met.send(located)
         for member in self._mesh.reached():
             if member.node_id != met.node_id:
-                member.send(Located(met.node_id, places[met.node_id]))
+                member.send(located)
         if met.node_id in self._state.roster.members.all_nodes:
             for node_id in places.keys() - {met.node_id}:
                 met.send(Located(node_id, places[node_id]))
+
+    def _note_host(self, located: Located) -> None:
+        """Remember a node's host. A loopback address never replaces a host that is known."""
+        host = located.address.rpartition(":")[0]
+        if host.startswith(_LOOPBACK):
+            self._hosts.setdefault(located.node_id, host)
+        elif host not in WILDCARDS:
+            self._hosts[located.node_id] = host
 
     def _places(self) -> dict[bytes, str]:
         """The frame port of each connected node: the announced one, or else the one we dialled."""
