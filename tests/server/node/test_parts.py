@@ -15,12 +15,13 @@ from marram.foundation.protocol.replies import OK
 from marram.server.node.access.passwords import Password
 from marram.server.node.access.rights import User, digest_of
 from marram.server.node.deferred import Deferred
-from marram.server.node.maintenance.upkeep import EXPIRY_KEYS, EXPIRY_SLICE_MS, SharedJob
+from marram.server.node.maintenance.upkeep import EXPIRY_KEYS, EXPIRY_SLICE_MS
 from marram.server.node.reports.latency import Latency
 from marram.server.node.reports.monitor import quoted
 from marram.server.node.reports.process import usage
 from marram.server.node.reports.slowlog import REDACTED, SlowLog, redacted, truncated
 from marram.server.node.rows import Row, Rows
+from marram.server.node.work import Work
 from tests.server.node.harness import FakeLoop, World
 from tests.simulated.disk import MemoryEnv
 
@@ -174,22 +175,25 @@ def test_a_request_during_a_shared_job_waits_for_the_next_run() -> None:
     env = MemoryEnv()
     loop = FakeLoop(env)
     runs: list[int] = []
-    rounds = SharedJob(env, loop, "work", lambda: runs.append(len(runs)))
-    told: list[tuple[str, int]] = []
+    work = Work(env, loop, "work")
+    told: list[tuple[str, object]] = []
+
+    def job() -> int:
+        runs.append(len(runs) + 1)
+        if len(runs) == 1:
+            ask("second")
+            ask("third")
+        return runs[-1]
 
     def ask(name: str) -> None:
-        rounds.ask(lambda failure: told.append((name, len(runs))))
+        work.share(job, lambda run: told.append((name, run)))
 
     ask("first")
-    ask("second")
-    ask("third")
     env.run_background()
-    loop.run()
-    assert told == [("first", 1)]
-    env.run_background()
+    assert work.is_busy, "until the results are delivered"
     loop.run()
     assert told == [("first", 1), ("second", 2), ("third", 2)]
-    assert not rounds.running
+    assert not work.is_busy
 
 
 def test_a_shared_job_that_fails_reports_its_error() -> None:
@@ -200,10 +204,12 @@ def test_a_shared_job_that_fails_reports_its_error() -> None:
         raise OSError("no")
 
     told: list[Exception | None] = []
-    SharedJob(env, loop, "work", work).ask(told.append)
+    shared = Work(env, loop, "work")
+    for _ in range(2):
+        shared.share(work, told.append)
     env.run_background()
     loop.run()
-    assert isinstance(told[0], OSError)
+    assert [type(each) for each in told] == [OSError, OSError]
 
 
 def test_expired_keys_are_deleted_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:

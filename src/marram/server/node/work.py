@@ -1,12 +1,13 @@
 """Work: a queue of blocking jobs that run in a background thread.
 
 The jobs of one Work run one at a time, in the order in which they were added. Their results are
-delivered on the loop's thread, in the same order.
+delivered on the loop's thread, in the same order. Callers that ask for the same job, such as a
+sync, can share one run of it.
 
 If no thread can be started, as at a container's limit of processes, the jobs stay queued and the
 start is tried again. So a caller never has to undo what it has prepared for a job.
 
-Threading: do() on the loop's thread; the jobs in a thread started through Env.
+Threading: its methods on the loop's thread; the jobs in a thread started through Env.
 """
 
 from __future__ import annotations
@@ -37,17 +38,32 @@ class Work:
         self._loop = loop
         self._name = name
         self._lock = threading.Lock()
-        self._jobs: deque[tuple[Callable[[], Any], Callable[[Any], None]]] = deque()
+        self._jobs: deque[tuple[Callable[[], object], list[Callable[[Any], None]]]] = deque()
         self._is_running = False  # guarded by _lock, as _jobs is
+        self._unfinished = 0  # the jobs whose result has not been delivered
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the result of any job is still to be delivered."""
+        return self._unfinished > 0
 
     def do(self, job: Callable[[], T], then: Callable[[T | Exception], None]) -> None:
         """Run job() in the background, then call then(its result or exception) on the loop."""
+        self._unfinished += 1
         with self._lock:
-            self._jobs.append((job, then))
+            self._jobs.append((job, [then]))
             if self._is_running:
                 return
             self._is_running = True
         self._start(is_first_try=True)
+
+    def share(self, job: Callable[[], T], then: Callable[[T | Exception], None]) -> None:
+        """Like do(), but join the newest run if it is of the same job and has not begun."""
+        with self._lock:
+            if self._jobs and self._jobs[-1][0] == job:
+                self._jobs[-1][1].append(then)
+                return
+        self.do(job, then)
 
     def _start(self, *, is_first_try: bool) -> None:
         try:
@@ -65,17 +81,22 @@ class Work:
                 if not self._jobs:
                     self._is_running = False
                     return
-                job, then = self._jobs.popleft()
-            outcome: Any
+                job, callbacks = self._jobs.popleft()
             try:
                 outcome = job()
             except Exception as error:  # passed to the job's callback
                 outcome = error
             except BaseException as error:  # the env records it; the other jobs get a new thread
-                self._on_loop(partial(then, RuntimeError(f"{self._name} has ended: {error!r}")))
+                ended = RuntimeError(f"{self._name} has ended: {error!r}")
+                self._on_loop(partial(self._deliver, callbacks, ended))
                 self._on_loop(partial(self._start, is_first_try=True))
                 raise
-            self._on_loop(partial(then, outcome))
+            self._on_loop(partial(self._deliver, callbacks, outcome))
+
+    def _deliver(self, callbacks: list[Callable[[object], None]], outcome: object) -> None:
+        self._unfinished -= 1
+        for then in callbacks:
+            then(outcome)
 
     def _on_loop(self, call: Callable[[], None]) -> None:
         with suppress(RuntimeError):  # the loop has stopped, so the result is not needed

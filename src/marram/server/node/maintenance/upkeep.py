@@ -10,23 +10,21 @@ about a third of the time at most. In addition, each write that sets a deadline 
 keys (storage/store/removal/expiry.py), so no write rate can outrun expiry.
 
 Not here: the work itself (storage/store/), and holding writes back (stalls.py).
-Threading: the node's thread; the work of a SharedJob and of _run() in background threads.
+Threading: the node's thread; the jobs in the threads of its Works.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from marram.commands.spec import CommandError
 from marram.errors import Corruption, Error, StoreFailed, StoreFull
-from marram.foundation.env.api import Env
+from marram.foundation.coding.position import Position
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.deferred import UNBLOCKED, Answer, Deferred
-from marram.server.node.loop import Loop
 from marram.server.node.maintenance.backups import Backups
 from marram.server.node.maintenance.compaction import Compaction
 from marram.server.node.maintenance.stalls import Stalls
@@ -36,6 +34,9 @@ from marram.server.node.work import Work
 from marram.storage.engines.contract import Range
 from marram.storage.store.read.counting import Counted, count
 
+if TYPE_CHECKING:
+    from marram.storage.tools.verify import Report
+
 _logger = logging.getLogger("marram.server.node")
 
 EXPIRY_KEYS: Final = knob("node.upkeep.expiry_keys", 200)  # deleted in one batch
@@ -44,36 +45,6 @@ LOGS_EVERY_NS: Final = 60 * 10**9
 # A wait polls its condition. The interval doubles each time, from the first value to the second.
 _POLL_MIN_S: Final = 0.0005
 _POLL_MAX_S: Final = 0.01
-
-
-class SharedJob:
-    """A background job that many callers share. All requests during one run share the next run."""
-
-    def __init__(self, env: Env, loop: Loop, name: str, work: Callable[[], None]) -> None:
-        self._thread = Work(env, loop, name)
-        self._work = work
-        self._waiting: list[Callable[[Exception | None], None]] = []
-        self.running: bool = False
-
-    def ask(self, answer: Callable[[Exception | None], None]) -> None:
-        """Request a run. Afterwards, answer(its exception or None) is called on the loop."""
-        self._waiting.append(answer)
-        if not self.running:
-            self._start()
-
-    def _start(self) -> None:
-        self.running = True
-        answers, self._waiting = self._waiting, []
-        self._thread.do(self._work, partial(self._finish, answers))
-
-    def _finish(
-        self, answers: list[Callable[[Exception | None], None]], failure: Exception | None
-    ) -> None:
-        self.running = False
-        if self._waiting:
-            self._start()
-        for answer in answers:
-            answer(failure)
 
 
 class Upkeep:
@@ -91,15 +62,17 @@ class Upkeep:
         self._loop = loop
         self._node = node
         self._started_s = env.wall_ms() // 1000
-        self._checkpoints = SharedJob(env, loop, "marram-checkpoint", store.checkpoint)
-        self._syncs = SharedJob(env, loop, "marram-sync", store.sync)
+        self._checkpoints = Work(env, loop, "marram-checkpoint")
+        self._syncs = Work(env, loop, "marram-sync")
         self._no_room = False
         self._expiring = False  # the next slice is scheduled
         self._evicting = False  # likewise
         self._logs_looked_at_ns = env.monotonic_ns()
         self._counts = Work(self._env, self._loop, "marram-count")
         self._removals = Work(self._env, self._loop, "marram-logs")
-        self._running: set[str] = set()  # the names of the jobs that _run() has in flight
+        self._requested = {
+            name: Work(env, loop, f"marram-{name}") for name in ("backup", "verify", "compact")
+        }
 
     @property
     def active_expiry(self) -> bool:
@@ -118,7 +91,7 @@ class Upkeep:
     @property
     def is_checkpoint_awaited(self) -> bool:
         """Whether a checkpoint that checkpoint() asked for has not ended yet."""
-        return self._checkpoints.running
+        return self._checkpoints.is_busy
 
     @property
     def all_synced(self) -> bool:
@@ -197,7 +170,7 @@ class Upkeep:
 
     def start_checkpoint(self) -> bool:
         """Start a checkpoint in the background. Return False if one is running already."""
-        return not self._checkpoints.running and self._store.start_checkpoint()
+        return not self._checkpoints.is_busy and self._store.start_checkpoint()
 
     def checkpoint(self, reply: Reply) -> Deferred:
         """Make a checkpoint. The Deferred then resolves to `reply`, or to an error."""
@@ -206,12 +179,12 @@ class Upkeep:
         def answer(failure: Exception | None) -> None:
             self._node.settle(deferred, reply if failure is None else _refusal(failure))
 
-        self._checkpoints.ask(answer)
+        self._checkpoints.share(self._store.checkpoint, answer)
         return deferred
 
     # -- backups and checks ------------------------------------------------------------------------
 
-    def backup(self, name: str, answer: Callable[[Any], Any]) -> Deferred:
+    def backup(self, name: str, answer: Callable[[Position], Reply]) -> Deferred:
         """Back up the store to a new directory; the reply is answer(the backup's position).
 
         name: of that directory, inside --backup-dir.
@@ -222,13 +195,13 @@ class Upkeep:
             raise CommandError("ERR backups are off: start the server with --backup-dir")
         return self.backup_to(f"{root}/{name}", answer)
 
-    def backup_to(self, path: str, answer: Callable[[Any], Any]) -> Deferred:
+    def backup_to(self, path: str, answer: Callable[[Position], Reply]) -> Deferred:
         """Like backup(), to any path. The caller must have checked that the client may name it."""
         from marram.storage.tools.backup import backup
 
         return self._run("backup", lambda: answer(backup(self._store, path)))
 
-    def verify(self, answer: Callable[[Any], Any]) -> Deferred:
+    def verify(self, answer: Callable[[Report], Reply]) -> Deferred:
         """Check every byte of the store's files; the reply is answer(the report)."""
         from marram.storage.tools.verify import verify_store
 
@@ -259,21 +232,20 @@ class Upkeep:
     @property
     def is_working(self) -> bool:
         """Whether a checkpoint, a backup, a verification or a requested compaction is running."""
-        return bool(self._running) or self._store.generations.is_held()
+        is_busy = any(work.is_busy for work in self._requested.values())
+        return is_busy or self._store.generations.is_held()
 
-    def _run(self, name: str, work: Callable[[], Any]) -> Deferred:
-        """Run `work` in a thread, and reply with its result. One of each name runs at a time."""
-        if name in self._running:
+    def _run(self, name: str, job: Callable[[], Reply]) -> Deferred:
+        """Reply with the result of a requested job. Raises CommandError if one of its name runs."""
+        if self._requested[name].is_busy:
             raise CommandError(f"ERR a {name} is already running")
-        self._running.add(name)
         deferred = Deferred()
 
-        def finish(reply: Any) -> None:
-            self._running.discard(name)
-            refused = isinstance(reply, Exception)
-            self._node.settle(deferred, _refusal(reply) if refused else reply)
+        def finish(outcome: Reply | Exception) -> None:
+            reply = _refusal(outcome) if isinstance(outcome, Exception) else outcome
+            self._node.settle(deferred, reply)
 
-        Work(self._env, self._loop, f"marram-{name}").do(work, finish)
+        self._requested[name].do(job, finish)
         return deferred
 
     # -- waiting -----------------------------------------------------------------------------------
@@ -332,7 +304,7 @@ class Upkeep:
         def synced(failure: Exception | None) -> None:
             self._node.settle(deferred, answer(True) if failure is None else _refusal(failure))
 
-        self._syncs.ask(synced)
+        self._syncs.share(self._store.sync, synced)
         return deferred
 
     def sleep(self, duration_ms: int, answer: Callable[[bool], Reply]) -> Deferred:
