@@ -8,7 +8,7 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from marram.commands.grammar import row
 from marram.commands.spec import Args, Command, CommandError, Reply, Support, integer
@@ -63,7 +63,7 @@ def _getuser(context: Context, args: Args) -> Reply:
     }
 
 
-def _described(selector: Selector) -> dict[bytes, Any]:
+def _described(selector: Selector) -> dict[bytes, Reply]:
     return {
         b"commands": _raw(selector.commands_text),
         b"keys": _raw(selector.keys_text),

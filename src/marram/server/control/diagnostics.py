@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from marram.commands.elements import encoding
 from marram.commands.grammar import row
@@ -98,14 +98,14 @@ def _latency_reset(context: Context, args: Args) -> Reply:
 
 def _latency_histogram(context: Context, args: Args) -> Reply:
     wanted = {name.lower().decode("latin-1") for name in args[2:]}
-    found: dict[bytes, Any] = {}
+    found: dict[bytes, Reply] = {}
     for statistic in context.node.rows.statistics():
         counts = statistic.histogram_us
         mine = {statistic.name, statistic.name.partition("|")[0]}
         if not any(counts) or (wanted and not mine & wanted):
             continue
         total = 0
-        cumulative: dict[Any, Any] = {}
+        cumulative: dict[int, int] = {}
         for power, count in enumerate(counts):
             total += count
             if count:

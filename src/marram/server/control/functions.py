@@ -7,7 +7,7 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
@@ -56,7 +56,7 @@ def _list(context: Context, args: Args) -> Reply:
     found = []
     for library in context.node.libraries:
         if pattern.matches(library.name.lower()):
-            shown_library: dict[bytes, Any] = {
+            shown_library: dict[bytes, Reply] = {
                 b"library_name": library.name,
                 b"engine": _ENGINE,
                 b"functions": [

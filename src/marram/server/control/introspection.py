@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
@@ -42,7 +42,7 @@ def find(context: Context, name: bytes) -> Command | None:
     return next((sub for sub in row.subcommands if sub.name == wanted), None)
 
 
-def entry(row: Command) -> list[Any]:
+def entry(row: Command) -> list[Reply]:
     """COMMAND INFO's entry of a row."""
     first, last, step = row.keys
     if row.channels is not None and row.channels.is_sharded:  # clients route by them as by keys
@@ -61,9 +61,9 @@ def entry(row: Command) -> list[Any]:
     ]
 
 
-def documentation(row: Command) -> dict[bytes, Any]:
+def documentation(row: Command) -> dict[bytes, Reply]:
     """COMMAND DOCS's map of a row."""
-    found: dict[bytes, Any] = {
+    found: dict[bytes, Reply] = {
         b"summary": row.summary.encode(),
         b"since": row.since.encode(),
         b"group": row.group.encode(),
@@ -183,9 +183,9 @@ def _derived_key_specs(row: Command) -> list[KeySpec]:
     return specs
 
 
-def _key_spec_reply(spec: KeySpec) -> dict[bytes, Any]:
+def _key_spec_reply(spec: KeySpec) -> dict[bytes, Reply]:
     """A key specification as COMMAND INFO shows it."""
-    begin: tuple[bytes, dict[bytes, Any]] = b"index", {b"index": spec.index}
+    begin: tuple[bytes, dict[bytes, Reply]] = b"index", {b"index": spec.index}
     keys = b"range", {b"lastkey": spec.last, b"keystep": spec.step, b"limit": spec.limit}
     if spec.index == 0:
         begin = keys = b"unknown", {}
@@ -200,8 +200,8 @@ def _key_spec_reply(spec: KeySpec) -> dict[bytes, Any]:
     }
 
 
-def _argument(arg: Arg) -> dict[bytes, Any]:
-    found: dict[bytes, Any] = {b"name": arg.name.encode(), b"type": arg.type.encode()}
+def _argument(arg: Arg) -> dict[bytes, Reply]:
+    found: dict[bytes, Reply] = {b"name": arg.name.encode(), b"type": arg.type.encode()}
     if arg.type == "key":
         found[b"key_spec_index"] = 0
     if arg.token is not None:

@@ -14,13 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from marram.commands.grammar import row
 from marram.commands.spec import Args, Reply, Support
 from marram.foundation.env.shared_values import RING_BYTES
 from marram.foundation.knobs import knob
 from marram.server.node.context import Context
+from marram.storage.engines.contract import Space
 from marram.storage.store.store import Store
 
 _AHEAD_KEYS: Final = knob("commands.read_ahead.ahead_keys", 128)  # on each side
@@ -60,10 +61,12 @@ def _copy(store: Store, keyspace: int, keys: Iterable[bytes]) -> bool:
     return True
 
 
-def _neighbours(space: Any, key: bytes, reverse: bool) -> Iterator[bytes]:
-    while keys := space.keys(
-        *((b"", key) if reverse else (key + b"\0", None)), _STEP_KEYS, reverse
-    ):
+def _neighbours(space: Space, key: bytes, reverse: bool) -> Iterator[bytes]:
+    while True:
+        start, stop = (b"", key) if reverse else (key + b"\0", None)
+        keys = space.keys(start, stop, _STEP_KEYS, reverse)
+        if not keys:
+            return
         yield from keys
         key = keys[-1]
 

@@ -21,7 +21,7 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from marram.commands.conditional import lock_options
 from marram.commands.extensions import DEFAULT_LIMIT, MAX_ANSWER_BYTES, SLICE, limit_of
@@ -87,7 +87,7 @@ def _lock(context: Context, args: Args) -> Reply:
     return [*reply, values] if keys else reply
 
 
-def _opened(context: Context, *, locks: bool) -> list[Any]:
+def _opened(context: Context, *, locks: bool) -> list[Reply]:
     node = context.node
     snapshot_id = node.snapshots.open(node.session, node.now_ms, locks=locks)
     position = node.session.snapshots[snapshot_id].pin.position

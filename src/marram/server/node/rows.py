@@ -129,11 +129,11 @@ class Row:
         self.timed_calls = self.usec = 0
         self.histogram_us: list[int] = []
 
-    def count_misses(self, reply: Any) -> None:
+    def count_misses(self, reply: object) -> None:
         """Count the misses in a lookup's reply. Each element of MGET's reply is one lookup."""
         if reply is None:
             self.misses += 1
-        elif reply.__class__ is list:
+        elif type(reply) is list:
             self.misses += reply.count(None)
             self.more_lookups += len(reply) - 1
 

@@ -17,7 +17,7 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, EXPIRE, SWAP, Change
 from marram.foundation.coding.entry import is_expired, lasts_until
@@ -93,7 +93,7 @@ class Watches:
         return found
 
 
-def affected_keys(change: Change, among: Mapping[KeyId, Any]) -> Sequence[KeyId]:
+def affected_keys(change: Change, among: Mapping[KeyId, object]) -> Sequence[KeyId]:
     """Return the keys in `among` that a change affects."""
     kind, keyspace, key, end, number, _ = change
     if kind == SWAP:

@@ -7,10 +7,9 @@ Threading: the node's thread; run() in a background thread.
 
 from __future__ import annotations
 
-from typing import Any
-
 from marram.commands.spec import CommandError
 from marram.errors import Interrupted
+from marram.foundation.protocol.replies import Reply
 from marram.storage.engines.contract import Range
 from marram.storage.store.store import Store
 
@@ -59,9 +58,9 @@ class Compaction:
         else:
             compactor.resume()
 
-    def status(self) -> dict[bytes, Any]:
+    def status(self) -> dict[bytes, Reply]:
         """Return COMPACT STATUS: running compactions, their progress, and the compaction debt."""
-        found: dict[bytes, Any] = {b"engine": self._store.engine.name.encode()}
+        found: dict[bytes, Reply] = {b"engine": self._store.engine.name.encode()}
         lsm = self._store.engine.stats().get("lsm")
         if lsm is None:
             return found

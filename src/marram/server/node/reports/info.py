@@ -286,7 +286,7 @@ def _lsm(node: Node) -> Fields | None:
     return fields
 
 
-def _field(value: Any) -> Any:
+def _field(value: object) -> object:
     if isinstance(value, bool):
         return int(value)
     if isinstance(value, float):
@@ -393,7 +393,7 @@ def _keyspace(node: Node) -> Fields:
     }
 
 
-_SECTIONS: Final[dict[str, tuple[Callable[[Any], Fields | None], bool]]] = {
+_SECTIONS: Final[dict[str, tuple[Callable[[Node], Fields | None], bool]]] = {
     "Server": (_server, True),
     "Clients": (_clients, True),
     "Memory": (_memory, True),
