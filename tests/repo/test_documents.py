@@ -29,6 +29,8 @@ GENERATED = {  # whole pages in docs/, and what each is made from
     "metrics.md": "the /metrics of running servers",
     "results.md": "benchmarks/results",
 }
+REPORTS = ("benchmarks.md", "track-record.md")  # about marram's tests, and not for a user's task
+PAGE_WORDS_MAX = 1250  # without examples; "about 1,200"
 GROUPS = {
     "string": "Strings",
     "bitmap": "Bitmaps",
@@ -48,6 +50,12 @@ GROUPS = {
     "cluster": "Cluster",
     "marram": "marram's own",
 }
+
+
+def manual() -> list[str]:
+    """The pages that are written for users; references and internals are not among them."""
+    names = {page.name for page in (ROOT / "docs").glob("*.md")} - {*GENERATED, *REPORTS}
+    return ["README.md", *(f"docs/{name}" for name in sorted(names))]
 
 
 def rows_of(command: Command) -> list[str]:
@@ -175,6 +183,39 @@ def test_the_front_page_has_every_page() -> None:
     linked = re.findall(r"^\* \[[^]]+\]\(([^)]+)\)", (docs / "README.md").read_text(), re.MULTILINE)
     pages = {str(page.relative_to(docs)) for page in docs.rglob("*.md")} - {"README.md"}
     assert pages == {each for each in linked if not each.startswith("../")}
+
+
+def test_a_page_of_the_manual_is_short_enough_to_read_at_once() -> None:
+    too_long = {}
+    for page in manual():
+        prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
+        words = sum(bool(re.search(r"\w", word)) for word in prose.split())
+        if words > PAGE_WORDS_MAX:
+            too_long[page] = words
+    assert too_long == {}, "split the page or cut a topic; don't squeeze its sentences"
+
+
+def test_the_manual_has_one_word_for_a_time_to_live() -> None:
+    pages = [*manual(), *(f"docs/{name}" for name in GENERATED), "docs/protocols/resp.md"]
+    others = re.compile(r"(?i)\b(?:expiry|expiration)\s+times?\b|\bdeadlines?\b")
+    assert [page for page in pages if others.search((ROOT / page).read_text())] == []
+
+
+def anchors_of(document: pathlib.Path) -> set[str]:
+    """The names that code hosts give to a document's headings."""
+    headings = re.findall(r"^#+ (.+)", document.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_the_links_in_the_documents_lead_somewhere() -> None:
+    folders = ("docs", "deploy", "benchmarks", "tests")
+    broken = []
+    for document in [*ROOT.glob("*.md"), *(p for f in folders for p in (ROOT / f).rglob("*.md"))]:
+        for target, anchor in re.findall(r"\]\(([\w./-]*)(?:#([^)]+))?\)", document.read_text()):
+            path = document.parent / target if target else document
+            if not path.exists() or (anchor and anchor not in anchors_of(path)):
+                broken.append(f"{document.relative_to(ROOT)}: {target}#{anchor}")
+    assert broken == []
 
 
 @pytest.mark.parametrize("messages", [marram_pb2, etcd_pb2], ids=["marram", "etcd"])

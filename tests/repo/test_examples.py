@@ -1,18 +1,20 @@
-"""Every example runs and prints what it says."""
+"""The programs in examples/ and the examples of the manual run, and print what they say."""
 
 from __future__ import annotations
 
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
 
 import pytest
 
 from tests.api.client.etcd_server import etcd
-from tests.api.client.faces import wait_ended
+from tests.api.client.postgres_server import postgres
+from tests.repo.reader import ROOT, blocks_of, reading
+from tests.repo.test_documents import manual
 
-ROOT = pathlib.Path(__file__).parents[2]
 EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
 LINKS = "{'/': ['/a', '/b'], '/a': ['/b', '/c'], '/b': ['/'], '/c': ['/a']}\n"
 EXPECTED = {
@@ -39,130 +41,113 @@ def test_the_example_runs(path: pathlib.Path) -> None:
     assert out.stdout == EXPECTED[path.name]
 
 
-@pytest.mark.slow
-def test_blocks_print_what_the_comments_behind_it_say(tmp_path: pathlib.Path) -> None:
-    for page in ("README.md", "docs/howto.md", "docs/store.md", "docs/redis-in-a-folder.md"):
-        blocks = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
-        assert blocks
-        folder = tmp_path / pathlib.Path(page).stem
-        folder.mkdir()
-        for block in blocks:
-            source = block.replace("shared=True", "shared=True, linger_s=2")
-            (folder / "page.py").write_text(source)
-            out = subprocess.run(
-                [sys.executable, "page.py"],
-                cwd=folder,
-                capture_output=True,
-                text=True,
-                check=False,
-            )
-            assert out.returncode == 0, out.stderr
-            expected = re.findall(r"(?:print\(.*\)  # |# prints: )(.+)", block)
-            assert out.stdout.splitlines() == expected, block
-    for lock in tmp_path.glob("*/*/owner.lock"):
-        wait_ended(lock.parent)
+SERVER = "$ marram serve --durability none &\nmarram ready ..."
+SECRET = "$ echo 'a long secret' > secret"
+BEFORE = {  # what a page takes for granted
+    "docs/console.md": SERVER,
+    "docs/diskcache.md": """$ python -c 'from diskcache import Cache; c = Cache("old-cache"); \
+c["text"] = "a"; c["set"] = {1}'""",
+    "docs/from-redis.md": """$ redis-server --bind 127.0.0.1 --port 6379 --save '' \
+--repl-diskless-sync-delay 0 > /dev/null &
+$ until redis-cli -p 6379 SET greeting hello; do sleep 0.1; done
+OK""",
+    "docs/protocols/grpc.md": SERVER,
+    "docs/replication.md": SECRET,
+    "docs/scripts.md": SERVER,
+}
+ELSEWHERE = {  # pages that have a test of their own
+    "docs/access.md": "below",
+    "docs/adapters.md": "tests/adapters/test_page.py",
+    "docs/bucket.md": "tests/bucket/test_howtos.py",
+    "docs/cluster.md": "below",
+    "docs/etcd.md": "below",
+    "docs/postgres.md": "below",
+    "docs/runbooks.md": "tests/e2e/test_runbooks.py",
+    "docs/shards.md": "below",
+}
+NOT_RUN = (
+    "pip install",
+    "uv tool",
+    "uv add",
+    "make ",
+    "source ",
+    "mkdir ~",
+    "docker ",
+    "marram bench",
+)
+"""What no-run may hide: commands that install or build software, and those that measure."""
 
 
-@pytest.mark.parametrize("number", [0, 1])
-def test_what_the_page_about_changes_shows_runs(tmp_path: pathlib.Path, number: int) -> None:
-    text = (ROOT / "docs" / "watch.md").read_text()
-    block = re.findall(r"```python\n(.*?)```", text, re.DOTALL)[number]
-    out = subprocess.run(
-        [sys.executable, "-c", block], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
-    assert out.returncode == 0, out.stderr
-    assert out.stdout.count("\n") == (2, 0)[number]
+def has_examples(page: str) -> bool:
+    return any(block.language in ("python", "console") for block in blocks_of(page))
 
 
-def test_what_the_page_about_typed_views_and_locks_shows_runs(tmp_path: pathlib.Path) -> None:
-    text = (ROOT / "docs" / "python.md").read_text()
-    (tmp_path / "page.py").write_text(
-        "\n".join(re.findall(r"```python\n(.*?)```", text, re.DOTALL))
-    )
-    out = subprocess.run(
-        [sys.executable, "page.py"], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
-    assert out.returncode == 0, out.stderr
-    assert out.stdout.splitlines() == [
-        "36",
-        "User(name='Ada', age=36)",
-        "True",
-        "[(('ada', 9), '/a'), (('ada', 10), '/b')]",
-        "[(('ada', 10), '/b'), (('bob', 1), '/c')]",
-        "['ada']",
-        "b'<html>'",
-        "<h1>1</h1> 0",
-    ]
+def skip_without_redis(page: str) -> None:
+    uses_redis = any("redis-cli" in block.text for block in blocks_of(page))
+    if uses_redis and not (shutil.which("redis-cli") and shutil.which("redis-server")):
+        pytest.skip("needs redis-server and redis-tools")
 
 
-def test_what_the_page_about_queues_shows_runs(tmp_path: pathlib.Path) -> None:
-    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "queue.md").read_text(), re.DOTALL)
-    out = subprocess.run(
-        [sys.executable, "-c", "\n".join(blocks)],
-        cwd=tmp_path, capture_output=True, text=True, check=False,
-    )  # fmt: skip
-    assert out.returncode == 0, out.stderr
-    assert out.stdout == "sent to ada\nCounts(ready=0, delayed=0, taken=0, dead=0)\nb'ada'\n"
-
-
-COLLECTIONS = [
-    "b'Ada' 2\nb'first' b'third' 2\nTrue False True\n"
-    "[(b'ada', 31.0), (b'cy', 25.0)] (b'bob', 12.0)\n",
-    "b'started' 2\nb'ready' 2\n",
-]
-
-
-def test_what_the_page_about_collections_shows_runs(tmp_path: pathlib.Path) -> None:
-    text = (ROOT / "docs" / "collections.md").read_text()
-    blocks = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    for block, expected in zip(blocks, COLLECTIONS, strict=True):
-        out = subprocess.run(
-            [sys.executable, "-c", block], cwd=tmp_path, capture_output=True, text=True, check=False
-        )
-        assert (out.stderr, out.stdout) == ("", expected)
+PAGES = [page for page in [*manual(), "docs/protocols/grpc.md"] if has_examples(page)]
 
 
 @pytest.mark.slow
-def test_what_the_page_about_processes_shows_runs(tmp_path: pathlib.Path) -> None:
-    text = (ROOT / "docs" / "processes.md").read_text()
-    printed = []
-    for block in re.findall(r"```python\n(.*?)```", text, re.DOTALL):
-        # A file, which a spawned process can import; and an owner that does not stay for long.
-        (tmp_path / "page.py").write_text(block.replace("shared=True", "shared=True, linger_s=0.5"))
-        out = subprocess.run(
-            [sys.executable, "page.py"], cwd=tmp_path, capture_output=True, text=True, check=False
-        )
-        assert out.returncode == 0, out.stderr
-        printed.append(out.stdout)
-    assert printed == ["b'2'\n", ""]
-    wait_ended(tmp_path / "data")
+@pytest.mark.parametrize("page", [page for page in PAGES if page not in ELSEWHERE])
+def test_a_page_does_what_it_shows(page: str, tmp_path: pathlib.Path) -> None:
+    skip_without_redis(page)
+    with reading(tmp_path) as reader:
+        reader.enter(BEFORE.get(page, ""))
+        reader.follow(page)
 
 
-def test_what_the_page_about_etcd_shows_runs(tmp_path: pathlib.Path) -> None:
-    (block,) = re.findall(
-        r"```python\n(.*?)```", (ROOT / "docs" / "etcd.md").read_text(), re.DOTALL
-    )
-    with etcd(tmp_path) as server:
-        block = block.replace("127.0.0.1:2379", server.address)
-        out = subprocess.run(
-            [sys.executable, "-c", block], capture_output=True, text=True, check=False
-        )
-    assert out.returncode == 0, out.stderr
-    assert out.stdout == "b'user:1' b'Ada'\nb'user:2' b'Ada Lovelace'\nTrue\n"
+@pytest.mark.slow
+def test_the_pages_set_up_a_cluster_and_add_a_shard(tmp_path: pathlib.Path) -> None:
+    with reading(tmp_path) as reader:
+        reader.enter(SECRET)
+        reader.follow("docs/cluster.md")
+        reader.follow("docs/shards.md")
 
 
-def anchors_of(document: pathlib.Path) -> set[str]:
-    """The names that code hosts give to a document's headings."""
-    headings = re.findall(r"^#+ (.+)", document.read_text(), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+@pytest.mark.slow
+def test_the_page_about_tls_does_what_it_shows(tmp_path: pathlib.Path) -> None:
+    skip_without_redis("docs/access.md")
+    authority = pytest.importorskip("trustme").CA()
+    issued = authority.issue_cert("127.0.0.1")
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    issued.cert_chain_pems[0].write_to_path(tmp_path / "server.pem")
+    issued.private_key_pem.write_to_path(tmp_path / "server.key")
+    with reading(tmp_path) as reader:
+        reader.enter(SECRET)
+        reader.follow("docs/access.md")
 
 
-def test_the_links_in_the_documents_lead_somewhere() -> None:
-    folders = ("docs", "deploy", "benchmarks", "tests")
-    broken = []
-    for document in [*ROOT.glob("*.md"), *(p for f in folders for p in (ROOT / f).rglob("*.md"))]:
-        for target, anchor in re.findall(r"\]\(([\w./-]*)(?:#([^)]+))?\)", document.read_text()):
-            path = document.parent / target if target else document
-            if not path.exists() or (anchor and anchor not in anchors_of(path)):
-                broken.append(f"{document.relative_to(ROOT)}: {target}#{anchor}")
-    assert broken == []
+@pytest.mark.slow
+def test_the_page_about_etcd_does_what_it_shows(tmp_path: pathlib.Path) -> None:
+    with etcd(tmp_path) as server, reading(tmp_path, {"127.0.0.1:2379": server.address}) as reader:
+        reader.follow("docs/etcd.md")
+
+
+@pytest.mark.slow
+def test_the_page_about_postgresql_does_what_it_shows(tmp_path: pathlib.Path) -> None:
+    shown = "postgresql://app@localhost/shop?schema=app"
+    with postgres() as server, server.session() as sql:
+        sql.execute("CREATE ROLE reader; CREATE ROLE writer")
+        with reading(tmp_path, {shown: server.url("app")}) as reader:
+            for block in blocks_of("docs/postgres.md"):
+                if block.language == "sql":
+                    sql.execute(block.text.encode())
+                reader.do(block)
+
+
+def test_no_example_of_the_manual_escapes_the_tests() -> None:
+    escaping = []
+    for page in manual():
+        for block in blocks_of(page):
+            typed = [line for line in block.text.splitlines() if line.startswith("$ ")]
+            is_excused = typed and all(line[2:].startswith(NOT_RUN) for line in typed)
+            if not block.language or (block.no_run and not is_excused):
+                escaping.append(f"{page}: {block.text}")
+        prose = re.sub(r"(?ms)^```.*?^```$", "", (ROOT / page).read_text())
+        if page not in ("docs/bucket.md", "docs/runbooks.md"):  # whose tests read indented steps
+            escaping += [f"{page}: {line}" for line in re.findall(r"\n\n {4}(.*)", prose)]
+    assert escaping == []

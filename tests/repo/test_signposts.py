@@ -22,7 +22,7 @@ RULE_CODE = re.compile(r"(?<![\w/.+%-])(?!P[1-9]\b|L[0-7]\b|S3\b)[A-Z][1-9][0-9]
 RULE_STATED = re.compile(r"\bRule ([a-z]+(?:-[a-z]+)+):")
 RULE_CITED = re.compile(r"\brule\s+([a-z]+(?:-[a-z]+)+)")
 NO_NAMES = {"marram.store", "marram.proto", "marram.toml", "marram.service"}  # a logger, and files
-USERS_FILES = {"ask.py", "first.py", "visit.py"}  # which the tutorial has its reader write
+USERS_FILE = re.compile(r'title="(\S+)"')  # one that a page has its reader write
 
 
 def files(folder: Path, *suffixes: str) -> list[Path]:
@@ -113,7 +113,8 @@ def missing_files() -> Iterator[tuple[Path, str]]:
         known += files(ROOT / folder, *CODE)
     endings = {"/".join(path.parts[-size:]) for path in known for size in range(1, 8)}
     for path in (*SOURCES, *TESTS, *PAGES):
-        for name in sorted(set(FILE.findall(prose(path))) - endings - USERS_FILES):
+        text = prose(path)
+        for name in sorted({*FILE.findall(text)} - endings - {*USERS_FILE.findall(text)}):
             yield path, f"there is no {name}"
 
 

@@ -50,7 +50,7 @@ def sizing(
 ) -> None:  # fmt: skip
     """Measure the memory, disk and writes a second for a number of keys.
 
-    Writes are durable, from 50 clients. See docs/sizing.md.
+    Writes are durable, from 50 clients. See docs/tuning.md.
     """
     from marram.cli.render import size_text
 

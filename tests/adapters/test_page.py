@@ -1,0 +1,25 @@
+"""The examples of docs/adapters.md run, with the libraries that they are for."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.repo.reader import Block, reading
+
+USES_THE_SETTINGS = """
+import os
+os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+from django.core.cache import cache
+try:
+    from django.tasks import default_task_backend
+except ImportError:
+    from django_tasks import default_task_backend
+print(cache.get_or_set("answer", 42))  # 42
+print(default_task_backend.supports_defer, default_task_backend.supports_priority)  # True False
+"""
+
+
+def test_the_page_about_adapters_does_what_it_shows(tmp_path: Path) -> None:
+    with reading(tmp_path) as reader:
+        reader.follow("docs/adapters.md")
+        reader.do(Block("python", "", "", USES_THE_SETTINGS))
