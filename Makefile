@@ -11,7 +11,7 @@ PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/py
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-hosts \
 	test-interpreted test-macos test-sanitized test-upgrade test-wear stress coverage
-.PHONY: $(SUITES) serve lint install build check-c bench peers wheels pages docs clean
+.PHONY: $(SUITES) serve lint install build check-c bench peers wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -205,6 +205,10 @@ wheels: $(VENV)/.has-wheels
 pages: $(VENV)/.has-test
 	MARRAM_WRITE_DOCS=1 $(BIN)/python -m pytest tests/repo/test_documents.py tests/repo/test_figures.py \
 	    tests/server/test_metrics.py
+
+# Takes the pictures of the web console in docs/pictures, with Chromium.
+pictures: $(VENV)/.has-page-tests
+	$(BIN)/python -m tests.console.pictures
 
 # The documentation as a site, which needs no server.
 docs: $(VENV)/.has-docs
