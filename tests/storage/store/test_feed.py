@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import itertools
 import random
 
 import pytest
@@ -25,6 +27,7 @@ from marram.storage.store.read.feed import Feed
 from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS
 from tests.simulated.disk import MemoryEnv
+from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import open_store
 
 HISTORIES = range(4)
@@ -163,4 +166,44 @@ def test_removed_logs_are_refused_and_a_copy_holds_the_logs_it_needs() -> None:
     keys = [event.key for event in [*first, *copying.read(10_000)]]
     keys += [event.key for event in copying.read(10_000)]
     assert keys == [b"", *[b"k%03d" % number for number in range(600)], b"later"]
+    store.close()
+
+
+@pytest.mark.parametrize("operation", ["open", "read"])
+def test_a_read_error_skips_no_event_and_is_raised_by_every_later_read(operation: str) -> None:
+    env = FaultyEnv(MemoryEnv())
+    store = open_store(env, replica_log_bytes=1 << 30)
+    keys = [b"%d" % number for number in range(3)]
+    for key in keys:
+        store.wait(store.write(Batch(None, [put(0, key, b"v")])))
+        store.checkpoint()
+    for nth in itertools.count(1):
+        fault = env.add(Fault(operation, "*/logfile.*", nth, errno.EMFILE))
+        feed, events = Feed(store, Scope(0), read_feed_position("0-0")), list[Event]()
+        try:
+            while more := feed.read(9):
+                events += more
+        except OSError:
+            with pytest.raises(OSError, match="Too many open files"):
+                feed.read(9)
+        env.clear()
+        assert [event.key for event in events + told(store, b"", feed.position)] == keys
+        if not fault.fired:
+            break
+    assert nth > len(keys)
+    store.close()
+
+
+@pytest.mark.parametrize("checkpoints", [1, 2])
+@pytest.mark.parametrize("limit", [1, 9])
+def test_a_feed_that_has_read_all_goes_on_after_its_log_was_removed(
+    checkpoints: int, limit: int
+) -> None:
+    store = open_store(MemoryEnv())
+    feed = Feed(store, Scope(0), read_feed_position("0-0"), holds=True)
+    for key in (b"a", b"b", b"c"):
+        store.wait(store.write(Batch(None, [put(0, key, b"v")])))
+        assert [event.key for event in feed.read(limit)] == [key]
+        for _ in range(checkpoints):
+            store.checkpoint()
     store.close()

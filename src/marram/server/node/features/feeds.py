@@ -96,7 +96,7 @@ class _Reader:
         self.position: FeedPosition = request.position or FeedPosition(0, 0)
         self.number: int = number
         self.request: ChangesRequest = request
-        self.cursor: bytes = request.after
+        self.cursor: bytes | None = request.after  # None after an error, which ends its feed
         self.began_ms: int = now_ms
         self.deferred: Deferred | None = None
         self.is_reading = self.must_reply = False
@@ -360,7 +360,7 @@ class Feeds:
         if deferred is None:
             return
         if isinstance(outcome, Exception):
-            reader.cursor = b""
+            reader.cursor = None
             self._node.settle(deferred, ErrorReply(self._node.refusal(outcome)))
             return
         reader.cursor = cursor

@@ -350,6 +350,10 @@ class History:
             ended = log.end is not None
             return limit, self._logs[self._logs.index(log) + 1] if ended else None
 
+    def _oldest_log(self) -> KeptLog:
+        with self._lock:
+            return self._logs[0]
+
     def _passed(self, log: KeptLog, offset: int, sequence: int, epoch: int, chain: int) -> None:
         """Add a LogOffset to the log's index now and then, to make later seeks short."""
         if offset - (log.places[-1].offset if log.places else 0) >= _NOTED_EVERY:
@@ -537,7 +541,15 @@ class LogTail:
     def _fill(self, frames: list[Frame], left: int, last: int) -> None:
         """Add frames until `left` bytes are used, or there are no more. Under _lock."""
         while True:
-            limit, following = self._history._following(self._log)
+            try:
+                limit, following = self._history._following(self._log)
+            except LogGone:
+                # Nothing is missing if the log was removed after its last batch had been read.
+                scan, oldest = self._scan, self._history._oldest_log()
+                if (scan.epoch, scan.sequence, scan.chain) != oldest.base:
+                    raise
+                self._next_log(oldest)
+                continue
             left = self._read_log(limit, left, frames, last)
             if following is None:
                 return

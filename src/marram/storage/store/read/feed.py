@@ -20,7 +20,7 @@ from collections.abc import Generator, Iterator
 from contextlib import suppress
 from typing import Final
 
-from marram.errors import Error, Forked, LogGone, Moved, StoreFailed
+from marram.errors import Forked, LogGone, Moved, StoreFailed
 from marram.foundation.coding.batch import batch_end, decode
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
@@ -62,7 +62,7 @@ class Feed:
         self._cursor = _Cursor(store, scope, after, holds=holds)
         self._generator = self._cursor.generate(after, may_copy=may_copy)
         next(self._generator)  # takes the snapshot now
-        self._error: Error | None = None  # the one that ended the feed
+        self._error: Exception | None = None  # the one that ended the feed
 
     @property
     def position(self) -> str:
@@ -77,8 +77,9 @@ class Feed:
     def read(self, limit: int) -> list[Event]:
         """Return up to `limit` next events; [] if there are none yet. Waits only for the disk.
 
-        Raises LogGone; StoreFailed if no more events will come; Closed, Corruption. After Moved,
-        `position` says where to continue at the store's new owner.
+        Raises LogGone; StoreFailed if no more events will come; Closed, Corruption, OSError.
+        An error ends the feed, and `position` says where a new one continues: after Moved, at the
+        store's new owner.
         """
         if self._store.has_moved:
             self.close()  # an initial copy would keep the old map in memory
@@ -100,9 +101,7 @@ class Feed:
                 if events:
                     return events
                 raise Moved from None
-            if not isinstance(error, Error):
-                raise
-            self._error = error
+            self._error = error  # whatever it is, it has ended the generator
             if not events:
                 raise
         failure = self._store.failure

@@ -1,0 +1,123 @@
+"""CHANGES on a node: each event comes once, also after an error or to a slow reader."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from marram.foundation.coding.event import from_fields
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.node.features import feed_tail
+from tests.server.node.harness import PENDING, Client, World
+from tests.server.node.replicas import Net
+from tests.simulated.faulty import Fault
+
+
+def keys_of(reply: Any) -> list[bytes]:
+    return [event.key for event in from_fields(reply[1]) if event.kind == "put"]
+
+
+def following(world: World, *options: Any) -> Client:
+    """A reader that has caught up, and waits for the next change."""
+    reader = world.client()
+    assert reader("CHANGES", reader("CHANGES", "$")[0], "BLOCK", 0, *options) is PENDING
+    return reader
+
+
+def commit(world: World) -> None:
+    world.settle()
+    world.node.tick()
+    world.settle()
+
+
+def read_on(reader: Client, reply: Any, *options: Any) -> list[bytes]:
+    """The keys of a reply and of all later ones."""
+    found = []
+    while keys := keys_of(reply):
+        found += keys
+        reply = reader("CHANGES", reply[0], *options)
+    return found
+
+
+@pytest.mark.parametrize("recent_bytes", [1, 1000, 1 << 20])
+def test_a_reader_gets_each_event_once_however_far_it_falls_behind(
+    world: World, client: Client, monkeypatch: pytest.MonkeyPatch, recent_bytes: int
+) -> None:
+    monkeypatch.setattr(feed_tail, "RECENT_BYTES", recent_bytes)
+    reader = following(world, "COUNT", 3)
+    keys = [b"%02d" % number for number in range(20)]
+    for first, second in zip(keys[::2], keys[1::2], strict=True):
+        client("MSET", first, "v", second, "v")
+        commit(world)
+    assert read_on(reader, reader.result(), "COUNT", 3) == keys
+
+
+def test_a_waiting_reader_gets_log_gone_or_a_copy_at_swapdb(world: World, client: Client) -> None:
+    client("SELECT", 1)
+    client("SET", "k", "v")
+    commit(world)
+    plain, copying = following(world), following(world, "SNAPSHOT")
+    client("SWAPDB", 0, 1)
+    commit(world)
+    assert "SWAPDB" in plain.result().text
+    assert keys_of(copying.result()) == [b"k"]
+
+
+def test_a_waiting_reader_skips_no_event_if_the_log_cannot_be_read(
+    world: World, client: Client
+) -> None:
+    reader = following(world)
+    client("SET", "k", "v")
+    world.store.group_commit.flush()
+    fault = world.env.add(Fault("read", "*/logfile.*"))
+    world.node.tick()
+    commit(world)
+    assert fault.fired
+    assert keys_of(reader.result()) == [b"k"]
+
+
+def test_a_copy_that_failed_can_begin_again_on_the_same_connection() -> None:
+    world = World(engine="lsm", memtable_bytes=1)
+    reader = world.client()
+    reader("SET", "k", "v")
+    world.settle()
+    machine = world.machine
+    world.close()
+    world = World(machine=machine)
+    reader = world.client()
+    world.env.add(Fault("read", "*.sst", times=None))
+    assert isinstance(reader("CHANGES", "", "SNAPSHOT"), ErrorReply)
+    world.env.clear()
+    assert keys_of(reader("CHANGES", "", "SNAPSHOT")) == [b"k"]
+    world.close()
+
+
+def test_an_abandoned_copy_releases_its_snapshot(world: World, client: Client) -> None:
+    client("MSET", "a", "v", "b", "v", "c", "v")
+    commit(world)
+    client("CHANGES", "", "SNAPSHOT", "COUNT", 1)
+    assert world.store.engine.pinned >= 0
+    world.advance(1000 * world.settings.snapshot_age_s + 1)
+    commit(world)
+    assert world.store.engine.pinned == -1
+
+
+def test_a_replica_lets_a_reader_wait_for_a_position_that_it_lacks() -> None:
+    net = Net()
+    primary, replica = net.world("a"), net.world("b", "a")
+    writer, reader = primary.client(), replica.client()
+    writer("SET", "first", "v")
+    net.settle()
+    net.delay_ms = lambda: 200
+    writer("SET", "seen on the primary", "v")
+    position = writer("CHANGES", "$")[0]
+    writer("SET", "next", "v")
+    assert reader("CHANGES", position) is PENDING
+    net.advance(50)
+    assert reader.result() == [position, []]
+    assert reader("CHANGES", position, "BLOCK", 0) is PENDING
+    net.advance(2000)
+    assert keys_of(reader.result()) == [b"next"]
+    primary.close()
+    replica.close()
