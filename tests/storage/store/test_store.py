@@ -862,3 +862,14 @@ with marram.open(sys.argv[1]) as db:
     first, second, found = done.stdout.splitlines()
     assert first == second == "not enough memory for a write that needs about 400000001 bytes"
     assert found == "{b'a': b'1', b'b': b'2'}"
+
+
+def test_a_write_does_not_fail_because_the_free_space_cannot_be_read() -> None:
+    env = FaultyEnv(MemoryEnv())
+    with marram.open("/data", env=env, checkpoint_log_bytes=1000) as db:
+        db.put(b"first", b"v")
+        fault = env.add(Fault("free_bytes", times=None))
+        for number in range(20):
+            db.put(b"%d" % number, bytes(1000))
+        assert fault.fired
+        env.clear()

@@ -30,6 +30,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from marram.cluster.replication.acks import AckRules, Level
@@ -39,7 +40,7 @@ from marram.cluster.replication.messages import Code, Refusal
 from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed, UpstreamStatus
 from marram.cluster.replication.replica import FollowerOptions
 from marram.commands.spec import CommandError
-from marram.errors import ProtocolError
+from marram.errors import Error, ProtocolError
 from marram.foundation.protocol.replies import OK, ErrorReply, Reply, Simple
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.pipeline import Pipeline
@@ -272,7 +273,11 @@ class ServerRole(ReplicationState):
                     self._follow_upstream(upstream, known)
                 self._changed(deferred, ErrorReply(self.node.refusal(outcome)))
                 return
-            self.lead()
+            try:
+                self.lead()
+            except Error as error:
+                self.step_down(partial(raised, error))
+                return
             _logger.warning("promoted: epoch %d from position %d on", store.epoch, store.last)
             self._changed(deferred, OK)
 

@@ -93,7 +93,7 @@ class Shard(OwnSlots):
         try:
             self.importer.advance()
             self._sweeper.advance()
-        except Error as error:  # such as a full disk; the next tick tries again
+        except (Error, OSError) as error:  # such as a full disk; the next tick tries again
             self.trouble = str(error)
 
     def reset(self) -> None:

@@ -190,7 +190,7 @@ class SlotImporter:
             onward, fields = _list_of(reply)
             events = from_fields(fields)
             self._apply(arrival, onward, events)
-        except (Error, ValueError) as error:
+        except (Error, OSError, ValueError) as error:
             self._retry_later(arrival, str(error))
             return
         if arrival is self._arrival:
@@ -265,7 +265,7 @@ class SlotImporter:
             known, moves = shard.slot_map.taken(arrival.slots, theirs), shard.moves
             moves = replace(moves, arrival=None, promised=moves.promised - arrival.slots)
             shard.write_taken(known, moves, arrival, position)
-        except Error as error:
+        except (Error, OSError) as error:
             self._retry_later(arrival, str(error))
             return
         _logger.info("imported %d slots, with %d changes", len(arrival.slots), self.rows)
@@ -307,16 +307,16 @@ class OrphanSweeper:
     def _slice(self, start: bytes) -> None:
         """Delete the orphans in the slice of keys from `start` on, and schedule the next slice."""
         shard, store = self._shard, self._shard.store
-        keys = store.engine.spaces[0].keys(start, None, _SLICE_KEYS, False)
-        deletes = [delete(0, key) for key in keys if slot_of(key) in self._slots]
         try:
+            keys = store.engine.spaces[0].keys(start, None, _SLICE_KEYS, False)
+            deletes = [delete(0, key) for key in keys if slot_of(key) in self._slots]
             if deletes:
                 shard.write_moved(deletes)
             if len(keys) < _SLICE_KEYS:
                 swept, self._slots = self._slots, NO_SLOTS
                 shard.write(moves=replace(shard.moves, orphaned=shard.moves.orphaned - swept))
                 return
-        except Error:  # such as a full disk; the next tick begins another pass
+        except (Error, OSError):  # such as a full disk; the next tick begins another pass
             self._slots = NO_SLOTS
             return
         shard.later(_PAUSE_S, lambda: self._slice(keys[-1] + b"\0"))

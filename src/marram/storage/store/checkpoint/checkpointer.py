@@ -115,6 +115,8 @@ class Checkpointer:
         """
         try:
             return self._is_due()
+        except OSError:  # the free space is unknown for now; the caller's write has not failed
+            return False
         except Exception:
             # Writers ask after their batch was applied, and without the lock. If the store was
             # closed since, its directory and engine are gone, but the write must not seem to fail.
