@@ -26,6 +26,11 @@ def traced_without_collector() -> Iterator[None]:
 
 def collected_bytes() -> int:
     """Run the cycle collector; return how much memory only it could free."""
+    # A collection also empties Python's free lists, which may hold 500 kB of dead tuples. So
+    # that comes first, with all objects out of the collector's reach.
+    gc.freeze()
+    gc.collect()
+    gc.unfreeze()
     before = tracemalloc.get_traced_memory()[0]
     gc.collect()
     return before - tracemalloc.get_traced_memory()[0]
@@ -79,3 +84,11 @@ def test_a_cache_frees_its_data_when_it_is_closed(tmp_path: Path) -> None:
             cache.set(number, bytes(10_000))
         assert collected_bytes() < MB // 2
     assert collected_bytes() < MB // 2
+
+
+def test_the_measure_counts_cycles_and_not_free_lists() -> None:
+    tuples = [tuple(range(size)) for size in range(1, 12) for _ in range(2000)]
+    cycle: list[object] = [bytes(MB)]
+    cycle.append(cycle)
+    del tuples, cycle
+    assert MB <= collected_bytes() < 1.1 * MB
