@@ -19,6 +19,11 @@ def linux_only(why: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(not IS_LINUX, reason=f"Linux only: {why}")
 
 
+counts_imports = pytest.mark.skipif(
+    "marram._measured" in sys.modules, reason="under `make coverage`, coverage.py imports these"
+)
+
+
 def state_of(pid: int) -> str:
     """The letter that ps shows, such as T for stopped and Z for a zombie; "" if it is gone."""
     if not IS_LINUX:

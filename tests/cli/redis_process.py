@@ -84,7 +84,10 @@ def certificates(directory: Path) -> Path:
         subprocess.run([openssl, *arguments], cwd=directory, check=True, capture_output=True)
 
     new = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2")
-    run("req", "-x509", *new, "-subj", "/CN=test authority", "-keyout", "ca.key", "-out", "ca.pem")
+    run(
+        "req", "-x509", *new, "-subj", "/CN=test authority", "-keyout", "ca.key", "-out", "ca.pem",
+        "-addext", "keyUsage=critical,keyCertSign",  # Python requires it from 3.13 on
+    )  # fmt: skip
     run("req", *new, "-subj", "/CN=test server", "-keyout", "server.key", "-out", "server.csr")
     (directory / "names").write_text("subjectAltName=IP:127.0.0.1,DNS:localhost\n")
     run(

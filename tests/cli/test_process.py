@@ -13,6 +13,7 @@ import pytest
 
 import marram
 from tests.cli.running import DEADLINE_S, process
+from tests.system import counts_imports
 
 HIDE = "import sys; sys.modules[{!r}] = None; sys.argv = ['marram'] + {!r}; "
 SOURCE = Path(marram.__file__).parents[1]
@@ -78,6 +79,7 @@ def test_serve_needs_no_package(tmp_path):
         assert "marram[server]" in errors
 
 
+@counts_imports
 def test_get_loads_neither_an_event_loop_nor_a_server(tmp_path):
     with marram.open(tmp_path / "d") as db:
         db.put(b"k", b"v")

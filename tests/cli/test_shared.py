@@ -67,9 +67,11 @@ def ready(server: Any) -> str:
 
 
 def stop(server: subprocess.Popen[str], number: int = signal.SIGTERM) -> tuple[int, str]:
+    """Return the exit code and the log, without the warning that a busy machine rightly causes."""
     server.send_signal(number)
-    errors = server.communicate(timeout=DEADLINE_S)[1]
-    return server.returncode, errors
+    lines = server.communicate(timeout=DEADLINE_S)[1].splitlines(keepends=True)
+    slow_start = "it is starting a background owner. Still waiting"
+    return server.returncode, "".join(line for line in lines if slow_start not in line)
 
 
 # -- the commands ----------------------------------------------------------------------------------

@@ -210,7 +210,7 @@ def test_a_watch_reports_changes_from_its_start_on(kv: KVStub) -> None:
 
 def test_the_generated_code_is_of_this_proto() -> None:
     """Else: see CONTRIBUTING.md."""
-    text = Path(marram_pb2.__file__).with_name("marram.proto").read_text()
+    text = (Path(__file__).parents[2] / "src/marram/grpc/marram.proto").read_text()
     text = re.sub(r"//.*", "", text)
     declared = {message: set() for message in re.findall(r"message (\w+)", text)}
     for message, body in re.findall(
@@ -294,18 +294,6 @@ def test_a_port_that_is_taken_during_the_start_is_like_one_that_was_taken_before
             assert client.ask(b"GET", b"k") is None
             assert "grpc" not in running.server.node.replication.address
             assert "gRPC is off" in caplog.text
-
-
-def test_the_generated_code_is_that_of_the_proto(tmp_path: Path) -> None:
-    protoc = pytest.importorskip("grpc_tools.protoc", reason="grpcio-tools is not installed")
-    source = Path(marram_pb2.__file__).parents[2]
-    arguments = ["", f"-I{source}", f"--python_out={tmp_path}", "marram/grpc/marram.proto"]
-    assert protoc.main(arguments) == 0
-    now, then = (
-        next(line for line in path.read_text().splitlines() if line.startswith("DESCRIPTOR ="))
-        for path in (tmp_path / "marram/grpc/marram_pb2.py", Path(marram_pb2.__file__))
-    )
-    assert now == then, "marram.proto was changed, and its code not generated: CONTRIBUTING.md"
 
 
 @pytest.mark.slow

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -46,7 +46,9 @@ def plain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Any, Any]]
         yield db, other
 
 
-needs_shared_values = pytest.mark.skipif(sys.platform != "linux", reason="it needs /proc")
+needs_shared_values = pytest.mark.skipif(
+    not hasattr(os, "memfd_create"), reason="this system, or this build of Python, has no memfd"
+)
 
 
 def say(db: Any, *commands: str) -> None:

@@ -32,7 +32,7 @@ import marram
 from marram.foundation.env import PosixEnv, posix, posix_env
 from marram.foundation.env import file as file_module
 from marram.foundation.env.api import Child, DirectoryBusy
-from tests.system import IS_LINUX, linux_only, open_files, state_of
+from tests.system import IS_LINUX, counts_imports, linux_only, open_files, state_of
 
 ENV = PosixEnv()
 
@@ -676,6 +676,7 @@ task = posix_env().start("endless", threading.Event().wait)
 
 
 @linux_only("the simulation of macOS imports these")
+@counts_imports
 def test_importing_env_stays_light() -> None:
     source = """
 import sys
