@@ -20,7 +20,9 @@ from pathlib import Path
 import pytest
 
 import marram
+from marram.foundation.coding.batch import delete, delete_range, put
 from marram.foundation.env import posix_env
+from marram.server.replication.record import Record, write_record
 from marram.shared import connect as place
 from marram.shared import local_owner, sharing
 from marram.storage.store.checkpoint.checkpointer import Checkpointer
@@ -457,3 +459,46 @@ def test_nothing_is_lost_or_refused_as_processes_come_go_and_are_killed(
     counts = json.loads(done.stdout)
     print(engine, durability, counts)
     assert counts["left"] + counts.get("killed", 0) == processes
+
+
+@pytest.mark.slow
+def test_commit_writes_the_same_on_either_side(data):
+    later_ms = posix_env().wall_ms() + 1_000_000
+
+    def check_commit(db):
+        db.put_many(dict.fromkeys([b"a", b"b", b"c", b"d"], b"old"))
+        db.commit([delete(0, b"a"), delete_range(0, b"b", b"d"), put(0, b"c", b"new", later_ms)])
+        assert dict(db.scan()) == {b"c": b"new", b"d": b"old"}
+        assert 800 < db.ttl(b"c") <= 1001
+
+    with shared(data) as db:
+        check_commit(db)
+        with visit(data):
+            check_commit(db)
+            with pytest.raises(marram.Unsupported):
+                db.commit([delete(0, b"d"), put(1, b"of another keyspace", b"v")])
+            assert b"d" in db
+
+
+@pytest.mark.slow
+def test_an_asynchronous_handle_makes_backups_on_either_side(data):
+    async def main():
+        async with marram.open_async(data, shared=True, linger_s=LINGER_S) as db:
+            await db.put(b"k", b"here")
+            await db.backup("here")
+            with await asyncio.to_thread(visit, data):
+                await db.put(b"k", b"there")
+                await db.backup(data.parent / "there")
+
+    asyncio.run(main())
+    for name in ("here", "there"):
+        with marram.open(data.parent / name, read_only=True) as backup:
+            assert backup[b"k"] == name.encode()
+
+
+def test_the_directory_of_a_replica_cannot_be_shared(data):
+    """A program's writes would not be in the primary's history."""
+    marram.open(data).close()
+    write_record(posix_env(), str(data), Record("primary:7381"))
+    with pytest.raises(marram.InvalidArgument, match="belongs to a replica"):
+        shared(data)

@@ -147,3 +147,56 @@ def test_a_trim_that_removes_nothing_is_logged_only_for_observers(
     client("LTRIM", "list", 0, -1)
     assert listener.messages[-1].items[2] == b"ltrim"
     assert client("LLEN", "list") == 1
+
+
+def test_a_resp2_client_gets_invalidations_on_the_connection_that_it_names(world: World) -> None:
+    reader, listener, writer = world.client(), world.client(), world.client()
+    reader("CLIENT", "TRACKING", "ON", "REDIRECT", listener.session.id)
+    reader("GET", "early")
+    writer("SET", "early", "v")
+    assert listener.messages == [], "it has not subscribed, and could not parse a push"
+    listener("SUBSCRIBE", "__redis__:invalidate")
+    reader("GET", "k")
+    writer("SET", "k", "v")
+    assert listener.messages[-1].items == [b"message", b"__redis__:invalidate", [b"k"]]
+    assert reader.messages == []
+
+
+def test_a_tracking_client_is_notified_that_its_redirect_is_broken(world: World) -> None:
+    reader, listener = world.client(3), world.client()
+    reader("CLIENT", "TRACKING", "ON", "REDIRECT", listener.session.id)
+    reader("GET", "k")
+    listener.close()
+    world.client()("SET", "k", "v")
+    assert [each.items for each in reader.messages] == [
+        [b"tracking-redir-broken", listener.session.id]
+    ]
+
+
+def test_a_cached_key_is_invalidated_when_it_expires_unread(world: World, client: Client) -> None:
+    reader = world.client(3)
+    reader("CLIENT", "TRACKING", "ON")
+    client("SET", "k", "v", "PX", 100)
+    reader("GET", "k")
+    world.advance(200)
+    world.node.tick()
+    assert invalidated(reader) == [[b"k"]]
+
+
+def test_a_range_deletion_invalidates_the_cached_keys_in_it(world: World, client: Client) -> None:
+    reader = world.client(3)
+    reader("CLIENT", "TRACKING", "ON")
+    client("MSET", "a", 1, "b", 1, "c", 1)
+    reader("MGET", "a", "b", "c")
+    snapshot, _ = client("SNAPSHOT", "OPEN")
+    client("COMMITAT", snapshot, "WRITES", 1, "DELRANGE", "b", "c")
+    assert invalidated(reader) == [[b"b"]]
+
+
+def test_clients_that_have_left_do_not_stay_in_the_tracking_table(world: World) -> None:
+    for _ in range(200):
+        reader = world.client(3)
+        reader("CLIENT", "TRACKING", "ON")
+        reader("GET", "never written")
+        reader.close()
+    assert world.node.tracking.figures()["tracking_total_items"] < 100

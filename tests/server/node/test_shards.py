@@ -815,3 +815,33 @@ def test_shards_that_all_restart_at_other_addresses_find_each_other(net: Net, ne
         told = json.loads(net.worlds[place].client()("CLUSTER", "STATUS"))["groups"]
         at = {member["address"].split()[0] for group in told for member in group["members"]}
         assert at == {f"resp={each}:7379" for each in "efgh"}
+
+
+def begin_slow_move(net: Net) -> tuple[Client, Client]:
+    """Shard b has copied the key of slots 8192 and up, and does not own them yet."""
+    a, b = begin(net, "ab").values()
+    a("SET", "moving", "v")
+    a("SET", "b", "stays")
+    assert slot_of(b"b") < 8192 <= slot_of(b"moving")
+    net.delay_ms = lambda: 5
+    b("CLUSTER", "TAKE", "8192-16383")
+    while not shard(net, "b").importer.rows:
+        net.advance(1)
+    return a, b
+
+
+def test_keys_that_are_arriving_are_not_counted_yet(net: Net) -> None:
+    a, b = begin_slow_move(net)
+    assert (a("DBSIZE"), b("DBSIZE"), b("RANDOMKEY"), b("KEYS", "*")) == (2, 0, None, [])
+
+
+@pytest.mark.parametrize("at_source", [True, False])
+def test_flushall_during_a_move_deletes_the_keys_of_its_own_shard_alone(
+    net: Net, at_source: bool
+) -> None:
+    a, b = begin_slow_move(net)
+    assert (a if at_source else b)("FLUSHALL") == OK
+    net.advance(5000)
+    assert len(shard(net, "b").own) == 8192
+    expected = [[], []] if at_source else [[b"b"], [b"moving"]]
+    assert [a("KEYS", "*"), b("KEYS", "*")] == expected

@@ -15,9 +15,10 @@ from marram.foundation.protocol.replies import OK
 from marram.server.node.access import rights, users
 from marram.server.node.settings import Settings
 from tests.depth import SEED
-from tests.server.node.harness import Client, World
+from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.replicas import Net, told
 from tests.simulated.disk import MemoryEnv
+from tests.simulated.faulty import Fault
 
 
 def row_of(world: World) -> bytes:
@@ -195,3 +196,63 @@ def test_the_log_keeps_as_many_entries_as_config_says(world: World, client: Clie
 def test_redis_pys_handshake_causes_no_denial(world: World, client: Client) -> None:
     assert "not supported" in as_user(world).error("CLIENT", "MAINT_NOTIFICATIONS", "ON")
     assert client("ACL", "LOG") == []
+
+
+# -- logging in ------------------------------------------------------------------------------------
+
+
+def test_a_removed_password_or_a_user_that_is_off_cannot_log_in(world: World) -> None:
+    def login(password: str) -> str:
+        client = world.client()
+        reply = client("AUTH", "ann", password)
+        world.advance(10_000)  # a refusal is delayed
+        return str((client.result() if reply is PENDING else reply).text.split()[0])
+
+    admin = world.client()
+    admin("ACL", "SETUSER", "ann", "on", ">old", ">new", "<old")
+    assert (login("old"), login("new")) == ("WRONGPASS", "OK")
+    admin("ACL", "SETUSER", "ann", "off")
+    assert login("new") == "WRONGPASS"
+
+
+def test_a_rule_for_a_first_argument_allows_no_other(world: World) -> None:
+    client = as_user(world, "+select|3")
+    assert client("SELECT", 3) is OK
+    assert client.error("SELECT", 4).startswith("NOPERM")
+
+
+def test_a_refused_acl_command_changes_no_user(client: Client) -> None:
+    client("ACL", "SETUSER", "ann", "on", "~a*", "+get")
+    before = client("ACL", "LIST")
+    for words in (
+        ("SETUSER", "ann", "+set", ""),
+        ("SETUSER", "ann", "+set", "(~b*"),
+        ("SETUSER", "ann", "+set", "~b c"),
+        ("SETUSER", "ann", "+set", "allkeys", "~b*"),
+        ("SETUSER", "ann", "+set", "+config|"),
+        ("SETUSER", "a b", "on"),
+        ("DELUSER", "ann", "default"),
+    ):
+        assert client.error("ACL", *words).startswith("ERR"), words
+        assert client("ACL", "LIST") == before
+
+
+def test_acl_load_takes_the_whole_file_or_nothing() -> None:
+    world = with_file(b"user ann on nopass\n")
+    client = world.client()
+    for text in (b"user bob on\nuser bob off\n", b"user bob on\nbob\n", b"\xff\xfeu"):
+        write_new(world.machine, "/users.acl", lambda _, text=text: text)
+        assert "/users.acl" in client.error("ACL", "LOAD")
+        assert client("ACL", "USERS") == [b"ann", b"default"]
+    write_new(world.machine, "/users.acl", lambda _: b"user bob on\n")
+    assert client("ACL", "LOAD") is OK
+    assert client("ACL", "USERS") == [b"bob", b"default"]
+    world.close()
+
+
+def test_an_acl_save_that_fails_keeps_the_file() -> None:
+    world = with_file(b"user ann on nopass\n")
+    world.env.add(Fault("write", "/users.acl*"))
+    assert "Input/output error" in world.client().error("ACL", "SAVE")
+    assert world.machine.contents("/users.acl") == b"user ann on nopass\n"
+    world.close()

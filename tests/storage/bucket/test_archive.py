@@ -822,3 +822,52 @@ def test_a_folder_among_the_files_of_an_archive_is_not_listed_as_an_object(tmp_p
     (tmp_path / "log" / "@eaDir").mkdir()
 
     assert objects.sizes("log") == {"a": 2}
+
+
+def test_a_start_restores_into_an_existing_directory_only_if_it_has_no_store(world: World) -> None:
+    """A mounted volume exists before the first start, and a crash may have left files in it."""
+    writer, env = world.open(), world.env
+    writer.write()
+    writer.upload()
+    own = world.open("/own")
+    own.write(text=b"own")
+    own.store.close()
+    world.open("/unfinished").store.close()
+    env.remove("/unfinished/version")
+    make_directory(env, "/empty")
+    make_directory(env, "/foreign")
+    env.open("/foreign/notes.txt", write=True, create=True).close()
+    for directory, state in (("/empty", writer), ("/unfinished", writer), ("/own", own)):
+        restore_if_empty(world.archive, directory, Purpose.NEW_HISTORY)
+        assert world.open(directory).state == state.state
+    with pytest.raises(NotAStore, match=r"notes\.txt"):
+        restore_if_empty(world.archive, "/foreign", Purpose.NEW_HISTORY)
+    assert env.exists("/foreign/notes.txt")
+
+
+def test_a_start_keeps_a_store_that_has_lost_its_version_file(world: World) -> None:
+    writer = world.open("/data")
+    writer.upload()
+    writer.write()
+    writer.store.close()
+    world.env.remove("/data/version")
+    log = world.env.contents("/data/logfile.0")
+    with pytest.raises(Corruption, match="version"):
+        restore_if_empty(world.archive, "/data", Purpose.NEW_HISTORY)
+    assert world.env.contents("/data/logfile.0") == log
+
+
+def test_pruning_works_on_objects_in_a_directory(world: World) -> None:
+    make_directory(world.env, "/bucket")
+    world.archive = Archive(Bucket(world.env, DirectoryObjects(world.env, "/bucket")))
+    writer = world.open()
+    for _ in range(3):
+        writer.write()
+        writer.copy()
+        world.env.advance(DAY_MS)
+    writer.upload(even_if_idle=True)
+    before = len(world.archive.copies())
+    writer.upkeep(HOUR_MS)
+    disk = world.env.crash_clone(0.0, SEED)
+    assert len(Archive(Bucket(disk, DirectoryObjects(disk, "/bucket"))).copies()) == 1 < before
+    assert world.restored() == writer.state

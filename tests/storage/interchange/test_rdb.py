@@ -155,3 +155,50 @@ def test_a_stream_with_many_pending_entries_is_written_in_short_pieces(monkeypat
     assert value_of(payload) == (STREAM, value)
     assert "rrr" not in "".join(work), "several slices were read without a pause"
     assert max(map(len, rdb.pieces_of(STREAM, value))) <= 64 << 10
+
+
+def ziplist(*entries: bytes) -> bytes:
+    """A ziplist of these encoded entries as an RDB string, as Redis wrote them before 7.0."""
+    body, before = b"", 0
+    for entry in entries:
+        head = bytes([before]) if before < 254 else b"\xfe" + struct.pack("<I", before)
+        body, before = body + head + entry, len(head + entry)
+    data = struct.pack("<IIH", len(body) + 11, len(body) + 10 - before, len(entries)) + body
+    return b"\x80" + struct.pack(">I", len(data) + 1) + data + b"\xff"
+
+
+ZIPLIST_ENTRIES = {
+    b"\x00": b"",
+    b"\x03abc": b"abc",
+    b"\x41\x2c" + b"m" * 300: b"m" * 300,
+    b"\x80\x00\x00\x40\x00" + b"l" * 16384: b"l" * 16384,
+    b"\xf1": b"0",
+    b"\xfd": b"12",
+    b"\xfe\x80": b"-128",
+    b"\xc0\x00\x80": b"-32768",
+    b"\xf0\x00\x00\x80": b"-8388608",
+    b"\xd0\xff\xff\xff\x7f": b"2147483647",
+    b"\xe0" + bytes(7) + b"\x80": b"-9223372036854775808",
+}
+
+
+def test_the_ziplists_and_text_scores_of_old_redis_versions_are_read() -> None:
+    items = list(ZIPLIST_ENTRIES.values())
+    packed, pair = ziplist(*ZIPLIST_ENTRIES), ziplist(b"\x01m", b"\x031.5")
+    scores = [score_bytes(1.5), b"m", score_bytes(float("inf")), b"n"]
+    for body, type_, steps in (
+        (b"\x0a" + packed, LIST, step(PUSH_TAIL, items)),
+        (b"\x0e\x02" + packed + pair, LIST, step(PUSH_TAIL, [*items, b"m", b"1.5"])),
+        (b"\x0d" + pair, HASH, step(ADD, [b"m", b"1.5"])),
+        (b"\x0c" + pair, SORTED_SET, step(ADD, scores[:2])),
+        (b"\x03\x02\x01m\x031.5\x01n\xfe", SORTED_SET, step(ADD, scores)),
+    ):
+        assert value_of(sealed(body, 9)) == (type_, made_by(type_, steps))
+    with pytest.raises(ValueError, match=r"\w"):
+        value_of(sealed(b"\x0a" + ziplist(b"\xc1"), 9))
+
+
+@pytest.mark.parametrize("size", [63, 64, 4095, 4096])
+def test_a_stream_round_trips_with_a_value_of_each_listpack_length(size: int) -> None:
+    stream = made_by(STREAM, step(ADD, [ID, b"f", b"v" * size]))
+    assert value_of(payload_of(STREAM, stream)) == (STREAM, stream)

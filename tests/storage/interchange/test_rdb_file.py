@@ -133,3 +133,8 @@ def test_a_file_that_cannot_be_read_although_it_is_whole_says_why() -> None:
         list(read_file(sealed(b"\x40\1k", b"REDIS0018")))
     with pytest.raises(InvalidArgument, match=r"^the file was saved while slots were moving"):
         list(read_file(sealed(b"\xf3", b"VALKEY080")))
+
+
+def test_an_expiry_time_in_seconds_is_read() -> None:
+    file = sealed(b"\xfd" + struct.pack("<I", 1_900_000_000) + b"\x00\x01k\x01v", b"REDIS0006")
+    assert list(read_file(file)) == [(0, b"k", b"v", 1_900_000_000_000, TYPE_STRING)]

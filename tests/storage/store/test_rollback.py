@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import errno
+import itertools
 from contextlib import closing
 
 import pytest
 
 from marram.api.embedded.db import DB
-from marram.errors import InvalidArgument, LogGone, OutcomeUnknown, StoreFull
+from marram.errors import InvalidArgument, LogGone, OutcomeUnknown, StoreFailed, StoreFull
 from marram.foundation.coding.batch import Batch, expire, patch, put_of, swap
 from marram.storage.log.reader import LogReader, read_header
 from marram.storage.store.history.history import Mark
@@ -16,6 +17,7 @@ from marram.storage.store.history.rollback import truncate
 from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS
 from tests.simulated.disk import MemoryEnv
+from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import State, batches_of, open_store, put, read_all, state_of
 
 KEPT = 12  # the position of the checkpoint
@@ -140,3 +142,39 @@ def test_a_store_that_was_closed_and_then_cut_opens_after_a_power_cut(
     with closing(open_store(env, replica_log_bytes=1 << 30)) as again:
         kept = [number for number, *_ in batches_of(read_all(again, 0))]
         assert kept == [*range(1, after + 2)], "a log that was cut is of use to replicas, too"
+
+
+@pytest.mark.parametrize(
+    ("operation", "code"),
+    [("allocate", errno.ENOSPC), ("open", errno.EMFILE), ("sync*", errno.EIO), ("re*", errno.EIO)],
+)
+def test_a_rollback_that_fails_changes_nothing_or_stops_the_store(
+    operation: str, code: int
+) -> None:
+    for nth in itertools.count(1):
+        disk = MemoryEnv()
+        env = FaultyEnv(disk)
+        store = open_store(env)
+        put(store, b"kept")
+        kept = state_of(store)
+        put(store, b"diverged")
+        whole = state_of(store)
+        fault = env.add(Fault(operation, nth=nth, error=code))
+        try:
+            truncate(store, 1)
+        except StoreFailed:
+            env.clear()
+            store.close()
+            store = open_store(disk.crash_clone(0.0, nth))
+            assert state_of(store) in (kept, whole)
+        except (StoreFull, OSError):
+            assert state_of(store) == whole
+        env.clear()
+        truncate(store, 1)
+        put(store, b"kept")
+        assert state_of(store) == kept
+        assert DB(store).verify().problems == []
+        store.close()
+        if not fault.fired:
+            break
+    assert nth > 1
