@@ -1,7 +1,4 @@
-"""docs/runbooks.md, done literally: its commands run in a shell, on a shard of real processes.
-
-It takes a minute, so it runs from TEST_DEPTH=1 on.
-"""
+"""docs/runbooks.md, done literally: its commands run in a shell, on a shard of real processes."""
 
 from __future__ import annotations
 
@@ -20,14 +17,13 @@ from typing import Any
 import pytest
 
 import marram
-from tests.depth import DEPTH
 from tests.e2e.cluster import until
 from tests.e2e.disks import mount, umount
 from tests.e2e.test_group_disks import DISK_BYTES, fill
 from tests.ports import free_ports
 from tests.repo.test_documents import ROOT
 
-pytestmark = pytest.mark.skipif(DEPTH < 1, reason="runs from TEST_DEPTH=1 on")
+pytestmark = pytest.mark.slow
 
 _STEP = re.compile(r"^ {4,}(\w*)\$ (.*?)(?: +# (.*))?$", re.MULTILINE)
 _MARRAM = f'marram() {{ "{sys.executable}" -m marram.cli.main "$@"; }}\n'

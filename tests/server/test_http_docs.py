@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import http.client
 import re
-import shlex
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -18,28 +17,13 @@ EXAMPLES = re.findall(r"^    \$ (curl .*)\n    (.*)$", PAGE, re.MULTILINE)
 
 
 def curl(running: Running, command: str) -> str:
-    """What a curl command of the page prints."""
-    words = iter(shlex.split(command)[1:])
-    method, url, body, headers = "GET", "", None, {}
-    for word in words:
-        if word == "-X":
-            method = next(words)
-        elif word == "-H":
-            name, _, value = next(words).partition(": ")
-            headers[name] = value
-        elif word == "-d":
-            body = next(words)
-            headers.setdefault("Content-Type", "application/x-www-form-urlencoded")
-        else:
-            url = word
-    assert url.startswith("http://127.0.0.1:7380/")
-    web = http.client.HTTPConnection(*running.address("http"), timeout=20)
-    web.request(method, url.removeprefix("http://127.0.0.1:7380"), body, headers)
-    text = web.getresponse().read().decode()
-    web.close()
-    return text
+    """What a curl command of the page prints in a shell."""
+    assert "http://127.0.0.1:7380/" in command
+    line = command.replace(":7380/", f":{running.address('http')[1]}/")
+    return subprocess.check_output(["bash", "-c", f"{line} --silent --noproxy '*'"], text=True)
 
 
+@pytest.mark.slow
 def test_the_examples_answer_as_printed(tmp_path: Path) -> None:
     assert len(EXAMPLES) > 10
     with serving(tmp_path, http_port=0) as running:
