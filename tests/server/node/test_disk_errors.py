@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.server.shard.shard import Shard
 from tests.depth import some
 from tests.server.node import harness
 from tests.server.node.harness import World
@@ -231,3 +232,31 @@ def test_a_full_sync_is_repeated_if_its_connection_breaks_at_any_step() -> None:
         if is_over:
             return
     raise AssertionError("the full sync takes more steps")
+
+
+def test_a_leader_counts_new_voters_although_it_could_not_read_its_slots(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    net = Net()
+    leader = net.world("a", cluster="new")
+    net.advance(1000)
+    membership = leader.node.replication.membership
+    load, rosters = Shard.load, [membership.roster]
+
+    def fail_once_for_each_change(shard: Shard) -> None:
+        if shard is membership.shard and membership.roster not in rosters:
+            rosters.append(membership.roster)
+            raise OSError(errno.EMFILE, "Too many open files")
+        load(shard)
+
+    monkeypatch.setattr(Shard, "load", fail_once_for_each_change)
+    others = [net.world(name, cluster="a") for name in "bc"]
+    advance(net, 10_000)
+    assert len(membership.roster.members.voters) == 3
+    for other in others:
+        net.cut(leader, other)
+    leader.client()("SET", "k", "v")
+    net.settle()
+    assert leader.store.committed < leader.store.last
+    for world in net.worlds.values():
+        world.store.close()

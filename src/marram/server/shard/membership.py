@@ -601,10 +601,12 @@ class Membership(MemberState):
             and not self._has_withdrawn
         ):
             self._be_removed(self.roster.shard_id)
-        self.shard.load()
-        if self._is_leader:
-            self.replication.levels.change_voters(self.roster.members.sets)
-        self._update_gate()
+        try:
+            self.shard.load()
+        finally:  # the next call reads the slots again, but takes the members for known
+            if self._is_leader:
+                self.replication.levels.change_voters(self.roster.members.sets)
+            self._update_gate()
 
     def _has_removed(self, member: bytes, tip: tuple[int, int]) -> bool:
         """Whether it is committed that `member`, whose newest batch is `tip`, was removed."""
