@@ -310,3 +310,16 @@ def test_the_server_keeps_log_for_replicas_and_the_library_does_not() -> None:
     for name, value in (("replica_log_bytes", "-1"), ("replica_log_age_s", "-1")):
         with pytest.raises(InvalidArgument, match=name.replace("_", ".")):
             load({name: value}, {}, None)
+
+
+def test_options_that_would_break_a_clusters_guarantees_are_refused() -> None:
+    for options, named in (
+        ({"durability": "interval"}, "durability sync"),
+        ({"read_lease_ms": 600, "election_timeout_ms": 1000}, "read_lease_ms"),
+        ({"min_acks": 1}, "min_acks"),
+        ({"replica_of": "other:7381"}, "replica_of"),
+        ({"frame_port": OFF}, "frame_port"),
+        ({"group": "new"}, "another shard"),
+    ):
+        with pytest.raises(InvalidArgument, match=named):
+            ServerConfig(cluster="new", **options)

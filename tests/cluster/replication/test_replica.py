@@ -669,3 +669,17 @@ def test_no_message_breaks_a_follower(stage: int, said: list[tuple[Any, int, int
                 is_installing = False
             if isinstance(effect, fx.Close):
                 assert not is_installing
+
+
+def test_a_snapshot_of_a_later_epoch_than_the_upstreams_is_refused() -> None:
+    follower = logged_in(OWN)
+    follower.receive(welcome(Plan.FULL), 0)
+    assert refusal(follower.receive(SnapshotBegin(Mark(3, 80, 8), 1000, 3), 0)) is Code.MALFORMED
+
+
+def test_rows_that_exceed_the_window_abort_a_full_sync() -> None:
+    follower, payload = syncing(), encode([put(0, b"k", bytes(600))])
+    follower.receive(Rows(0, payload), 0)
+    effects = follower.receive(Rows(1, payload), 0)
+    assert (refusal(effects), fx.AbortInstall() in effects) == (Code.MALFORMED, True)
+    assert "window" in follower.trouble

@@ -13,6 +13,7 @@ from marram.cluster.replication.codec import encode_message
 from marram.cluster.replication.credentials import NO_PROOF
 from marram.cluster.replication.election import Follow, StepDown
 from marram.cluster.replication.member_messages import Reception
+from marram.errors import InvalidArgument
 from marram.foundation.protocol.frames import encode_ok
 from marram.foundation.protocol.replies import OK
 from marram.server.shard.peers import Peer
@@ -261,3 +262,22 @@ def test_a_node_that_skips_the_challenge_is_not_believed(net: Net) -> None:
     reception = Reception(NO_PROOF, membership(net, "a").shard_id, b"n" * 16, True, "")
     peer.received(encode_ok(encode_message(reception)))
     assert (peer.node_id, peer.is_open, membership(net, "a").is_removed) == (b"", False, False)
+
+
+def test_a_store_with_keys_cannot_begin_a_shard_among_others(net: Net) -> None:
+    """It would own no slots, and its keys would be unreachable."""
+    net.world("a", cluster="new")
+    alone = net.world("b")
+    alone.client()("SET", "k", "v")
+    net.stop("b")
+    with pytest.raises(InvalidArgument, match="holds keys"):
+        net.world("b", cluster="new", beside="a", machine=alone.machine)
+
+
+def test_a_node_of_a_cluster_refuses_a_role_from_an_operator(net: Net) -> None:
+    net.world("a", cluster="new")
+    client = net.world("b", cluster="a").client()
+    net.advance(3000)
+    for words in (("NO", "ONE"), ("other", 7381)):
+        assert "elect their leader" in client.error("REPLICAOF", *words)
+    assert "it is at a:7379" in client.error("CLUSTER", "HANDOVER")
