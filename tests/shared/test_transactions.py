@@ -32,7 +32,9 @@ print(db[b"k"].decode(), flush=True)
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("writes_max", [2, 100])
-def test_a_visitor_reads_beside_it_and_writes_after_it(data, monkeypatch, engine, writes_max):
+def test_another_process_reads_beside_a_transaction_and_writes_after_it(
+    data, monkeypatch, engine, writes_max
+):
     monkeypatch.setattr(moved_lock, "_WRITES_MAX", writes_max)
     with shared(data, engine=engine) as db:
         db.put_many({b"k": b"old", b"gone": b"", b"read": b"later"})
