@@ -75,12 +75,13 @@ def mark_of(not_durable: tuple[Point, list[bytes], int], sequence: int) -> Mark:
 class KeptLog:
     """One log file of the history."""
 
-    __slots__ = ("end", "ended_ms", "header", "is_trimmed", "places")
+    __slots__ = ("end", "ended_ms", "header", "is_dropped", "is_trimmed", "places")
 
     def __init__(self, header: LogHeader) -> None:
         self.header: LogHeader = header
         self.end: int | None = None  # bytes; None for the one being written
         self.ended_ms: int = 0  # when it ended, by the store's clock
+        self.is_dropped: bool = False  # removed for its age or size, not with its history
         self.is_trimmed: bool = False  # its file is known to be no longer than `end`
         self.places: list[LogOffset] = []  # a sparse index, filled by readers; ascending
 
@@ -469,6 +470,7 @@ class History:
     def _drop_oldest(self) -> int:
         """Forget the oldest log; returns its number."""
         needed_by = self._readers_of_oldest()
+        self._logs[0].is_dropped = True
         number = self._logs.pop(0).header.number
         self._dropped += 1
         if needed_by:
@@ -546,7 +548,8 @@ class LogTail:
             except LogGone:
                 # Nothing is missing if the log was removed after its last batch had been read.
                 scan, oldest = self._scan, self._history._oldest_log()
-                if (scan.epoch, scan.sequence, scan.chain) != oldest.base:
+                position = (scan.epoch, scan.sequence, scan.chain)
+                if not self._log.is_dropped or position != oldest.base:
                     raise
                 self._next_log(oldest)
                 continue
