@@ -159,7 +159,7 @@ def _rate_curve(axes: Axes, timeline: Sequence[Sequence[float]], colour: str, na
 
 
 def _draw_server(result: Mapping[str, Any]) -> Figure:
-    """A bar for each row and peer: the ratio, its range, and the target."""
+    """A bar for each row and peer: the ratio and its range."""
     rows = result["rows"]
     others = [name for name in result["settings"]["order"] if name != "marram"]
     height = 1.2 + (0.14 + 0.22 * len(others)) * max(1, len(rows))
@@ -168,8 +168,6 @@ def _draw_server(result: Mapping[str, Any]) -> Figure:
     for at, row in enumerate(rows):
         for number, name in enumerate(others):
             _ratio_bar(axes, row, name, at, number, len(others))
-        target = [row["target"]] * 2
-        axes.plot(target, [at - 0.42, at + 0.42], color="#000000", linewidth=1.2, linestyle=":")
     titles = [
         row["title"] + ("" if row["better"] == "higher" else "\n(less is better)") for row in rows
     ]
@@ -177,7 +175,7 @@ def _draw_server(result: Mapping[str, Any]) -> Figure:
     axes.set_ylim(len(rows) - 0.4, -0.6)
     axes.axvline(1, color="#000000", linewidth=0.8)
     axes.set_xlim(left=0)
-    axes.set_xlabel("marram / other: median and range of the pairs; dotted: the target", fontsize=8)
+    axes.set_xlabel("marram / other: median and range of the pairs", fontsize=8)
     _plain(axes)
     quick = " (quick run: no evidence)" if result["settings"]["quick"] else ""
     figure.suptitle(f"marram beside {' and '.join(others)}{quick}", fontsize=11)
