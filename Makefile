@@ -34,7 +34,7 @@ $(VENV)/.has-%: pyproject.toml | $(VENV)/.made
 	@touch $@
 
 # Two pips at once in one environment would be in each other's way.
-$(VENV)/.has-dev $(VENV)/.has-test-hosts $(VENV)/.has-page-tests: | $(VENV)/.has-test
+$(VENV)/.has-dev $(VENV)/.has-test-hosts $(VENV)/.has-page-tests $(VENV)/.has-peers: | $(VENV)/.has-test
 $(VENV)/.has-test: | $(VENV)/.compiles
 
 $(VENV)/.compiles: | $(VENV)/.made
@@ -153,7 +153,7 @@ test-bucket: install $(VENV)/seaweedfs/bin/weed
 	WEED=$${WEED-$(abspath $(VENV))/seaweedfs/bin/weed} $(BIN)/python -m pytest -s $(or $(ARGS),tests/bucket)
 
 # What compares marram with others; not part of it.
-test-benchmarks: build $(VENV)/.has-dev
+test-benchmarks: build $(VENV)/.has-dev $(VENV)/.has-peers
 	$(BIN)/python -m pytest -n 2 tests/benchmarks $(ARGS)
 
 # What has a compiled form, run without it; slower, so not as deep, and with another seed.
@@ -175,10 +175,11 @@ lint: $(VENV)/.has-dev
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-bench: install
+# Measures the published figures, and writes them into the docs: 25 minutes on an idle machine.
+bench: install $(VENV)/.has-peers $(BIN)/valkey-server
 	$(BIN)/python -m benchmarks $(ARGS)
 
-# What `make bench` compares with, as far as it comes as packages; see docs/benchmarks.md.
+# What `marram bench` compares with, as far as it comes as packages; see docs/benchmarks.md.
 peers: $(VENV)/.has-peers $(BIN)/valkey-server $(BIN)/kvrocks
 
 $(BIN)/valkey-server: $(VENV)/valkey-server/bin/valkey-server

@@ -1,7 +1,9 @@
-"""Questions to marram that take minutes; and `python -m benchmarks` is `marram bench`.
+"""Measures the figures that the documentation publishes. README.md says how to run it.
 
-    results/    results that were kept;  tables.py puts them into the documents
+    __main__.py   the command: `python -m benchmarks`
+    parts/        what is measured: one file for each section of docs/results.md
+    kit/          what the parts share: rounds, child processes, stores, servers and reports
+    results/      the figure of every round, one JSON file for each part
 
-The other files are scripts, and say in their first lines what they ask. Random numbers are seeded,
-so that a run can be repeated.
+Each of the other files is a script that backs one decision in the code. README.md lists them.
 """

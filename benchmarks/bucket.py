@@ -10,7 +10,7 @@ large: `marram restore` of a store with random values of 1,000 bytes.
 day: `marram restore` of a day of one-second segments with ten writes each, as a server leaves them:
 joined, except for the last few minutes. They are made on a simulated clock, and then uploaded.
 
-Times are processor times; SeaweedFS's own is not counted. Linux only. seaweed.py finds the server.
+Times are processor times; SeaweedFS's own is not counted. Linux only.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from pathlib import Path
 from statistics import median
 
 import marram
-from benchmarks.seaweed import HOST, seaweed
+from benchmarks.kit.seaweed import HOST, seaweed
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options

@@ -16,14 +16,11 @@ import shutil
 import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import click
 
 from marram.lab.bench.programs import Running
-
-Measure: TypeAlias = Callable[[Running, Sequence[str], int], float]
-"""Takes a server, a command that sends it requests, and their number; returns the cost of one."""
 
 # The functions that run timers: in uvloop, redis-server and valkey-server.
 _TIMERS: Final = ("*uvloop*TimerHandle__run", "serverCron*", "clientsTimeProc*")
@@ -64,7 +61,7 @@ class Counter:
         return int(words[0])
 
     def measure(self, server: Running, command: Sequence[str], requests: int) -> float:
-        """A Measure, in thousands of instructions."""
+        """Return thousands of instructions for each of the requests that `command` sends."""
         total = self.count(
             server.pid, lambda: subprocess.run(command, capture_output=True, check=True)
         )

@@ -10,7 +10,6 @@ split between the processes.
 from __future__ import annotations
 
 import json
-import multiprocessing
 import random
 import sys
 import time
@@ -22,6 +21,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import marram
+from benchmarks.kit.children import Meet, together
 from marram.shared.connect import OwnerConnector
 
 VALUE = bytes(100)
@@ -58,27 +58,20 @@ CASES: dict[str, tuple[Work, Work]] = {
 }
 
 
-def work(store: Any, case: Work, keys: list[bytes], barrier: Any, results: Any) -> None:
-    """Make the calls of one process."""
-    store.get(b"connect")
-    barrier.wait()
-    began = time.process_time()
-    for key in keys:
-        case(store, key)
-    results.put(time.process_time() - began)
-
-
 def measure(store: Any, case: Work, shares: list[list[bytes]], owner_s: Callable[[], float]) -> str:
     """Return the microseconds of a call, in the callers and in the owner."""
-    fork = multiprocessing.get_context("fork")
-    barrier, results, began = fork.Barrier(len(shares)), fork.SimpleQueue(), owner_s()
-    if len(shares) == 1:
-        work(store, case, shares[0], barrier, results)
-    else:
-        for keys in shares:
-            fork.Process(target=work, args=(store, case, keys, barrier, results)).start()
-    calls = sum(map(len, shares))
-    callers_us = sum(results.get() for _ in shares) / calls * 1e6
+
+    def work(number: int, meet: Meet) -> float:
+        store.get(b"connect")
+        meet()
+        before = time.process_time()
+        for key in shares[number]:
+            case(store, key)
+        return time.process_time() - before
+
+    began, calls = owner_s(), sum(map(len, shares))
+    spent = together(len(shares), work) if len(shares) > 1 else [work(0, lambda: None)]
+    callers_us = sum(spent) / calls * 1e6
     owner_us = (owner_s() - began) / calls * 1e6
     return f"{callers_us + owner_us:6.1f} us ({owner_us:5.1f} in the owner)"
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks.seaweed import seaweed
+from benchmarks.kit.seaweed import seaweed
 
 
 @pytest.fixture(scope="session", autouse=True)

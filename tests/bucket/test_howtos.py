@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 import marram
-from benchmarks.seaweed import KEYS, READ_ONLY_KEYS, key_variables
+from benchmarks.kit.seaweed import KEYS, READ_ONLY_KEYS, key_variables
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options

@@ -6,7 +6,7 @@ code. They mean what RemoteDB's methods of the same names do, and share its conn
 client-side cache. If a connection is lost, RemoteDB repeats the call.
 
 Not here: whether the store is at an owner (shared/key_methods.py).
-HOT: benchmarks/caches.py and benchmarks/shared_calls.py.
+HOT: benchmarks/parts/cache.py and benchmarks/shared_calls.py.
 Threading: DirectCalls from any thread; an OwnerLock by one thread at a time.
 """
 

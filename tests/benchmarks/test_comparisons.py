@@ -1,4 +1,4 @@
-"""python -m benchmarks: every subcommand, run for real on little."""
+"""The comparisons of `marram bench`: every subcommand, run for real on little."""
 
 from __future__ import annotations
 
@@ -8,14 +8,12 @@ import shutil
 import signal
 import subprocess
 import sys
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-import benchmarks
-from benchmarks.__main__ import main
+from marram.cli.app import run
 from marram.lab.bench.comparisons.peers import peers
 from marram.lab.bench.comparisons.results import check, read_result, write_result
 from tests.benchmarks.samples import server_sample
@@ -25,7 +23,7 @@ from tests.lab.bench.samples import load_sample
 
 @pytest.fixture
 def cli(monkeypatch: Any, capfdbinary: Any) -> Cli:
-    return Cli(monkeypatch, capfdbinary, main)
+    return Cli(monkeypatch, capfdbinary, lambda words: run(["bench", *words]))
 
 
 @pytest.fixture
@@ -34,14 +32,6 @@ def hasty(monkeypatch):
     monkeypatch.setattr("marram.lab.bench.comparisons.resources.SETTLED_S", 0.05)
     monkeypatch.setattr("marram.lab.bench.workload.POOL_REQUESTS_UNKNOWN", 1000)
     monkeypatch.setattr("gc.collect", lambda: 0)
-
-
-def test_each_benchmark_of_its_own_starts_as_its_first_lines_say():
-    folder = Path(benchmarks.__file__).parent
-    alone = [one.stem for one in folder.glob("[a-z]*.py") if "__main__" in one.read_text()]
-    assert len(alone) > 10
-    for name in alone:
-        assert f"python -m benchmarks.{name}" in import_module(f"benchmarks.{name}").__doc__
 
 
 @pytest.mark.parametrize(
@@ -177,7 +167,7 @@ def test_without_a_peer_there_is_nothing_to_compare_with(cli, monkeypatch):
 
 def test_interrupted_it_leaves_nothing_behind(tmp_path):
     command = [
-        sys.executable, "-m", "benchmarks", "embedded", "--keys", "100", "--rounds",
+        sys.executable, "-m", "marram", "bench", "embedded", "--keys", "100", "--rounds",
         "1000", "--engines", "dict", "--dir", str(tmp_path),
     ]  # fmt: skip
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:

@@ -1,0 +1,98 @@
+"""Starts three nodes of marram or of etcd on loopback.
+
+Each function yields the client port of the leader once all three nodes vote, and stops the nodes
+afterwards. All settings but the election timeout are the defaults.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+
+from benchmarks.kit.rounds import Failed
+from marram.cli.cluster.status import ask_status, leaders
+from marram.errors import Error
+from marram.lab.bench.programs import HOST, Marram, started
+from marram.lab.prove.others import etcd_command
+from tests.ports import free_ports
+
+_NODES = 3
+_START_S = 120
+
+
+@contextmanager
+def marram_cluster(directory: str, election_ms: int) -> Iterator[int]:
+    """One shard of three nodes. Raises Failed, Error."""
+    with ExitStack() as stack:
+        nodes, joins = [], "new"
+        for folder in _folders(directory):
+            options = "--cluster", joins, "--election-timeout-ms", str(election_ms)
+            program = Marram(frames=True, options=options)
+            nodes.append(stack.enter_context(program.running(str(folder), "sync")))
+            joins = f"{HOST}:{nodes[0].frame_port}"
+
+        def leader() -> int | None:
+            status = ask_status(nodes[0].endpoint.target)
+            (shard,) = status["groups"]
+            voters = sum(node["role"] != "learner" for node in shard["members"])
+            is_ready = status["healthy"] and voters == _NODES
+            return int(leaders(shard)[0].rpartition(":")[2]) if is_ready else None
+
+        yield _elected(leader)
+
+
+@contextmanager
+def etcd_cluster(directory: str, election_ms: int) -> Iterator[int]:
+    """Three members. Raises Failed, Error."""
+    ports = free_ports(_NODES, apart=2)
+    folders = _folders(directory)
+    peers = {
+        each.name: f"http://{HOST}:{port + 1}" for each, port in zip(folders, ports, strict=True)
+    }
+    with ExitStack() as stack:
+        for folder, port in zip(folders, ports, strict=True):
+            command = etcd_command(folder.name, folder / "data", f"http://{HOST}:{port}", peers)
+            command += ["--election-timeout", str(election_ms)]
+            member = stack.enter_context(started(command, str(folder), "etcd"))
+            stack.callback(member.kill)  # after SIGTERM, the last leader waits for a successor
+        yield _elected(lambda: next(filter(_leads, ports), None))
+
+
+def etcd_version() -> str:
+    """The installed version. Raises Failed if there is none."""
+    if shutil.which("etcd") is None:
+        raise Failed("etcd is not installed (Debian: etcd-server)")
+    said = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=True)
+    return said.stdout.partition("\n")[0].rpartition(" ")[2]
+
+
+def _folders(directory: str) -> list[Path]:
+    folders = [Path(directory, f"node{number}") for number in range(_NODES)]
+    for folder in folders:
+        folder.mkdir()
+    return folders
+
+
+def _leads(port: int) -> bool:
+    with closing(HTTPConnection(HOST, port, timeout=5)) as connection:
+        connection.request("POST", "/v3/maintenance/status", b"{}")
+        status = json.load(connection.getresponse())
+    return "leader" in status and status["leader"] == status["header"]["member_id"]
+
+
+def _elected(leader: Callable[[], int | None]) -> int:
+    deadline = time.monotonic() + _START_S
+    while time.monotonic() < deadline:
+        with suppress(OSError, HTTPException, Error):
+            if port := leader():
+                return port
+        time.sleep(0.1)
+    raise Failed(f"the nodes have elected no leader in {_START_S} s")

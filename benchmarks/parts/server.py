@@ -1,0 +1,61 @@
+"""A server beside redis-server, and beside valkey-server where that is installed.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from benchmarks.kit.report import Part, Row, Table
+from benchmarks.kit.rounds import Failed, Figures, Run, rate_of_load
+from marram.lab.bench.comparisons.peers import has_redis_benchmark, peers, redis_benchmark
+from marram.lab.bench.programs import Marram, Program
+
+_TEXT = """\
+redis-benchmark sends commands for 100,000 keys with values of 100 bytes. Every write is on disk
+before its reply: marram has its default durability, and the peers run with `appendfsync always`."""
+
+_PEERS = ("redis-server", "valkey-server")
+_LOADS = (  # the row, and redis-benchmark's test, clients and depth of the pipeline
+    (Row("set-1", "`SET`, 1 client"), "set", 1, 1),
+    (Row("set-50", "`SET`, 50 clients"), "set", 50, 1),
+    (Row("set-500", "`SET`, 500 clients"), "set", 500, 1),
+    (Row("get-50", "`GET`, 50 clients"), "get", 50, 1),
+    (Row("incr-50", "`INCR`, 50 clients"), "incr", 50, 1),
+    (Row("mset-50", "`MSET` of 10 keys, 50 clients"), "mset", 50, 1),
+    (Row("set-pipelined", "`SET`, 50 clients, pipelines of 16"), "set", 50, 16),
+    (Row("get-pipelined", "`GET`, 50 clients, pipelines of 16"), "get", 50, 16),
+)
+_VALUE_BYTES = 100
+
+
+def measure(run: Run) -> None:
+    """Each turn has a new server, so that no other one's background work runs beside it."""
+    others = {peer.name: peer for peer in peers()[0] if peer.name in _PEERS}
+    if "redis-server" not in others or not has_redis_benchmark():
+        raise Failed("Redis is not installed (Debian: redis-server and redis-tools)")
+    run.versions |= {name: peer.version() for name, peer in others.items()}
+    programs: dict[str, Program] = {"marram": Marram(), **others}
+    keys, seconds = run.size(100_000, 200), run.seconds(1)
+
+    def turn(name: str) -> Figures:
+        with run.folder() as folder, programs[name].running(folder, "sync") as server:
+
+            def load(test: str, clients: int, depth: int, requests: int) -> float:
+                shape = clients, depth, keys, _VALUE_BYTES
+                return redis_benchmark(server.port, test, requests, *shape).per_s
+
+            load("set", 50, 16, 5 * keys)  # creates 99 % of the keys
+            return {
+                row.name: rate_of_load(
+                    seconds, partial(load, test, clients, depth), 200 + 5 * clients * depth
+                )
+                for row, test, clients, depth in _LOADS
+            }
+
+    run.alternate(list(programs), turn)
+
+
+_TABLE = Table("requests a second", _PEERS, [load[0] for load in _LOADS], also="redis-server")
+PART = Part("server", "A server", _TEXT, [_TABLE], measure)

@@ -1,0 +1,155 @@
+"""python -m benchmarks: every part runs in its tiny form, and only a sound run is published."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from benchmarks.__main__ import main
+from benchmarks.kit import report, results
+from benchmarks.kit.children import memory_group
+from benchmarks.kit.report import NOT_MEASURED, ROOT, Headline, Part, Row, Table
+from benchmarks.kit.rounds import Failed
+from benchmarks.parts import HEADLINES, PARTS
+from marram.errors import Unsupported
+from marram.lab.prove.others import postgres_programs
+
+PROGRAMS = {"server": "redis-server", "cluster": "etcd"}
+
+
+def skip_if_it_cannot_run(name: str) -> None:
+    if name in PROGRAMS and not shutil.which(PROGRAMS[name]):
+        pytest.skip(f"there is no {PROGRAMS[name]} on this machine")
+    try:
+        if name == "postgres":
+            postgres_programs()
+        if name == "large":
+            with memory_group(1 << 30):
+                pass
+    except (Unsupported, Failed) as error:
+        pytest.skip(str(error))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("part", PARTS, ids=[part.name for part in PARTS])
+def test_a_tiny_run_measures_every_row_and_leaves_no_files(part, tmp_path):
+    skip_if_it_cannot_run(part.name)
+    with tempfile.TemporaryDirectory() as scratch:  # a short path, for Unix sockets
+        os.chmod(scratch, 0o711)  # PostgreSQL may run as another user
+        done = subprocess.run(
+            [sys.executable, "-m", "benchmarks", part.name, "--tiny", "--output", tmp_path],
+            cwd=ROOT, env={**os.environ, "TMPDIR": scratch}, capture_output=True, text=True,
+            check=False,
+        )  # fmt: skip
+        assert done.returncode == 0, done.stderr
+        assert os.listdir(scratch) == []
+    result = results.kept(tmp_path)[part.name]
+    assert result.is_tiny
+    for table in part.tables:
+        for row in table.rows:
+            measured = {name for name, (figure,) in result.figures[row.name].items() if figure > 0}
+            assert measured >= {row.ours, *table.peers} - {"valkey-server"}
+            assert f"| {row.title} |" in done.stdout
+    own = [headline for headline in HEADLINES if headline.part is part]
+    assert NOT_MEASURED not in report.headline_table(own, {part.name: result})
+
+
+def test_the_readme_of_the_benchmarks_names_every_part_and_script():
+    folder = ROOT / "benchmarks"
+    text = (folder / "README.md").read_text()
+    assert [part.name for part in PARTS if f"| `{part.name}` |" not in text] == []
+    scripts = [path.stem for path in folder.glob("[a-z]*.py") if "__main__" in path.read_text()]
+    assert "hot_paths" in scripts
+    for name in scripts:
+        assert f"python -m benchmarks.{name}" in import_module(f"benchmarks.{name}").__doc__
+        assert f"`{name}`" in text
+
+
+# -- publishing ------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def checkout(tmp_path, monkeypatch) -> Path:
+    """A checkout with two parts, `good` and `bad`, on a machine that is fit to measure."""
+
+    def measure(run):
+        run.alternate(["marram", "LMDB"], lambda name: {"get": 300 if name == "marram" else 200})
+
+    def fail(run):
+        raise Failed("no peer")
+
+    tables = [Table("calls a second", ["LMDB"], [Row("get", "reads")])]
+    bad, good = Part("bad", "Bad", "", tables, fail), Part("good", "Good", "", tables, measure)
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "README.md").write_text("a\n<!-- headlines: x -->\n<!-- end of headlines -->\nz\n")
+    for name, value in {
+        "__main__.PARTS": (bad, good),
+        "__main__._NAMES": ["bad", "good"],
+        "__main__.HEADLINES": [Headline("first", good, "get"), Headline("second", bad, "get")],
+        "kit.report.ROOT": tmp_path,
+        "kit.results.PUBLISHED": tmp_path / "results",
+        "kit.results.commit": lambda: "abc1234",
+        "kit.results.on_disk": lambda folder: True,
+        "kit.results._busy_cores": lambda: 0.0,
+        "kit.results.compiled.state": lambda: "compiled",
+        "kit.results.compiled.outdated": list,
+    }.items():
+        monkeypatch.setattr(f"benchmarks.{name}", value)
+    monkeypatch.setattr("marram.lab.bench.machine.commit", lambda: "abc1234")
+    monkeypatch.setattr("os.sync", lambda: None)
+    return tmp_path
+
+
+def published(checkout: Path) -> list[str]:
+    return sorted(path.name for path in checkout.glob("*/*") if path.parent.name != "other")
+
+
+def test_a_full_run_publishes_each_part_that_succeeds(checkout):
+    done = CliRunner().invoke(main, [])
+    assert done.exit_code == 1
+    assert "these parts have failed: bad" in done.output
+    assert published(checkout) == ["good.json", "results.md"]
+    assert results.kept(checkout / "results")["good"].figures["get"]["marram"] == [300] * 5
+    page, readme = (checkout / "docs/results.md").read_text(), (checkout / "README.md").read_text()
+    assert "| reads | 300 | **200** | 1.50 (1.50-1.50) |" in page
+    assert "`python -m benchmarks good` at commit abc1234" in page
+    assert "| first | LMDB (lmdb) | 1.50 (1.50-1.50) |" in readme
+    assert f"| second |  | {NOT_MEASURED} |" in readme
+    assert "Measured at commit abc1234 on " in readme
+    assert (readme[:2], readme[-2:]) == ("a\n", "z\n")
+
+
+def test_a_tiny_run_and_one_with_its_own_output_publish_nothing(checkout):
+    for words in ["--tiny"], ["--output", checkout / "other"]:
+        assert "| reads | 300 |" in CliRunner().invoke(main, words).output
+    assert CliRunner().invoke(main, ["--tiny", "--output", checkout / "results"]).exit_code == 2
+    assert published(checkout) == []
+    assert list(results.kept(checkout / "other")) == ["good"]
+
+
+@pytest.mark.parametrize(
+    ("name", "answer", "reason"),
+    [
+        ("_busy_cores", 1.0, "keep 1.0 cores busy"),
+        ("commit", "abc1234+", "not committed"),
+        ("commit", "", "not committed"),
+        ("on_disk", False, "set TMPDIR"),
+        ("compiled.state", "interpreted", "make build"),
+        ("compiled.outdated", ["marram.api"], "make build"),
+    ],
+)
+def test_a_run_that_would_mislead_is_not_begun(checkout, monkeypatch, name, answer, reason):
+    monkeypatch.setattr(f"benchmarks.kit.results.{name}", lambda *_: answer)
+    done = CliRunner().invoke(main, [])
+    assert done.exit_code == 1
+    assert reason in done.output
+    assert published(checkout) == []
