@@ -1,9 +1,9 @@
 """The memory engine: the whole map in memory and in key order, with old versions for snapshots.
 
-engine.py      the keyspaces, and applying batches to them
-old_versions.py    the old versions of changed keys; the lsm engine's memtable uses it too
-space.py       one keyspace: its newest values, and reading it as of a snapshot
-pins.py        snapshots, and when old versions can be dropped
-hashes.py      finding hashes with expired fields; the lsm engine uses it too
-checkpoint.py  writing the map to a sorted table, and loading it again
+engine.py        the keyspaces, and applying batches to them
+old_versions.py  the old versions of changed keys; the lsm engine's memtable uses it too
+space.py         one keyspace: its newest values, and reading it as of a snapshot
+pins.py          snapshots, and when old versions can be dropped
+hashes.py        finding hashes with expired fields; the lsm engine uses it too
+checkpoint.py    writing the map to a sorted table, and loading it again
 """
