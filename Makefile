@@ -98,8 +98,10 @@ $(BIN)/python-sanitized: tests/instrumented/python.c | $(VENV)/.made
 	    -I{INCLUDEPY} -L{LIBDIR} -L{LIBPL} -Xlinker -rpath={LIBDIR} -lpython{LDVERSION} {LIBS} {SYSLIBS} \
 	    {LINKFORSHARED}) -Wl,--no-as-needed -lstdc++
 
+# Optimized, or with the checks inline, the build would take five times as long.
 test-sanitized: $(VENV)/.has-test $(BIN)/python-sanitized
-	CFLAGS='$(SANITIZE) -fwrapv' MARRAM_REQUIRE_COMPILED=1 $(BIN)/python setup.py --quiet build \
+	CFLAGS='$(SANITIZE) -fwrapv -O0 --param asan-instrumentation-with-call-threshold=0' \
+	    MARRAM_REQUIRE_COMPILED=1 $(BIN)/python setup.py --quiet build \
 	    --build-lib $(SANITIZED)/lib --build-temp $(SANITIZED)/objects
 	rm -rf $(SANITIZED)/reports && mkdir $(SANITIZED)/reports
 	export PYTHONPATH=$(SANITIZED)/lib; \

@@ -199,7 +199,7 @@ class _Build(build_ext):
                 except OSError:
                     raise _Impossible(f"there is no C compiler: {command[0]} not found") from None
                 if done.returncode == 0:
-                    return flags
+                    return [*flags, "-O0"] if "-O0" in command else flags  # CFLAGS of a debug build
         errors = [line for line in done.stderr.splitlines() if "error" in line]
         raise _Impossible(f"{command[0]} fails: {(errors or [done.stderr])[0].strip()}")
 
