@@ -383,7 +383,7 @@ def wrong_clock(figures: Figures) -> Finding | None:
         Level.SOON,
         "clock",
         f"the wall clock was wrong, by {abs(ahead_s):.0f} s as far as the store knows",
-        "run chrony or another time service; expiry times are still correct",
+        "run chrony or another time service; keys still expire on time",
     )
 
 

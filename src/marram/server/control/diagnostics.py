@@ -159,7 +159,7 @@ def _latency_doctor(context: Context, args: Args) -> Reply:
 _REMEDIES: Final = {
     "command": "SLOWLOG GET names the commands; read less at a time (SCAN, SCANRANGE with LIMIT).",
     "fast-command": "These do little work: look for a busy machine, swapping, or large values.",
-    "expire-cycle": "Many keys expire together; spread their expiry times.",
+    "expire-cycle": "Many keys expire together; vary their times to live.",
 }
 
 
