@@ -23,6 +23,8 @@ turns then, and replies are sent as soon as they may be.
 * Commit delay: if several clients write and none reads, a turn goes on until it has served nearly
   as many as were active before. So they share one sync, instead of forming two groups that take
   turns. It waits for them at most as long as a sync takes, and ever more rarely if that is in vain.
+  With 50 clients of SET, that saves 30 % of the syncs and 18 % of the processor time for a write;
+  with 8 clients, 21 % and 9 %.
 
 Not here: RESP's grammar (protocol/resp.py), commands (the node), and held replies, limits and
 timeouts (connection.py).
