@@ -344,9 +344,12 @@ class Server:
         self._links = EventLoopHooks(self._committer, self.clients, loop, self.tls)
         self._connect_node()
         max_frame = config.max_key_bytes + config.max_value_bytes + _FRAME_FIELDS_BYTES
-        factories: dict[str, Factory] = {
+        of_resp: dict[str, Callable[[], RespConnection]] = {
             LOCAL: self.local_connection,
             "resp": lambda: RespConnection(self.clients, _resp_limits(settings)),
+        }
+        factories: dict[str, Factory] = {
+            **of_resp,
             "frame": lambda: FrameConnection(self.clients, max_frame, self.figures),
         }
         handshake: dict[str, Any] = {}
@@ -359,18 +362,16 @@ class Server:
         for name, factory in factories.items():
             if name not in sockets:
                 continue
-            sock = sockets[name]
+            sock, backlog = sockets[name], config.tcp_backlog
             listener: Listener
             is_plain = self.tls is None or name == LOCAL
-            if name != "frame" and is_plain and HAVE_EPOLL:
-                listener = EpollListener(sock, factory, config.tcp_backlog, self._committer, loop)
+            if name in of_resp and is_plain and HAVE_EPOLL:
+                listener = EpollListener(sock, of_resp[name], backlog, self._committer, loop)
             else:
                 is_local = sock.family == socket.AF_UNIX
                 create = loop.create_unix_server if is_local else loop.create_server
                 tls = {} if is_plain else handshake
-                listener = await create(
-                    paced(factory), sock=sock, backlog=config.tcp_backlog, **tls
-                )
+                listener = await create(paced(factory), sock=sock, backlog=backlog, **tls)
             self._listeners.append(listener)
             undo.callback(listener.close)
             if is_plain:

@@ -67,6 +67,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import Reply
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
 from marram.server.listeners.socket_info import address_of, cork, is_connected, keep_alive
@@ -275,7 +276,7 @@ class Connection(PendingReplies):
         """Return the encoded error for a client that exceeds maxclients."""
         raise AssertionError(_ABSTRACT)
 
-    def _push(self, reply: Any, position: int) -> None:
+    def _push(self, reply: Reply, position: int) -> None:
         """Encode a push, such as a pub/sub message, and pass it to _queue_push()."""
         raise AssertionError(_ABSTRACT)
 
@@ -697,13 +698,13 @@ class Connection(PendingReplies):
         self._run(todo)
         self._close_if_done()
 
-    def _defer_to(self, deferred: Deferred, answer: Callable[[Any], None]) -> None:
-        """Stall until a deferred command has its reply; then call answer(reply)."""
+    def _defer(self, deferred: Deferred, answer: Callable[[Reply, int], None]) -> None:
+        """Stall until a deferred command has its reply; then call answer(reply, position)."""
         self.stalled |= DEFERRED
 
-        def done(reply: Any) -> None:
+        def done(reply: Reply) -> None:
             if not (self.transport.is_closing() or (self._eof and self.stalled & CLOSING)):
-                answer(reply)
+                answer(reply, deferred.reply_position)
                 self._committer.wake()
                 # Resume later: the command that ended the wait may be part of a running EXEC.
                 self._registry.loop.call_soon(self._deferred_over)

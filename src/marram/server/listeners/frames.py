@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from marram.foundation.protocol.frames import (
@@ -24,7 +25,7 @@ from marram.foundation.protocol.frames import (
     encode_not_found,
     encode_ok,
 )
-from marram.foundation.protocol.replies import ErrorReply, Simple
+from marram.foundation.protocol.replies import ErrorReply, Reply, Simple
 from marram.server.listeners.connection import (
     CLOSING,
     LOG_FAILED,
@@ -143,29 +144,27 @@ class FrameConnection(Connection):
             args = [b"AUTH", *login] if key else [b"PING"]
         reply = self._node.execute(self.session, args)
         if isinstance(reply, Deferred):
-            self._defer(op, reply)
+            self._defer(reply, partial(self._reply, op))
             return None
         return self._encode(op, reply), self._node.reply_position
 
-    def _encode(self, op: Op, reply: Any) -> bytes:
+    def _encode(self, op: Op, reply: Reply) -> bytes:
         if isinstance(reply, ErrorReply):
             return encode_error(reply.text)
         if op is Op.GET:
+            assert reply is None or isinstance(reply, bytes)
             return encode_not_found() if reply is None else encode_ok(reply)
         if op is Op.STATS:
             return encode_ok(json.dumps(self._stats()).encode())
         assert isinstance(reply, Simple | int), f"{op.name} answered {reply!r}"
         return _OK
 
-    def _defer(self, op: Op, deferred: Deferred) -> None:
-        def answer(reply: Any) -> None:
-            data = self._encode(op, reply)
-            self._add(data, deferred.reply_position, 1)
-            self.flush()
+    def _reply(self, op: Op, reply: Reply, position: int) -> None:
+        """Send or hold one reply outside of _run()."""
+        self._add(self._encode(op, reply), position, 1)
+        self.flush()
 
-        self._defer_to(deferred, answer)
-
-    def _run_rest(self, todo: list[Any]) -> None:
+    def _run_rest(self, todo: list[FrameRequest]) -> None:
         if self._becomes_link(todo):
             return
         self._has_requests = self._has_requests or bool(todo)
@@ -182,7 +181,7 @@ class FrameConnection(Connection):
             self.close_after_error()
         self._close_if_done()
 
-    def _push(self, reply: Any, position: int) -> None:
+    def _push(self, reply: Reply, position: int) -> None:
         """Nothing is ever pushed: no op subscribes."""
 
     def _unparsed_bytes(self) -> int:

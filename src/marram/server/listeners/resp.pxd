@@ -55,7 +55,7 @@ cdef class RespConnection(Connection):
     cpdef flush(self)
 
     cdef _check_parser(self)
-    cdef _reply(self, reply, long long position)
+    cpdef _reply(self, reply, long long position)
 
 
 @cython.final

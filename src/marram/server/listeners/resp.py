@@ -42,7 +42,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from marram.foundation.knobs import knob
 from marram.foundation.native.sockets import (
@@ -55,7 +55,7 @@ from marram.foundation.native.sockets import (
     receive,
     send,
 )
-from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply
+from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Reply
 from marram.foundation.protocol.resp import RequestParser, RespLimits, encode, encode_into
 from marram.server.commit import Committer
 from marram.server.listeners.connection import (
@@ -161,7 +161,7 @@ class RespConnection(Connection):
             at += 1
             position = node.reply_position
             if type(reply) is Deferred:
-                self._defer(reply)
+                self._defer(reply, self._reply)
                 break
             if position > self._out_position:
                 if out and not self._out_position:
@@ -240,15 +240,12 @@ class RespConnection(Connection):
             self._reply(ErrorReply("ERR " + parser.error), 0)
             self.close_after_error()
 
-    def _run_rest(self, todo: list[Any]) -> None:
+    def _run_rest(self, todo: list[list[bytes]]) -> None:
         self._run(todo)
         self._check_parser()
         self._close_if_done()
 
-    def _defer(self, deferred: Deferred) -> None:
-        self._defer_to(deferred, lambda reply: self._reply(reply, deferred.reply_position))
-
-    def _reply(self, reply: Any, position: int) -> None:
+    def _reply(self, reply: Reply, position: int) -> None:
         """Send or hold one reply outside of _run()."""
         if reply is not NO_REPLY:
             pieces: list[bytes] = []  # not joined: one may be long
@@ -257,7 +254,7 @@ class RespConnection(Connection):
                 self._add(piece, position, int(at == 0))
             self.flush()
 
-    def _push(self, reply: Any, position: int) -> None:
+    def _push(self, reply: Reply, position: int) -> None:
         self._queue_push(encode(reply, self.session.protocol), position)
 
     def _unknown_outcome(self, replies: int, why: str = LOG_FAILED) -> bytes:
@@ -296,7 +293,7 @@ class EpollTransport(Polled):
         super().__init__(sock.fileno())
         self.listener: EpollListener = listener
         self._sock = sock
-        self._connection = connection
+        self._connection: RespConnection | None = connection  # None after end()
         self._watched = 0  # the events for which it is in the epoll set
         self._is_reading = True
         self._batch: SocketBatch = self.listener.batch
@@ -435,14 +432,15 @@ class EpollTransport(Polled):
 
     def handle_events(self) -> None:
         """Send and receive, as far as `events` say that the socket is ready."""
-        events, data = self.events, self.take_read_ahead()
+        events, data, connection = self.events, self.take_read_ahead(), self._connection
+        assert connection is not None, "end() has taken the socket out of the epoll set"
         if events & (_WRITE | _BROKEN) and self._unsent_bytes:
             self._send_more()
             self._check_unsent()
             if self._is_full and not self._is_lost and self._unsent_bytes <= self._high >> 2:
                 # Only here, not in write(): resuming runs requests, which must not nest in others.
                 self._is_full = False
-                self._connection.resume_writing()
+                connection.resume_writing()
         if self._is_closing:
             return
         if not data:
@@ -455,7 +453,6 @@ class EpollTransport(Polled):
             except OSError as error:
                 self._lose(error)
                 return
-        connection = self._connection
         if len(data) >= _SLOT_BYTES:
             self.own_reads = _OWN_READS
         elif self.own_reads:
@@ -481,14 +478,13 @@ class EpollTransport(Polled):
 
     def end(self, error: Exception | None) -> None:
         """Close the socket, and call connection_lost(). It runs as a callback of its own."""
-        if self.fd < 0:
+        connection, self._connection = self._connection, None  # leave no cycle for the collector
+        if connection is None:
             return
         self._is_reading = False
         self.watch()
         fd, self.fd = self.fd, -1
         self._sock.close()
-        connection = self._connection
-        self._connection = cast(RespConnection, None)  # leave no cycle for the garbage collector
         connection.connection_lost(error)
         self.listener.forget(fd)
 
@@ -523,7 +519,7 @@ class EpollTransport(Polled):
 
     def _check_unsent(self) -> None:
         """After a send: update the epoll set, pause the connection if full, or complete a close."""
-        if self._is_lost:
+        if self._is_lost or self._connection is None:
             return
         self.watch()
         if self._unsent_bytes > self._high and not self._is_full:
@@ -554,7 +550,7 @@ class EpollListener:
     def __init__(
         self,
         sock: socket.socket,
-        factory: Callable[[], Any],
+        factory: Callable[[], RespConnection],
         backlog: int,
         committer: Committer,
         loop: asyncio.AbstractEventLoop,

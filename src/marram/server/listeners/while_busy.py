@@ -12,6 +12,9 @@ end() gives the connections back to the loop.
 
 TLS, HTTP and gRPC clients have to wait, because only their own event loop code can read them.
 
+The script does not run the RESP listener's turn instead, because that serves neither the framed
+protocol nor a system without epoll. Those sockets have the loop's transports.
+
 Threading: the event loop's thread, called from within the script.
 """
 
