@@ -13,8 +13,9 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 import marram
 from marram.cli.serve import serve
 from marram.commands.spec import Command, Support
+from marram.foreign import etcd_pb2
 from marram.foreign.etcd import LACKS
-from marram.grpc import etcd_pb2, marram_pb2
+from marram.grpc import marram_pb2
 from marram.server.config import OPTIONS
 from marram.server.control.table import TABLE
 from tests.contract import backends

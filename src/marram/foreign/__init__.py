@@ -11,6 +11,7 @@ wire protocols. They are imported only when a URL names the engine.
     watch.py          the change feed
     etcd.py           the engine for etcd's v3 API
     etcd_channels.py  its connections and errors
+    etcd.proto        its messages; etcd_pb2.py is generated from it (CONTRIBUTING.md)
 
     postgres.py             the engine for PostgreSQL
     postgres_url.py         postgresql://user@host/database?schema=name

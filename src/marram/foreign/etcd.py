@@ -25,6 +25,7 @@ import grpc
 from marram.api.client.run_sync import Timeouts, until
 from marram.api.handles.loading import Portion
 from marram.errors import Conflict, Error, LogGone, ServerError
+from marram.foreign import etcd_pb2 as messages
 from marram.foreign.engine import (
     At,
     Change,
@@ -43,7 +44,6 @@ from marram.foreign.url import ForeignTarget
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob
-from marram.grpc import etcd_pb2 as messages
 
 LACKS: Final = {
     "acks": "every write is on the disks of a majority before it returns",

@@ -36,9 +36,9 @@ from marram.errors import (
     ServerError,
     StoreFull,
 )
+from marram.foreign import etcd_pb2 as messages
 from marram.foreign.url import ForeignTarget
 from marram.foundation.env.forks import fork_count
-from marram.grpc import etcd_pb2 as messages
 
 T = TypeVar("T")
 Failure = Callable[[grpc.RpcError], Error]

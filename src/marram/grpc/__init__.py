@@ -5,9 +5,8 @@
     kv.Put(PutRequest(key=b"k", value=b"v"))
 
     marram.proto    the service's definition; server/listeners/grpc.py implements it
-    etcd.proto      the messages that foreign/etcd.py exchanges with etcd
 
-marram_pb2.py, marram_pb2_grpc.py and etcd_pb2.py are generated from these: see CONTRIBUTING.md.
+marram_pb2.py and marram_pb2_grpc.py are generated from it: see CONTRIBUTING.md.
 """
 
 from marram.grpc.marram_pb2 import (

@@ -15,7 +15,7 @@ from typing import Any
 import grpc
 import pytest
 
-from marram.grpc import etcd_pb2 as messages
+from marram.foreign import etcd_pb2 as messages
 from marram.lab.prove.others import etcd_command
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S

@@ -23,13 +23,13 @@ import marram
 from marram.api.client import calls
 from marram.api.client.sync import ConnectedDB
 from marram.api.handles.writes import Write
+from marram.foreign import etcd_pb2 as messages
 from marram.foreign.etcd import LACKS
 from marram.foreign.etcd_channels import refusal
 from marram.foreign.handle import AsyncForeignDB
 from marram.foreign.keys import Changes
 from marram.foreign.url import parse_foreign_url
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT
-from marram.grpc import etcd_pb2 as messages
 from marram.lab.prove.relay import Relay
 from tests.api.client.dict_engine import DictEngine
 from tests.api.client.etcd_server import Etcd, Members, etcd, shared, shared_url
