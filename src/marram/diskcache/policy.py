@@ -25,7 +25,7 @@ from functools import reduce
 from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final, NoReturn
 
-from marram.api.recipes.codecs import Codec
+from marram.api.recipes.codec import Codec
 from marram.api.recipes.plain import NotAllowed, NotPlain, PlainCodec
 from marram.api.recipes.plain_classes import can_be_named, name_of
 from marram.diskcache.names import MODE_PICKLE, MODE_PLAIN, MODE_SIGNED

@@ -30,6 +30,7 @@ Typed views
     keys.py         order-preserving encodings of keys
     columns.py      the inner loops of scans; compiled
     objects.py      what those take from Python's C API
+    codec.py        Codec, the type of them all
     codecs.py       encodings of values
     shapes.py       converts dataclasses to and from JSON
     arrays.py       the encoding of numpy arrays

@@ -24,9 +24,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
-from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args
+from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from marram.api.recipes.arrays import Arrays, is_array
+from marram.api.recipes.codec import Codec as Codec  # noqa: PLC0414 - re-exported
 from marram.errors import Error, InvalidType, Unsupported
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.native.json_text import loads_many
@@ -35,17 +36,6 @@ T = TypeVar("T")
 
 REFUSALS: Final = (ValueError, TypeError, LookupError, ArithmeticError, RecursionError)
 """What a decoder raises for bytes that are not of its type."""
-
-
-@dataclass(frozen=True)  # no slots: CPython 3.11 fails on Codec[int](...) of a generic class then
-class Codec(Generic[T]):
-    """A pair of functions that convert a value to bytes and back.
-
-    To reject their input, they raise ValueError, TypeError or ArithmeticError.
-    """
-
-    encode: Callable[[T], bytes]
-    decode: Callable[[bytes], T]
 
 
 @dataclass(frozen=True)

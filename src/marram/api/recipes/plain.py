@@ -22,10 +22,9 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from importlib import import_module
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from marram.api.recipes.arrays import Arrays
-from marram.api.recipes.codecs import Codec
+from marram.api.recipes.codec import Codec
 from marram.api.recipes.plain_bytes import PastLimit, pack, unpack
 from marram.api.recipes.plain_classes import (
     Named,
@@ -35,6 +34,9 @@ from marram.api.recipes.plain_classes import (
     redefinition_of,
 )
 from marram.errors import Error, InvalidArgument, InvalidType
+
+if TYPE_CHECKING:
+    from marram.api.recipes.arrays import Arrays
 
 MAX_BYTES: Final = 1 << 30
 
@@ -231,6 +233,8 @@ def _zone(kind: Any, key: str) -> Any:
 
 @cache
 def _arrays() -> Arrays:
+    from marram.api.recipes.arrays import Arrays  # with numpy, which it needs
+
     return Arrays()
 
 
