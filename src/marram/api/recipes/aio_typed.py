@@ -14,8 +14,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Mapping
 from itertools import count
 from operator import itemgetter
-from typing import Any, Generic, Literal, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Protocol, Self, TypeVar, overload
 
+from marram.api.handles.aio_operations import AsyncOperations
+from marram.api.handles.scans import AsyncRows
 from marram.api.recipes.aio_typed_methods import AsyncTypedMethods
 from marram.api.recipes.coded import (
     Bound,
@@ -23,6 +25,7 @@ from marram.api.recipes.coded import (
     K,
     Pair,
     V,
+    Writes,
 )
 from marram.foundation.arguments import Duration
 
@@ -52,10 +55,24 @@ class Decoded(Generic[T]):
             self._rows = iter(self._read(await anext(self._chunks)))
 
 
+class _Part(Writes, Protocol):
+    """A handle or a transaction. A snapshot has only the reads, and a batch only the writes."""
+
+    async def get(self, key: bytes, /) -> bytes | None: ...
+
+    async def contains(self, key: bytes, /) -> bool: ...
+
+    def scan(
+        self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None,
+        reverse: bool = False, limit: int | None = None, /,
+    ) -> AsyncRows: ...  # fmt: skip
+
+
 class _AsyncReads(Coded[K, V]):
     """The reads that the views of handles, transactions and snapshots share."""
 
     __slots__ = ()
+    _db: _Part
 
     @overload
     async def get(self, key: K) -> V | None: ...
@@ -69,7 +86,7 @@ class _AsyncReads(Coded[K, V]):
 
     async def contains(self, key: K) -> bool:
         """Return whether `key` exists."""
-        return bool(await self._db.contains(self.key(key)))
+        return await self._db.contains(self.key(key))
 
     @overload
     def scan(
@@ -131,6 +148,7 @@ class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
     """A typed view of an asynchronous handle."""
 
     __slots__ = ()
+    _db: AsyncOperations
 
     def on(self, part: Any) -> AsyncTypedPart[K, V]:
         """Return this view on a transaction, snapshot or batch of the same handle."""
@@ -144,5 +162,5 @@ class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
         if isinstance(items, AsyncIterable):
             numbers = count(1)
             pairs = (self._pair(item, next(numbers)) async for item in items)
-            return int(await self._db.load(pairs, ttl))
-        return int(await self._db.load(self._pairs(items), ttl))
+            return await self._db.load(pairs, ttl)
+        return await self._db.load(self._pairs(items), ttl)

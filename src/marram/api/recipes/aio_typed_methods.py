@@ -46,7 +46,7 @@ class AsyncTypedMethods(Coded[K, V]):
         keep_ttl: keep the time to live that the key has. A key that has expired meanwhile is
         created without one; update() raises NotFound instead.
         """
-        await self._put(key, value, ttl, keep_ttl)
+        await self._db.put(self.key(key), self._data(value), ttl, keep_ttl=keep_ttl)
 
     async def delete(self, key: K) -> bool:
         """Remove `key`; return whether it existed."""

@@ -17,14 +17,14 @@ from dataclasses import dataclass
 from decimal import Decimal
 from itertools import chain, count
 from numbers import Number
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
 from marram.api.handles.writes import BatchWrites
 from marram.api.recipes.codecs import REFUSALS, Codec, decoded, decoded_many, encoded, value_codec
 from marram.api.recipes.columns import column_of
 from marram.api.recipes.keys import KeyCodec, key_codec
 from marram.errors import InvalidArgument, InvalidType, ServerError
-from marram.foundation.arguments import items_of, not_a_pair
+from marram.foundation.arguments import Duration, items_of, not_a_pair
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.prefix import prefix_range
@@ -59,12 +59,25 @@ class TypedEvent(Generic[K, V]):
     raw: Event
 
 
+class Writes(Protocol):
+    """What every view may call on its handle, transaction or batch."""
+
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
+    ) -> object: ...
+
+    def delete(self, key: bytes, /) -> object: ...
+
+
 class Coded(Generic[K, V]):
-    """The base of all views: a handle (or transaction, snapshot, batch), codecs and a prefix."""
+    """The base of all views: a handle (or transaction, snapshot, batch), codecs and a prefix.
+
+    Each subclass declares what more it needs of `_db`.
+    """
 
     __slots__ = ("_db", "_keys", "_prefix", "_values")
 
-    def __init__(self, db: Any, keys: Codec[K], values: Codec[V], prefix: bytes) -> None:
+    def __init__(self, db: Writes, keys: Codec[K], values: Codec[V], prefix: bytes) -> None:
         """Use typed() of a handle."""
         self._db = db
         self._keys = keys
@@ -93,13 +106,14 @@ class Coded(Generic[K, V]):
         pairs = items_of(items.items() if hasattr(items, "items") else items)
         return map(self._pair, pairs, count(1))
 
-    def _put(self, key: K, value: V, ttl: Any, keep_ttl: bool) -> Any:
-        """Call put(), and return its result. That of a batch has no `keep_ttl`."""
+    def _put(self, key: K, value: V, ttl: Duration | None, keep_ttl: bool) -> None:
+        """Call a put() that is not awaited. That of a batch has no `keep_ttl`."""
         if not keep_ttl:
-            return self._db.put(self.key(key), self._data(value), ttl)
-        if isinstance(self._db, BatchWrites):
+            self._db.put(self.key(key), self._data(value), ttl)
+        elif isinstance(self._db, BatchWrites):
             raise InvalidArgument("keep_ttl needs a transaction: a batch cannot read the key")
-        return self._db.put(self.key(key), self._data(value), ttl, keep_ttl=True)
+        else:
+            self._db.put(self.key(key), self._data(value), ttl, keep_ttl=True)
 
     def _sum(self, key: K, data: bytes | None, by: Any) -> bytes:
         """Return a stored number plus `by`, encoded. Raises InvalidType, WrongType."""

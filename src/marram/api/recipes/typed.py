@@ -12,14 +12,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from contextlib import suppress
 from itertools import chain
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, Protocol, TypeVar, overload
 
+from marram.api.handles.operations import Operations
 from marram.api.handles.pairs import ScannedItems, ScannedValues
+from marram.api.handles.scans import Chunks
 from marram.api.recipes.coded import (
     Bound,
     Coded,
     K,
     V,
+    Writes,
 )
 from marram.api.recipes.typed_methods import TypedMethods
 from marram.errors import NotFound
@@ -27,13 +30,25 @@ from marram.foundation.arguments import MISSING, Duration
 
 D = TypeVar("D")
 
-# How many rows the scan of a transaction decodes at once.
+
+class _Part(Writes, Protocol):
+    """A handle or a transaction. A snapshot has only the reads, and a batch only the writes."""
+
+    def get(self, key: bytes, /) -> bytes | None: ...
+
+    def __contains__(self, key: bytes, /) -> bool: ...
+
+    def scan_chunks(
+        self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool,
+        limit: int | None, /,
+    ) -> Chunks: ...  # fmt: skip
 
 
 class TypedPart(Coded[K, V]):
     """A typed view of a transaction, snapshot or batch. It reads and writes where that can."""
 
     __slots__ = ()
+    _db: _Part
 
     @overload
     def get(self, key: K) -> V | None: ...
@@ -108,6 +123,7 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
     """
 
     __slots__ = ()
+    _db: Operations
 
     def __delitem__(self, key: K) -> None:
         if not self.delete(key):
@@ -136,7 +152,7 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
         self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Duration | None = None
     ) -> int:
         """Store any number of pairs in bounded memory, but not atomically; return how many."""
-        return int(self._db.load(self._pairs(items), ttl))
+        return self._db.load(self._pairs(items), ttl)
 
     def __len__(self) -> int:
         return self.count()

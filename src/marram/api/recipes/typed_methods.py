@@ -45,7 +45,7 @@ class TypedMethods(Coded[K, V]):
         keep_ttl: keep the time to live that the key has. A key that has expired meanwhile is
         created without one; update() raises NotFound instead.
         """
-        self._put(key, value, ttl, keep_ttl)
+        self._db.put(self.key(key), self._data(value), ttl, keep_ttl=keep_ttl)
 
     def delete(self, key: K) -> bool:
         """Remove `key`; return whether it existed."""
