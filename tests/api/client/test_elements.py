@@ -19,10 +19,10 @@ from marram.api.handles import aio_elements, element_calls, elements
 from marram.api.handles.keyed import Keyed
 from marram.commands.call import Call
 from marram.server.control.table import TABLE
-from tests.api.client.faces import APART, FACES, Face, opened
+from tests.api.client.faces import APART, FACES, Face, opened, url_of
 from tests.api.client.test_calls import REPLIES
 from tests.depth import deep
-from tests.server.serving import DEADLINE_S
+from tests.server.serving import DEADLINE_S, serving
 
 KINDS = ("hash", "list", "set", "sorted_set")
 KEY = b"{k}"
@@ -508,3 +508,16 @@ def test_collections_are_there_after_reopening(tmp_path, engine):
         assert b"h" not in db
         assert (db.list(b"l")[:], set(db.set(b"s"))) == ([b"1", b"2"], {b"m"})
         assert db.sorted_set(b"z") == {b"m": 0.1}
+
+
+def test_clearing_a_set_fetches_no_members(tmp_path: Any) -> None:
+    with serving(tmp_path) as running, marram.connect(url_of(running)) as db:
+        db.set(KEY).update(b"%d" % n for n in range(100))
+        replies: list[Any] = []
+
+        def run(call: Call[Any]) -> Any:
+            return db._run(call._replace(read=replies.extend))
+
+        elements.Set(run, KEY).clear()
+        assert replies == [0]
+        assert KEY not in db

@@ -12,6 +12,7 @@ from typing import Any
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.api.handles.keyed import AsyncRun, Keyed
+from marram.errors import ServerError, StoreFull
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
@@ -186,7 +187,10 @@ class AsyncSetMethods(Keyed[AsyncRun]):
 
     async def clear(self) -> None:
         """Remove all members."""
-        await self._run(calls.set_clear(self.key))
+        try:
+            await self._run(calls.set_clear(self.key))
+        except (StoreFull, ServerError):  # a full server, or an ACL, refuses to store a set
+            await self._run(calls.set_pop_all(self.key))
 
     async def copy(self) -> set[bytes]:
         """Return all members as a set, read atomically."""

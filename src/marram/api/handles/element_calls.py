@@ -320,8 +320,12 @@ def set_pop(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
 
 
 def set_clear(key: bytes) -> Call[None]:
-    """See AsyncSet.clear()."""
-    # DEL would take any type, and a full server refuses the commands that store a set.
+    """See AsyncSet.clear(). DEL would take any type."""
+    return _changes(key, [b"SDIFFSTORE", key, key, key], _done)
+
+
+def set_pop_all(key: bytes) -> Call[None]:
+    """Like set_clear(), but the reply has all members."""
     return _changes(key, [b"SPOP", key, b"%d" % 2**62], _done)
 
 

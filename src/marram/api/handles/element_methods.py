@@ -13,6 +13,7 @@ from typing import Any
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.api.handles.keyed import Keyed, Run
+from marram.errors import ServerError, StoreFull
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
@@ -187,7 +188,10 @@ class SetMethods(Keyed[Run]):
 
     def clear(self) -> None:
         """Remove all members."""
-        self._run(calls.set_clear(self.key))
+        try:
+            self._run(calls.set_clear(self.key))
+        except (StoreFull, ServerError):  # a full server, or an ACL, refuses to store a set
+            self._run(calls.set_pop_all(self.key))
 
     def copy(self) -> set[bytes]:
         """Return all members as a set, read atomically."""
