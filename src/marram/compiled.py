@@ -44,6 +44,7 @@ MODULES: Final = (
     "marram.api.handles.loading",
     "marram.api.handles.operations",
     "marram.api.handles.operators",
+    "marram.api.handles.pending",
     "marram.api.handles.scans",
     "marram.api.handles.views",
     "marram.api.handles.writes",

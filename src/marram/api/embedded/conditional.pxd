@@ -10,7 +10,7 @@ from marram.storage.store.write.writer cimport Writer
 @cython.locals(
     wanted=dict, new=dict, steps=dict, values=dict, sums=dict, writer=Writer, sequence=int64_t
 )
-cpdef commit_if(KeyMethods db, expected, writes, add, timeout_s, until_ms)
+cpdef commit_if(KeyMethods db, expected, writes, add, timeout_s, ttl_ms)
 
 cpdef list changes_for(KeyMethods db, writes, add)
 

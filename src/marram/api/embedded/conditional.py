@@ -19,9 +19,9 @@ from marram.foundation.coding.entry import deadline_of, string_of
 
 def commit_if(
     db: KeyMethods, expected: Values, writes: Values, add: Mapping[bytes, int] | None,
-    timeout_s: float, until_ms: int,
+    timeout_s: float, ttl_ms: int,
 ) -> Outcome:  # fmt: skip
-    """See DB.commit_if(). until_ms: the deadline of the keys in `writes`; 0 for none."""
+    """See DB.commit_if(). ttl_ms: the time to live of the keys in `writes`; 0 for none."""
     wanted = checked_values(expected, "expected", db._max_key, db._max_value)
     new = checked_values(writes, "writes", db._max_key, db._max_value)
     steps = checked_steps(add, new, db._max_key)
@@ -37,6 +37,7 @@ def commit_if(
                 return Outcome(False, values)
             sums: dict[bytes, Any] = {}
             if new or steps:
+                until_ms = ttl_ms and db._store.now_ms() + ttl_ms
                 sequence = writer.write(_batch(db, new, until_ms, steps, sums))
             return Outcome(True, sums)
     finally:

@@ -19,11 +19,10 @@ import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from marram.api.embedded import conditional
-from marram.api.embedded.handlers import Handlers
 from marram.api.embedded.key_methods import (
     KeyMethods,
     briefly,
@@ -36,6 +35,7 @@ from marram.api.embedded.key_methods import (
 from marram.api.embedded.preloading import load_for_buckets, load_for_stores
 from marram.api.embedded.snapshot import SnapshotView
 from marram.api.embedded.transaction import (
+    DBBatch,
     ExclusiveView,
     HeldLock,
     TransactionView,
@@ -60,6 +60,7 @@ from marram.foundation.arguments import (
 )
 from marram.foundation.coding.batch import (
     DELETE_RANGE,
+    PUT,
     Batch,
     Change,
     delete,
@@ -85,6 +86,7 @@ from marram.storage.tools.backup import backup
 from marram.storage.tools.verify import Report, verify_store
 
 if TYPE_CHECKING:
+    from marram.api.embedded.handlers import Handlers
     from marram.api.embedded.watch import LocalSource
 
 T = TypeVar("T")
@@ -152,6 +154,14 @@ def open_db(
     return DB(store)
 
 
+@cache
+def _handlers() -> type[Handlers]:
+    """Load the commands of collections, on the caller's thread (rule threads-import-nothing)."""
+    from marram.api.embedded.handlers import Handlers
+
+    return Handlers
+
+
 def _reopen(directory: str, options: Options, keyspace: int) -> DB:
     """Return the handle that a pickle of a read-only one stands for."""
     return open_db(directory, **asdict(options)).keyspace(keyspace)
@@ -167,7 +177,7 @@ class DB(KeyMethods, Handle):
     def batch(self, *, acks: int | Acks = 0) -> WriteBatch:
         """`with db.batch() as b`: collect puts and deletes, and commit them atomically."""
         self._ack_level(acks)
-        return WriteBatch(self._store, self._keyspace, self.commit)
+        return DBBatch(self)
 
     @property
     def number(self) -> int:
@@ -289,11 +299,18 @@ class DB(KeyMethods, Handle):
         return ExclusiveView(self, HeldLock(self).acquire(lock_s))
 
     def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
-        for kind, key, value, _ in writes:  # a shared handle may not have known the store's limits
-            if kind != DELETE_RANGE:
-                check_key(key, self._max_key)
-                check_value(value or b"", self._max_value)
-        self.commit(changes_of(self._store, self._keyspace, writes, {}))
+        max_key, max_value, has_ttl = self._max_key, self._max_value, False
+        for kind, key, value, ttl_ms in writes:
+            # A shared handle may not have known the store's limits.
+            if (len(key) > max_key or (value and len(value) > max_value)) and kind != DELETE_RANGE:
+                check_key(key, max_key)
+                check_value(value or b"", max_value)
+            if ttl_ms:
+                has_ttl = True
+        if has_ttl:
+            self._write_in_turn(writes)
+        else:
+            self._write(Batch(None, changes_of(self._store, self._keyspace, writes, {})))
 
     def _chunks(self, wanted: Scan, at_least: Position | None) -> Chunks:
         view, limit = self._open_view(at_least), wanted.limit
@@ -323,7 +340,7 @@ class DB(KeyMethods, Handle):
         return source
 
     def _run(self, call: Call[T], /) -> T:
-        return Handlers(self._store, self._keyspace, self._wait).run(call)
+        return _handlers()(self._store, self._keyspace, self._wait).run(call)
 
     # -- single keys; get(), put() and delete() are in KeyMethods ----------------------------------
 
@@ -421,14 +438,12 @@ class DB(KeyMethods, Handle):
         self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
         timeout_s: float, acks: Acks | None,
     ) -> Outcome:  # fmt: skip
-        until_ms = self._deadline_ms(ttl_ms)
-        return conditional.commit_if(self, expected, writes, add, timeout_s, until_ms)
+        return conditional.commit_if(self, expected, writes, add, timeout_s, ttl_ms)
 
     def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
         keys, values = checked_columns(pairs, self._max_key, self._max_value)
-        if ttl_ms:
-            deadline_ms = self._deadline_ms(ttl_ms)
-            self.commit([put(self._keyspace, key, value, deadline_ms) for key, value in pairs])
+        if ttl_ms and keys:
+            self._write_in_turn([(PUT, key, value, ttl_ms) for key, value in pairs])
         else:
             self._write(puts_of(None, self._keyspace, keys, values))
 
@@ -484,6 +499,16 @@ class DB(KeyMethods, Handle):
     def _write(self, batch: Batch) -> None:
         self._store.group_commit.check_outermost()
         self._wait(self._store.write(batch))
+
+    @shielded_if_plain
+    def _write_in_turn(self, writes: list[Write]) -> None:
+        """Commit writes of which some have a time to live (rule ttl-from-turn)."""
+        store = self._store
+        store.group_commit.check_outermost()
+        with store.lock:
+            store.writer.wait_for_turn()
+            sequence = store.write(Batch(None, changes_of(store, self._keyspace, writes, {})))
+        self._wait(sequence)
 
     @signal_safe
     def _count_at_once(self, counted: Counted) -> int | None:

@@ -13,12 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import cache
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from marram.api.embedded.key_methods import Wait, signal_safe
+from marram.commands import hash_deadlines, hashes, lists, sets, sorted_sets
 from marram.commands.call import Call
-from marram.commands.spec import Command, CommandError
+from marram.commands.spec import CommandError
 from marram.errors import StoreFailed, StoreFull
 from marram.foundation.arguments import check_value
 from marram.foundation.coding.batch import Batch, Change, changes_of
@@ -30,14 +30,11 @@ from marram.storage.store.store import Store
 
 T = TypeVar("T")
 
-
-@cache
-def _rows() -> dict[bytes, Command]:
-    """Return the commands of collections by name. They are imported on first use."""
-    from marram.commands import hash_deadlines, hashes, lists, sets, sorted_sets
-
-    families = hashes, hash_deadlines, lists, sets, sorted_sets
-    return {row.name.upper().encode(): row for family in families for row in family.ROWS}
+_ROWS: Final = {
+    row.name.upper().encode(): row
+    for family in (hashes, hash_deadlines, lists, sets, sorted_sets)
+    for row in family.ROWS
+}
 
 
 class Handlers:
@@ -46,7 +43,6 @@ class Handlers:
     __slots__ = ("_keyspace", "_position", "_store", "_wait")
 
     def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
-        _rows()  # on the caller's thread (rule threads-import-nothing)
         self._store = store
         self._keyspace = keyspace
         self._wait = wait
@@ -91,7 +87,7 @@ class Handlers:
             self._depend_on(self._store.write(Batch(None, changes)))
 
     def _reply(self, command: Sequence[bytes]) -> Any:
-        row, view = _rows()[command[0]], self._store.shared_view(self._keyspace)
+        row, view = _ROWS[command[0]], self._store.shared_view(self._keyspace)
         view.begin(self._store.now_ms())
         try:
             reply = row.run(view, list(command))

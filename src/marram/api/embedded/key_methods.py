@@ -7,6 +7,9 @@ get() reads without the store's lock. If any batch is uncommitted at that time, 
 waits until the value that was read can no longer be lost. put() and delete() return once their
 batch is committed.
 
+Rule ttl-from-turn: a time to live becomes a deadline under the store's lock, after the write has
+waited for its turn. Otherwise a wait for an exclusive transaction would use that time up.
+
 Not here: all other methods (db.py).
 Threading: every method from any thread.
 """
@@ -164,8 +167,17 @@ class KeyMethods:
         key = check_key(key, self._max_key)
         value = check_value(value, self._max_value)
         self._writer.group_commit.check_outermost()
-        deadline_ms = 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
-        sequence = self._writer.write(put_of(None, self._keyspace, key, value, deadline_ms))
+        if ttl is None:
+            sequence = self._writer.write(put_of(None, self._keyspace, key, value, 0))
+        else:
+            ttl_ms = check_seconds(ttl, "ttl")
+            self._writer.lock.enter()  # not `with`, which costs a tenth of a put
+            try:
+                self._writer.wait_for_turn()  # rule ttl-from-turn
+                until_ms = self._store.now_ms() + ttl_ms
+                sequence = self._writer.write(put_of(None, self._keyspace, key, value, until_ms))
+            finally:
+                self._writer.lock.leave()
         if self._positions.committed < sequence:
             self._wait(sequence)
 

@@ -1,4 +1,6 @@
 cimport cython
 
+from marram.foundation.coding.live cimport is_gone
+
 @cython.locals(row=tuple)
 cdef list _strings(list rows)

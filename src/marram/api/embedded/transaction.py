@@ -27,6 +27,7 @@ from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Values
 from marram.api.handles.scans import Pair
 from marram.api.handles.views import Batch as AnyBatch
+from marram.api.handles.views import BatchTarget
 from marram.api.handles.writes import KEEP_TTL, Limits, ReadsAndWrites, Write
 from marram.errors import Conflict
 from marram.foundation.coding.batch import DELETE, PUT, Batch, Change, delete, delete_range, put
@@ -58,13 +59,22 @@ def changes_of(
 
 
 class WriteBatch(AnyBatch):
-    """The batch of an embedded store."""
+    """A batch that passes its changes to a function."""
 
     __slots__ = ()
 
     def __init__(self, store: Store, keyspace: int, commit: Callable[[list[Change]], None]) -> None:
         """Use DB.batch()."""
         AnyBatch.__init__(self, _OnStore(store, keyspace, commit))
+
+
+class DBBatch(WriteBatch):
+    """What DB.batch() returns."""
+
+    __slots__ = ()
+
+    def __init__(self, db: BatchTarget) -> None:
+        AnyBatch.__init__(self, db)
 
 
 class _OnStore:
@@ -97,13 +107,13 @@ class TransactionView(SnapshotView):
 
     def get(self, key: bytes) -> bytes | None:
         entry = self._seen(key)
-        return None if entry is None else string_of(entry)
+        return entry if entry is None or isinstance(entry, bytes) else string_of(entry)
 
     @signal_safe
     def commit(self, done: ReadsAndWrites) -> None:
         if not done.writes:
             return
-        store, keyspace, changes = self._store, self._keyspace, self._changes(done)
+        store, keyspace, kept_ms = self._store, self._keyspace, self._kept_ms(done)
         keys = [(keyspace, key) for key in done.keys]
         ranges = [(keyspace, start, stop) for start, stop in done.ranges]
         store.group_commit.check_outermost()
@@ -112,22 +122,24 @@ class TransactionView(SnapshotView):
             _check_here(store)
             if 0 < self._until_ms <= store.now_ms() or store.changed_since(self._pin, keys, ranges):
                 raise Conflict("something this transaction read has changed or expired since")
+            changes = changes_of(store, keyspace, done.writes, kept_ms)  # rule ttl-from-turn
             sequence = store.write(Batch(None, changes))
         self.close()
         self._wait(sequence)
 
-    def _changes(self, done: ReadsAndWrites) -> list[Change]:
+    def _kept_ms(self, done: ReadsAndWrites) -> dict[bytes, int]:
+        """Return the deadlines of the keys that keep theirs."""
         kept_ms = {}
         for _, key, _, ttl_ms in done.writes:
             if ttl_ms == KEEP_TTL:
                 entry = self._seen(key)
                 kept_ms[key] = 0 if entry is None else deadline_of(entry)
-        return changes_of(self._store, self._keyspace, done.writes, kept_ms)
+        return kept_ms
 
     def _seen(self, key: bytes) -> Stored | None:
         """Return a key's entry, and record its deadline for the check in commit()."""
         entry = self.held(key)
-        if entry is not None:
+        if entry is not None and type(entry) is not bytes:
             self._until_ms = lasts_until(self._until_ms, entry)
         return entry
 
@@ -156,7 +168,8 @@ class ExclusiveView(TransactionView):
     def commit(self, done: ReadsAndWrites) -> None:
         if not done.writes:
             return
-        store, changes = self._store, self._changes(done)
+        store = self._store
+        changes = changes_of(store, self._keyspace, done.writes, self._kept_ms(done))
         SnapshotView.close(self)
         if not self._held.commit_here(changes, {}, {}):
             wall_ms = store.env.wall_ms() - store.now_ms()
