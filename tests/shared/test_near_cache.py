@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from random import Random
-from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
@@ -19,7 +18,7 @@ from marram.api.client import calls
 from marram.api.client.calls import Call
 from marram.api.client.near_cache import AGAIN_S, NearCache, Unknown
 from marram.foundation.env import shared_values
-from marram.foundation.env.key_versions import ALL
+from marram.foundation.env.key_versions import KeyVersions, KeyVersionWriter
 from tests.api.client.faces import open_shared, wait_ended
 from tests.shared.test_processes import kill, owner_of, until
 
@@ -147,6 +146,38 @@ def test_first_reads_take_few_messages_and_serve_every_process(plain: tuple[Any,
         third.ping()
         assert sum(third.cached(key) == value for key, value in values.items()) > 990
         assert third.keyspace(1).get(keys[0]) is third.cached(b"unknown") is None
+
+
+@needs_shared_values
+def test_one_message_renews_the_copies_of_all_changed_keys(plain: tuple[Any, Any]) -> None:
+    db, other = plain
+    keys = [b"changed/%03d" % n for n in range(100)]
+    other.put_many(dict.fromkeys(keys, b"old"))
+    assert {db.get(key) for key in keys} == {b"old"}
+    for value in b"new", b"newer":
+        for key in keys[::5]:
+            other.put(key, value)
+        before = owners_calls(other)
+        assert {db.get(key) for key in keys[::5]} == {value}
+        assert owners_calls(other) - before == 1
+
+
+@needs_shared_values
+def test_a_changed_key_gets_no_copy_before_its_commit_nor_with_a_deadline(
+    plain: tuple[Any, Any],
+) -> None:
+    db, other = plain
+    db.ping()
+    near, keys = db._home.near, (b"w1", b"w2", b"w3", b"w4")
+    other.put_many(dict.fromkeys(keys, b"1"))
+    say(other, *(f"GETAHEAD {key.decode()}" for key in keys))
+    other.put(b"w2", b"2", ttl=100)
+    other.delete(b"w3")
+    say(other, "SET w4 2", "GETAHEAD w1")  # in one turn, so before its commit
+    assert all(isinstance(near.get(key), Unknown) for key in keys[1:])
+    say(other, "GETAHEAD w1")
+    assert near.get(b"w4") == b"2"
+    assert all(isinstance(near.get(key), Unknown) for key in keys[1:3])
 
 
 @needs_shared_values
@@ -325,14 +356,14 @@ def test_coroutines_have_near_reads_too(tmp_path: Path) -> None:
     wait_ended(tmp_path / "data")
 
 
-def unchanged() -> SimpleNamespace:
+@pytest.fixture
+def versions(tmp_path: Path) -> Iterator[KeyVersions]:
     """Counters of a directory where nothing changes."""
-    counts = [0] * (ALL + 1)
-    return SimpleNamespace(counts=counts, count_of=lambda key: 0, has_deadlines=lambda: False)
+    with closing(KeyVersionWriter(str(tmp_path))):
+        yield KeyVersions(str(tmp_path))
 
 
-def test_what_is_read_often_stays_within_the_limit() -> None:
-    versions: Any = unchanged()
+def test_what_is_read_often_stays_within_the_limit(versions: KeyVersions) -> None:
     near = NearCache(versions, 100_000, tells_uses=False)
     for number in range(1000):
         near.asked(b"%d" % number).read([bytes(1000)])
@@ -345,8 +376,7 @@ def test_what_is_read_often_stays_within_the_limit() -> None:
 
 
 @pytest.mark.slow
-def test_an_owner_that_evicts_by_uses_hears_of_them() -> None:
-    versions: Any = unchanged()
+def test_an_owner_that_evicts_by_uses_hears_of_them(versions: KeyVersions) -> None:
     now_ns = 1
     near = NearCache(versions, 100_000, tells_uses=True, now_ns=lambda: now_ns)
     near.asked(b"k").read([b"v"])

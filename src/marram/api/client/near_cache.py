@@ -8,7 +8,7 @@ older than a read or write that ended before it began.
 * What this process writes is cached too, alone or in a batch, if the key's counter has grown by
   exactly one since before the write was sent: that change was the write.
 * A key that is not here may have a copy in the owner's shared memory (shared_values.py). A miss
-  asks the owner to make copies, of that key and those after it.
+  asks the owner to make copies, of that key and of others that are likely to be read.
 * An entry for a key with a deadline expires before the key does, by the owner's clock.
 * The cache stays within its memory limit. Entries that were not read since the last sweep are
   evicted first (the clock algorithm).
@@ -28,7 +28,7 @@ from typing import Final, TypeVar
 
 from marram.api.client.calls import Call, optional_bytes
 from marram.foundation.env import posix_env
-from marram.foundation.env.key_versions import ALL, KeyVersions, index_of
+from marram.foundation.env.key_versions import KeyVersions, index_of
 from marram.foundation.env.shared_values import SharedValues
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
@@ -76,8 +76,8 @@ class NearCache:
     """The cached values of one keyspace."""
 
     __slots__ = (
-        "_again_ns", "_counts", "_entries", "_keyspace", "_lock", "_most_bytes", "_now_ns",
-        "shared", "size_bytes", "versions",
+        "_again_ns", "_entries", "_keyspace", "_lock", "_most_bytes", "_now_ns", "shared",
+        "size_bytes", "versions",
     )  # fmt: skip
 
     def __init__(
@@ -93,7 +93,6 @@ class NearCache:
         self.versions: KeyVersions = versions
         self.shared: SharedValues | None = None
         self._keyspace = keyspace
-        self._counts = versions.counts
         self.size_bytes: int = 0
         self._most_bytes = most_bytes
         self._again_ns = int(AGAIN_S * 1e9) if tells_uses else 0
@@ -109,24 +108,23 @@ class NearCache:
     def get(self, key: bytes) -> bytes | Unknown | None:
         """Return the cached value, or None for a missing key. After UNKNOWN, run asked()."""
         # HOT: the whole of a cache hit. It inlines KeyVersions.count_of(), without the checksum.
-        entry, counts = self._entries.get(key), self._counts
+        entry, generation = self._entries.get(key), self.versions.generation()
         if (
             entry is None
-            or entry.count != counts[entry.index] + counts[ALL]
+            or entry.count != self.versions.counter(entry.index) + generation
             or (entry.until_ns and entry.until_ns <= self._now_ns())
         ):
             shared = self.shared
-            value = None if shared is None else shared.get(self._keyspace, key, counts[ALL])
+            value = None if shared is None else shared.get(self._keyspace, key, generation)
             return UNKNOWN if value is None else value
         entry.was_read = True
         return entry.value
 
     def asked(self, key: bytes) -> Call[bytes | None]:
-        """Return a GET call that caches its result. For a first read, the owner reads ahead."""
+        """Return a GET call that caches its result, and has the owner read ahead if it can."""
         versions, asked_ns = self.versions, self._now_ns()
         count = versions.count_of(key)
-        is_first = self.shared is not None and key not in self._entries
-        commands = [(b"GETAHEAD" if is_first else b"GET", key)]
+        commands = [(b"GET" if self.shared is None or self._again_ns else b"GETAHEAD", key)]
         if versions.has_deadlines():
             commands.append((b"PTTL", key))
 
@@ -164,13 +162,13 @@ class NearCache:
 
     def counts_of(self, keys: Iterable[bytes]) -> dict[bytes, int]:
         """Return the version of each key, before a request about them is sent."""
-        counts, for_all = self._counts, self._counts[ALL]
-        return {key: counts[index_of(key)] + for_all for key in keys}
+        generation = self.versions.generation()
+        return {key: self.versions.counter(index_of(key)) + generation for key in keys}
 
     def learn(self, key: bytes, value: bytes | None, count: int) -> None:
         """Cache a value without a deadline, if the key's version is `count`."""
         index = index_of(key)
-        if self._counts[index] + self._counts[ALL] == count:
+        if self.versions.counter(index) + self.versions.generation() == count:
             until_ns = self._now_ns() + self._again_ns if self._again_ns else 0
             self._store(key, value, index, count, until_ns)
 
@@ -182,8 +180,9 @@ class NearCache:
             return
         try:
             entries = self._entries
-            before = entries.pop(key, None)
-            entries[key] = _Entry(value, index, count, until_ns, size)
+            before, entry = entries.get(key), _Entry(value, index, count, until_ns, size)
+            entry.was_read = before is not None  # it keeps its place, so the next sweep spares it
+            entries[key] = entry
             self.size_bytes += size - (0 if before is None else before.size)
             while self.size_bytes > self._most_bytes:
                 oldest, found = entries.popitem(last=False)

@@ -30,20 +30,19 @@ import mmap
 import os
 import sys
 from array import array
+from collections import deque
 from contextlib import suppress
-from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from marram.foundation.coding.checksum import crc32
+from marram.foundation.coding.checksum import crc32_short
 from marram.foundation.env.api import Env
 from marram.foundation.env.current import system
 from marram.foundation.env.file import NO_FD, writes_in_place
 from marram.foundation.env.kernel import mark_thread_end
 from marram.foundation.env.layout import OWNER_TOUCHES
 from marram.foundation.env.ownership import open_file
-
-if TYPE_CHECKING:
-    from marram.foundation.env.shared_values import SharedValues, SharedValueWriter
+from marram.foundation.env.shared_values import SharedValues, SharedValueWriter
+from marram.foundation.knobs import knob
 
 _MASK: Final = 0xFFFF
 ALL: Final = 1 << 16
@@ -56,11 +55,12 @@ _HALF_BITS: Final = 32
 _UPPER_HALF: Final = ALL * _SIZE + (4 if sys.byteorder == "little" else 0)
 _BYTES: Final = _COUNTERS * _SIZE
 _ADDRESS_BYTES: Final = 32
+_CHANGED_KEYS: Final = knob("env.key_versions.changed_keys", 256)
 
 
 def index_of(key: bytes) -> int:
     """The index of a key's counter."""
-    return crc32(key) & _MASK
+    return crc32_short(key, 0, len(key), 0) & _MASK
 
 
 def invalidate_all(env: Env, directory: str) -> None:
@@ -79,30 +79,10 @@ def invalidate_all(env: Env, directory: str) -> None:
         file.close()
 
 
-class _CheckedCounts:
-    """The counters of an owner whose end the kernel does not mark. Reading ALL costs a stat()."""
-
-    __slots__ = ("_counts", "_never_twice", "_path", "_status")
-
-    def __init__(self, counts: memoryview, path: str, status: os.stat_result) -> None:
-        self._counts = counts
-        self._path = path
-        self._status = status
-        self._never_twice = count(1 << 64, 1 << 64)
-
-    def __getitem__(self, index: int) -> int:
-        try:
-            if index != ALL or os.path.samestat(os.stat(self._path), self._status):
-                return self._counts[index]
-        except OSError:
-            pass
-        return next(self._never_twice)  # no owner counts here any more
-
-
 class KeyVersions:
     """The counters, as a reader sees them."""
 
-    __slots__ = ("_address", "counts", "identity")
+    __slots__ = ("_address", "_counts", "_never_twice", "_path", "_status", "identity")
 
     def __init__(self, directory: str) -> None:
         """Map the counters. Raises FileNotFoundError if the owner keeps none; or OSError."""
@@ -117,19 +97,34 @@ class KeyVersions:
         finally:
             os.close(fd)
         self.identity: tuple[int, int] = status.st_dev, status.st_ino
-        is_marked = counts[ALL] >> _HALF_BITS
-        self.counts: memoryview | _CheckedCounts = (
-            counts if is_marked else _CheckedCounts(counts, path, status)
-        )
+        self._counts = counts
+        self._status = status
+        self._path = None if counts[ALL] >> _HALF_BITS else path  # unless the kernel marks its end
+        self._never_twice = 1 << 62
 
     def count_of(self, key: bytes) -> int:
         """A number that changes whenever the key does, and sometimes when it does not."""
-        return int(self.counts[index_of(key)] + self.counts[ALL])
+        return self.counter(index_of(key)) + self.generation()
+
+    def counter(self, index: int) -> int:
+        """The counter at an index_of()."""
+        return self._counts[index]
+
+    def generation(self) -> int:
+        """The counter for all keys. It costs a stat() where the kernel marks no owner's end."""
+        if self._path is None or self._is_in_place(self._path):
+            return self._counts[ALL]
+        self._never_twice += 2  # no owner counts here any more; 1 would look like an own write
+        return self._never_twice
+
+    def _is_in_place(self, path: str) -> bool:
+        try:
+            return os.path.samestat(os.stat(path), self._status)
+        except OSError:
+            return False
 
     def shared_values(self, before: SharedValues | None) -> SharedValues | None:
         """Map the owner's copies of values, unless they are `before`; None if that fails."""
-        from marram.foundation.env.shared_values import SharedValues
-
         if before is not None and before.address == self._address:
             return before
         with suppress(OSError):
@@ -139,16 +134,20 @@ class KeyVersions:
 
     def has_deadlines(self) -> bool:
         """Whether any key that was read before may have a deadline."""
-        return self.counts[_DEADLINES] != 0
+        return self._counts[_DEADLINES] != 0
 
 
 class KeyVersionWriter:
-    """The counters, as the owner writes them. Create it on a thread that lasts until exit."""
+    """The counters, as the owner writes them. Create it on a thread that lasts until exit.
 
-    __slots__ = ("_counts", "_fd", "_is_mapped", "_place", "_values")
+    changed: the last keys whose copies in shared memory were ended by a change, oldest first.
+    """
+
+    __slots__ = ("_counts", "_fd", "_is_mapped", "_place", "_values", "changed")
 
     def __init__(self, directory: str) -> None:
         """Open the counters, creating the file if it is missing. Raises OSError."""
+        self.changed: deque[bytes] = deque(maxlen=_CHANGED_KEYS)
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         self._fd = fd = open_file(f"{directory}/{OWNER_TOUCHES}", flags)
         try:
@@ -172,13 +171,10 @@ class KeyVersionWriter:
 
     def invalidate(self, key: bytes) -> None:
         """Announce that this key is about to change."""
-        checksum, values = crc32(key), self._values
-        if values is not None and values.is_used:
-            values.remove(checksum)
-        if self._is_mapped:  # HOT: _add(), without the call
-            self._counts[checksum & _MASK] += 1
-        else:
-            self._add(checksum & _MASK)
+        checksum, values = crc32_short(key, 0, len(key), 0), self._values
+        if values is not None and values.is_used and values.remove(checksum):
+            self.changed.append(key)
+        self._add(checksum & _MASK)
 
     def share(self, keyspace: int, key: bytes, value: bytes) -> bool:
         """Copy a committed value to shared memory; return whether that was possible and needed."""
@@ -212,13 +208,11 @@ class KeyVersionWriter:
     def _add(self, at: int) -> None:
         self._counts[at] += 1
         if not self._is_mapped:
-            os.pwrite(self._fd, self._counts[at].to_bytes(_SIZE, sys.byteorder), at * _SIZE)
+            os.pwrite(self._fd, array("Q", [self._counts[at]]), at * _SIZE)
 
 
 def _shared_values(fd: int) -> SharedValueWriter | None:
     """Create the memory for values, and write its address to the counters' file; or None."""
-    from marram.foundation.env.shared_values import SharedValueWriter  # only an owner needs it
-
     try:
         values = SharedValueWriter()
     except OSError:

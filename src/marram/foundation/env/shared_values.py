@@ -27,7 +27,16 @@ import os
 from contextlib import suppress
 from struct import Struct
 from typing import Final
-from zlib import crc32
+
+from marram.foundation.coding.checksum import crc32_short
+
+if False:  # seen by the compiler only; see foundation/interpreted.py
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # else they are inlined
+    from marram.foundation.coding.raw import first_of, order, u32s, u64s, view
 
 RING_BYTES: Final = 64 << 20
 RECORD_MAX_BYTES: Final = 64 << 10
@@ -40,14 +49,20 @@ _END: Final = 1 << 19  # the number of slots, and the index of the ring's end
 _MASK: Final = _END - 1
 _RING_AT: Final = 8 * (_END + 1)
 _BYTES: Final = _RING_AT + RING_BYTES + 2 * RECORD_MAX_BYTES  # the last record does not wrap
-_SEAL: Final = Struct("=II")
-_HEAD: Final = Struct("=QQBI")
+_SEAL: Final = Struct("<II")
+_HEAD: Final = Struct("<QQBI")
+# Offsets in a record.
+_SIZE_AT: Final = 4
+_HEAD_AT: Final = 8
+_KEYSPACE_AT: Final = 24
+_KEY_AT: Final = 29
+_SEALED_MAX: Final = _HEAD.size + RECORD_MAX_BYTES
 
 
 class SharedValues:
     """The values, as a reader sees them."""
 
-    __slots__ = ("_memory", "_slots", "address")
+    __slots__ = ("_data", "_memory", "_ring_bytes", "_slots", "address")
 
     def __init__(self, address: bytes) -> None:
         """Map the memory at an ADDRESS. Raises OSError."""
@@ -61,25 +76,40 @@ class SharedValues:
     def _map(self, memory: mmap.mmap, address: bytes) -> None:
         self.address = address
         self._memory = memory
+        self._data = first_of(memoryview(memory))  # valid while `_memory` is open
+        self._ring_bytes = RING_BYTES
         self._slots = memoryview(memory)[:_RING_AT].cast("Q")
 
     def get(self, keyspace: int, key: bytes, generation: int) -> bytes | None:
         """Return the current value of a key; None if there is no copy of it."""
-        position = self._slots[crc32(key) & _MASK]
-        if not position or len(key) > RECORD_MAX_BYTES:
+        # HOT: most reads of a shared directory's processes end here.
+        position = self._slots[crc32_short(key, 0, len(key), 0) & _MASK]
+        if not position:
             return None
-        at = _RING_AT + position % RING_BYTES + _SEAL.size
-        checksum, size = _SEAL.unpack_from(self._memory, at - _SEAL.size)
-        record = self._memory[at : at + min(size, _HEAD.size + RECORD_MAX_BYTES)]
-        head = _HEAD.pack(position, generation, keyspace, len(key)) + key
-        is_whole = self._slots[_END] <= position + RING_BYTES and crc32(record) == checksum
-        return record[len(head) :] if is_whole and record.startswith(head) else None
+        at, value_at = _RING_AT + position % self._ring_bytes, _KEY_AT + len(key)
+        size = u32s(self._data, at + _SIZE_AT, 1)[0]
+        end = _HEAD_AT + min(size, _SEALED_MAX)
+        record = bytes(self._data[at : at + end])
+        if end < value_at or self._slots[_END] > position + self._ring_bytes:
+            return None
+        data = first_of(record)
+        head = u64s(data, _HEAD_AT, 2)
+        if (
+            head[0] != position
+            or head[1] != generation
+            or data[_KEYSPACE_AT] != keyspace
+            or u32s(data, _KEYSPACE_AT + 1, 1)[0] != len(key)
+            or order(view(data, _KEY_AT, value_at), len(key), key, len(key))
+            or u32s(data, 0, 1)[0] != crc32_short(record, _HEAD_AT, end, 0)
+        ):
+            return None
+        return record[value_at:]
 
 
 class SharedValueWriter(SharedValues):
     """The values, as the owner writes them. is_used: whether any was copied so far."""
 
-    __slots__ = ("_fd", "is_used")
+    __slots__ = ("_fd", "_writable_slots", "is_used")
 
     def __init__(self) -> None:
         """Create the memory; pages are allocated as they are used. Raises OSError."""
@@ -95,6 +125,7 @@ class SharedValueWriter(SharedValues):
         except BaseException:
             os.close(self._fd)
             raise
+        self._writable_slots = memoryview(self._memory)[:_RING_AT].cast("Q")
         self.is_used = False
 
     def add(self, keyspace: int, key: bytes, value: bytes, generation: int) -> bool:
@@ -103,17 +134,19 @@ class SharedValueWriter(SharedValues):
             return False
         position = self._slots[_END] or 1
         record = _HEAD.pack(position, generation, keyspace, len(key)) + key + value
-        record = _SEAL.pack(crc32(record), len(record)) + record
+        record = _SEAL.pack(crc32_short(record, 0, len(record), 0), len(record)) + record
         self.is_used = True
-        self._slots[_END] = position + len(record)  # first: this ends the records that it covers
-        at = _RING_AT + position % RING_BYTES
+        self._writable_slots[_END] = position + len(record)  # first: it ends the records it covers
+        at = _RING_AT + position % self._ring_bytes
         self._memory[at : at + len(record)] = record
-        self._slots[crc32(key) & _MASK] = position
+        self._writable_slots[crc32_short(key, 0, len(key), 0) & _MASK] = position
         return True
 
-    def remove(self, checksum: int) -> None:
-        """End the copy of the key with this CRC-32, which is about to change."""
-        self._slots[checksum & _MASK] = 0
+    def remove(self, checksum: int) -> bool:
+        """End the copy of the key with this CRC-32; return whether its slot had one."""
+        had_copy = self._slots[checksum & _MASK] != 0
+        self._writable_slots[checksum & _MASK] = 0
+        return had_copy
 
     def close(self) -> None:
         """Free the memory, although readers may still have it mapped."""

@@ -4,6 +4,9 @@ The owner copies the value to shared memory (foundation/env/shared_values.py), w
 finds it. If the whole store fits there, it also copies the keys on either side, up to the first
 that has a copy. So reading n keys in any order takes about n / 150 messages, for all processes.
 
+A write ends the copy of its key. The next GETAHEAD copies all such keys again, so one message
+serves the readers of many writes, and a key that is only written is copied no more.
+
 Only committed strings without a deadline are copied, and none if the store evicts keys by their
 use, which it would no longer see.
 
@@ -34,8 +37,25 @@ def getahead(context: Context, args: Args) -> Reply:
     """GETAHEAD key: the value, as GET."""
     store, value = context.node.store, context.view.string(args[1])
     if value is not None and store.writer.usage is None and not context.in_transaction:
+        _copy_changed(store, context.session.keyspace)
         _copy_around(store, context.session.keyspace, args[1])
     return value
+
+
+def _copy_changed(store: Store, keyspace: int) -> None:
+    versions, left_bytes = store.writer.version_writer, _AHEAD_BYTES
+    get, has_uncommitted = store.engine.spaces[keyspace].get, store.has_uncommitted
+    if versions is None:
+        return
+    changed = versions.changed
+    for _ in range(len(changed)):
+        key = changed.popleft()
+        if has_uncommitted and store.committed_at(key):
+            changed.append(key)
+        elif type(value := get(key)) is bytes:
+            versions.share(keyspace, key, value)
+            if (left_bytes := left_bytes - len(key) - len(value)) <= 0:
+                return
 
 
 def _copy_around(store: Store, keyspace: int, key: bytes) -> None:
