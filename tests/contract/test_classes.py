@@ -7,7 +7,7 @@ import inspect
 import pytest
 
 import marram
-from marram.api.client.aio import AsyncServerDB
+from marram.api.client.aio_server import AsyncServerDB
 from marram.api.client.sync import ConnectedDB, ServerDB
 from marram.foreign.handle import AsyncForeignDB
 from marram.shared.aio import AsyncSharedDB

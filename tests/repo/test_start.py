@@ -48,6 +48,21 @@ main()
     assert answer("--dir", tmp_path / "none", "k")[2].startswith("Error: ")
 
 
+def test_a_cache_loads_all_that_a_move_needs_but_neither_asyncio_nor_commands(tmp_path):
+    program = """
+import sys
+from marram.diskcache import Cache
+with Cache(sys.argv[1], durability="none") as cache:
+    cache.set("a", 1)
+    print(*sys.modules)
+"""
+    done = bare(program, tmp_path)
+    loaded = set(done.stdout.split())
+
+    assert "marram.api.client.pooled" in loaded, done.stderr
+    assert not loaded & {"asyncio", "ssl", "urllib.parse", "marram.commands.spec"}
+
+
 def test_options_behave_as_a_frozen_dataclass():
     options = marram.Options("lsm", max_bytes=10)
 

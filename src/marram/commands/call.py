@@ -7,11 +7,15 @@ Threading: immutable values.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
+from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")
+
+MAX_ANSWER_BYTES: Final = knob("commands.ordered.max_answer_bytes", 16 << 20)
+"""A reply with the rows of a range ends early once their keys and values reach this size."""
 
 
 class Call(NamedTuple, Generic[T]):

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
+from marram.commands.call import MAX_ANSWER_BYTES as MAX_ANSWER_BYTES  # noqa: PLC0414
 from marram.commands.grammar import row
 from marram.commands.spec import (
     SYNTAX,
@@ -35,8 +36,6 @@ from marram.storage.store.read.view import View
 
 DEFAULT_LIMIT: Final = 1000
 _MAX_LIMIT: Final = 100_000
-MAX_ANSWER_BYTES: Final = knob("commands.ordered.max_answer_bytes", 16 << 20)
-"""A reply ends early once its keys and values reach this size."""
 SLICE: Final = knob("commands.ordered.slice", 256)
 """How many keys are fetched from the view at a time."""
 

@@ -30,7 +30,7 @@ from functools import cache, wraps
 from itertools import islice
 from operator import methodcaller
 from time import time_ns  # noqa: TID251 - milliseconds would not order the writes of processes
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from weakref import WeakSet
 
 from marram.api.handles.pending import Overlay, PendingWrites
@@ -50,8 +50,13 @@ from marram.diskcache.names import Timeout
 from marram.errors import Corruption, Error, InvalidArgument, Locked, Moved, ReadOnly
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
-from marram.shared.opening import open_db
+from marram.shared.opening import open_shared
 from marram.shared.waits import patience_s
+
+if TYPE_CHECKING:
+    from marram.api.client.direct import DirectCalls
+    from marram.shared.handle import SharedDB
+    from marram.shared.key_methods import WriteLock
 
 T = TypeVar("T")
 Row = tuple[bytes, bytes]
@@ -76,7 +81,7 @@ class _Handle:
 
     __slots__ = ("db", "is_closing")
 
-    def __init__(self, db: Any) -> None:
+    def __init__(self, db: SharedDB) -> None:
         self.db = db
         self.is_closing = False
 
@@ -253,7 +258,7 @@ class Rows:
         timeout, token = None if retry else self.timeout, self.begin_call(retry)
         try:
             handle = self.handle()
-            direct = handle.db._direct
+            direct = handle.db.owner_calls
             if direct is not None:
                 return self._increment_there(direct, key, by, timeout)
             row: Any = handle.db.get(key)
@@ -272,7 +277,7 @@ class Rows:
         return None
 
     def _increment_there(
-        self, direct: Any, key: bytes, by: int, timeout: float | None
+        self, direct: DirectCalls, key: bytes, by: int, timeout: float | None
     ) -> int | None:
         row: Any = self._counters.get(key) or self.get(key)
         for _ in range(2):  # the item may have got another expiry or tag since `row`
@@ -311,7 +316,7 @@ class Rows:
             return True
         handle = self.handle()
         expected, writes, add = change.expected, change.writes, change.add
-        direct = handle.db._direct
+        direct = handle.db.owner_calls
         try:  # HOT: without _on_store()
             if direct is None:
                 result = handle.db.commit_if(expected, writes, add, timeout=timeout)
@@ -381,7 +386,7 @@ class Rows:
     def _stored(self, start: bytes, stop: bytes, limit: int, reverse: bool) -> list[Row]:
         return self._on_store(lambda db: list(db.scan(b"", start, stop, reverse, limit)))
 
-    def _on_store(self, call: Callable[[Any], T]) -> T:
+    def _on_store(self, call: Callable[[SharedDB], T]) -> T:
         """Return call(db). If the directory was removed, which empties a cache, make a new one."""
         handle = self.handle()
         try:
@@ -411,15 +416,15 @@ class Rows:
             f"than {self.timeout:g} s. Pass retry=True to wait for it"
         )
 
-    def _open(self) -> Any:
+    def _open(self) -> SharedDB:
         path = os.path.join(self.directory, STORE)
         durability = self._durability
         with suppress(InvalidArgument):  # another process, or a server, has chosen other options
-            return open_db(
-                path, shared=True, engine="lsm", durability=durability or "interval",
+            return open_shared(
+                path, engine="lsm", durability=durability or "interval",
                 memory_limit=_MEMORY_BYTES,
             )  # fmt: skip
-        return open_db(path, shared=True, engine="lsm", durability=durability)
+        return open_shared(path, engine="lsm", durability=durability)
 
 
 def _paged(
@@ -450,7 +455,7 @@ class Transaction:
         self._rows = rows
         self._retry = retry
         self._handle: _Handle | None = None  # None unless this is the outermost block
-        self._lock: Any = None
+        self._lock: WriteLock | None = None
 
     def __enter__(self) -> None:
         rows = self._rows
@@ -482,17 +487,17 @@ class Transaction:
         self._handle, rows._local.transaction = handle, self
 
     def __exit__(self, kind: type[BaseException] | None, error: object, trace: object) -> None:
-        rows, handle = self._rows, self._handle
+        rows, handle, lock = self._rows, self._handle, self._lock
         notice_fork()
-        if handle is None or rows._local.transaction is not self:  # nested, or in a forked child
-            return
+        if handle is None or lock is None or rows._local.transaction is not self:
+            return  # nested, or in a forked child
         try:
             if kind is None:
-                self._lock.commit_with(self.writes, self.add, self._read)
+                lock.commit_with(self.writes, self.add, self._read)
             else:
-                self._lock.rollback()
+                lock.rollback()
         except BaseException:
-            self._lock.rollback()
+            lock.rollback()
             raise
         finally:
             self._handle = self._lock = rows._local.transaction = None

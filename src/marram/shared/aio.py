@@ -13,8 +13,9 @@ import asyncio
 from typing import Any, NoReturn, Self
 
 from marram.api.aio_handle import AsyncHandle
-from marram.api.client.aio import AsyncServerDB, async_handle
-from marram.api.client.url import Target
+from marram.api.client.aio import async_handle
+from marram.api.client.aio_server import AsyncServerDB
+from marram.api.client.target import Target
 from marram.api.embedded.aio_db import AsyncDB, on_loop
 from marram.api.embedded.worker import Worker
 from marram.api.handles.acks import Acks

@@ -21,7 +21,7 @@ from typing import Any, Self, TypeVar
 
 from marram.api.aio_handle import AsyncHandle
 from marram.api.client.aio_remote import AsyncRemoteDB
-from marram.api.client.url import Target
+from marram.api.client.target import Target
 from marram.api.embedded.aio_db import AsyncDB
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_views import AsyncView

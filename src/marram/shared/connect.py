@@ -124,7 +124,7 @@ _NO_SOCKETS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.EINVAL, err
 
 
 class OwnerConnector:
-    """Connects a client to the current owner of a shared directory (see client/url.py).
+    """Connects a client to the current owner of a shared directory (see client/target.py).
 
     options: for an owner that this process starts, by name.
     linger_s: how long that owner keeps running without clients.

@@ -21,7 +21,7 @@ from contextlib import nullcontext, suppress
 from typing import Any, Self, TypeVar
 
 from marram.api.client.remote import RemoteDB
-from marram.api.client.url import Target
+from marram.api.client.target import Target
 from marram.api.embedded.db import DB
 from marram.api.handle import Handle
 from marram.api.handles.acks import Acks

@@ -15,8 +15,8 @@ from functools import partial
 from typing import Final, Self
 
 from marram.api.client.direct import DirectCalls
+from marram.api.client.pooled import PooledDB
 from marram.api.client.remote import RemoteDB
-from marram.api.client.sync import ServerDB, server_handle
 from marram.api.embedded.db import DB
 from marram.api.handle import Handle
 from marram.api.handles.acks import Acks
@@ -49,7 +49,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
     _on_either = Forwarding._on_either
 
     def __init__(
-        self, sharing: Sharing, keyspace: int = 0, remotes: dict[int, ServerDB] | None = None
+        self, sharing: Sharing, keyspace: int = 0, remotes: dict[int, PooledDB] | None = None
     ) -> None:
         """Use marram.open(). remotes: by keyspace, shared by the handles of one open()."""
         self._local = self._direct = None
@@ -152,7 +152,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
                 self._forget_store()
         return local
 
-    def _remote(self) -> ServerDB:
+    def _remote(self) -> PooledDB:
         if self._local is not None and not self._sharing.is_alone:
             self._forget_store()
         remotes = self._remotes
@@ -160,7 +160,7 @@ class SharedDB(SharedKeyMethods, Forwarding):
             self._sharing.store()
             first = remotes.get(0)
             if first is None:
-                first = remotes.setdefault(0, server_handle(self.target, None, MAX_CONNECTIONS))
+                first = remotes.setdefault(0, PooledDB.at(self.target, None, MAX_CONNECTIONS))
             remotes.setdefault(self._number, first.keyspace(self._number))
         if self._direct is None:
             self._direct = DirectCalls(remotes[self._number])

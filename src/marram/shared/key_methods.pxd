@@ -1,5 +1,6 @@
 cimport cython
 
+from marram.api.client.direct cimport DirectCalls
 from marram.api.embedded.key_methods cimport KeyMethods
 from marram.foundation.native.fork_mark cimport ForkMark
 from marram.storage.engines.memory.engine cimport MemoryEngine
@@ -10,4 +11,4 @@ cdef ForkMark _fork
 
 cdef class SharedKeyMethods:
     cdef public KeyMethods _local
-    cdef public object _direct
+    cdef public DirectCalls _direct

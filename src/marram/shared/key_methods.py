@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Mapping
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from marram.api.client.direct import DirectCalls
 from marram.api.embedded.key_methods import KeyMethods
 from marram.api.embedded.transaction import HeldLock
 from marram.api.handles.acks import Acks
@@ -27,7 +28,6 @@ from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 
 if TYPE_CHECKING:
-    from marram.api.client.direct import DirectCalls
     from marram.api.client.remote import RemoteDB
     from marram.api.embedded.db import DB
     from marram.api.handle import Handle
@@ -71,6 +71,14 @@ class SharedKeyMethods:
 
     _local: KeyMethods | None
     _direct: DirectCalls | None
+
+    @property
+    def owner_calls(self) -> DirectCalls | None:
+        """The short way to the background owner; None unless the last call went there.
+
+        Its methods raise Moved once the store has come back.
+        """
+        return self._direct
 
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
         """Return the value of `key`, or `default` if the key is missing.

@@ -24,7 +24,7 @@ from typing import Final
 
 from marram.api.client.connection import Connection, Unsent, in_doubt
 from marram.api.client.refusals import refusal
-from marram.api.client.url import Target
+from marram.api.client.target import Target
 from marram.errors import Conflict, ConnectionLost
 from marram.foundation.env import forks
 from marram.foundation.env.processes import Descriptor, shut_down

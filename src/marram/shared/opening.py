@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from marram.api.client.remote import RemoteDB
     from marram.api.embedded.aio_db import AsyncDB
     from marram.api.handles.awaitables import Opening
+    from marram.shared.handle import SharedDB
     from marram.shared.sharing import Sharing
 
 LINGER_S = 5.0
@@ -84,9 +85,14 @@ def open_db(
         )
     if not shared:
         return open_embedded(directory, durability=durability or "sync", **options)
+    return open_shared(directory, durability=durability, **options)
+
+
+def open_shared(directory: Path, **options: Any) -> SharedDB:
+    """open_db() with shared=True, for a directory."""
     from marram.shared.handle import SharedDB
 
-    return SharedDB(_open_shared(directory, durability=durability, **options))
+    return SharedDB(_found(directory, **options))
 
 
 @overload
@@ -124,7 +130,7 @@ def open_async(
     async def opened() -> AsyncRemoteDB:
         load_for_stores()
         # If this is cancelled, the thread's result is dropped, which closes it.
-        sharing = await asyncio.to_thread(_open_shared, directory, durability=durability, **options)
+        sharing = await asyncio.to_thread(_found, directory, durability=durability, **options)
         return AsyncSharedDB(sharing)
 
     return Opening(opened)
@@ -149,7 +155,7 @@ def _for_client(options: dict[str, Any], *names: str) -> dict[str, Any]:
     return {name: options[name] for name in names if name in options}
 
 
-def _open_shared(
+def _found(
     directory: Path, *, near_bytes: int = NEAR_BYTES, env: Env | None = None, **options: Any,
 ) -> Sharing:  # fmt: skip
     """Create the directory if needed, and open its store or wait for its owner."""

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.api.client import calls
-from marram.api.client.aio import AsyncServerDB
+from marram.api.client.aio_server import AsyncServerDB
 from marram.api.client.calls import Opened, Slices, Writes
 from marram.api.client.figures import info_sections, store_figures
 from marram.api.client.refusals import refusal

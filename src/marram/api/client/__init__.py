@@ -4,7 +4,7 @@ One call, `db.expire(key, 60)` on a RemoteDB, from the method to the socket and 
 
     1  The method checks the arguments (handles/operations.py), and its primitive (key_calls.py)
        builds a Call: the command PEXPIRE, and a function that reads the reply.
-    2  ServerDB._send() passes the Call to the Router, which looks up the shard that owns the key
+    2  PooledDB._send() passes the Call to the Router, which looks up the shard that owns the key
        in Shards, and takes that shard's Transport. With only one shard, it skips the Router.
     3  The Transport is a Pool. It takes an idle Connection, or opens one to the node that the
        shard's Route names as the leader.
@@ -21,7 +21,8 @@ The handles:
 
     aio_remote.py        AsyncRemoteDB: the type of all handles that may talk to a server
     remote.py            RemoteDB, its generated twin for threads
-    aio.py               connect_async(), and the handle on marram's servers
+    aio.py               connect_async()
+    aio_server.py        the handle on marram's servers
     aio_key_calls.py     its primitives on a single key
     key_calls.py         their generated twin for threads
     elements.py          the calls of hashes, lists, sets and sorted sets
@@ -29,7 +30,8 @@ The handles:
     watch.py             the connections of a change feed
     feeds.py             merges the change feeds of several shards
     blocking.py          runs an asynchronous handle's primitives on a thread
-    sync.py              connect(), and its handles
+    pooled.py            the handle on marram's servers, for threads
+    sync.py              connect(), and how its handles are pickled
     direct.py            a shared handle's frequent calls, compiled
 
 Commands and replies, without I/O:
@@ -45,6 +47,7 @@ Routing and connections:
 
     schemes.py           etcd:// and postgresql://, which lead to marram.foreign
     url.py               marram://host:port/keyspace
+    target.py            what a URL stands for: an address and a login
     router.py            sends a call to its shard, and retries
     shards.py            the slot map; answers that are combined from all shards
     leader.py            finds the leader of one shard
@@ -53,6 +56,7 @@ Routing and connections:
     connection.py        a blocking socket, and the handshake
     aio_transport.py     the transport for an event loop
     aio_connection.py    an asyncio socket with pipelining
+    tcp.py               opens a connection
     tls.py               marrams://
     run_sync.py          runs the client's coroutines on a plain thread
 

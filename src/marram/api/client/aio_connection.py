@@ -20,8 +20,8 @@ from typing import cast
 
 from marram.api.client.connection import Unsent, explain_handshake, handshake, read_handshake
 from marram.api.client.leader import ClusterView
+from marram.api.client.target import Connector, Target
 from marram.api.client.tls import arguments, reason
-from marram.api.client.url import Connector, Target
 from marram.errors import ConnectionLost, ProtocolError
 from marram.foundation.protocol.replies import CLOSING_PUSH, Push, Reply
 from marram.foundation.protocol.resp_client import ReplyParser

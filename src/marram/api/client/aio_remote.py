@@ -37,7 +37,7 @@ class AsyncRemoteDB(AsyncHandle):
     """A handle on a server, a cluster, a shared directory, etcd or PostgreSQL, for asyncio."""
 
     __slots__ = ()
-    _hidden = ("commit", "pool", "store", "target")
+    _hidden = ("commit", "owner_calls", "pool", "store", "target")
     pool = None  # a name of earlier releases
 
     @property

@@ -27,7 +27,7 @@ from marram.api.client.connection import Unsent, answer_of, in_doubt, request_of
 from marram.api.client.leader import LOST, Route
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Part, Shards, with_slots
-from marram.api.client.url import Target
+from marram.api.client.target import Target
 from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument, OutcomeUnknown
 from marram.foundation.coding.slots import Slots
 

@@ -20,8 +20,7 @@ from typing import Any, TypeVar
 from marram.api.client.calls import Call
 from marram.api.client.leader import LOST, ClusterView, Route, check_leads, read_cluster_view
 from marram.api.client.refusals import Redirected, refusal
-from marram.api.client.tls import connected, reason
-from marram.api.client.url import DEFAULT_PORT, Target
+from marram.api.client.target import DEFAULT_PORT, Target
 from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.green import is_patched
@@ -160,7 +159,7 @@ class Connection:
         self.forks: int = forks  # the pool's count of forks when this was opened
         self.permit: Any = None  # the pool's permit, while a call uses the connection
         self.versions: tuple[int, int] | None = None  # Pool._versions() when this was opened
-        self._socket = _connected(target, timeout_s)
+        self._socket = target.connected(timeout_s)
         self._timeout_s = self._socket.gettimeout()  # the socket's
         # HOT: an owner's socket has no TLS, so its descriptor can be used directly; else -1.
         # Not under eventlet, whose os.write() tries again for ever once the owner has exited.
@@ -204,7 +203,7 @@ class Connection:
             self.close()
             has_not_run = isinstance(error, BrokenPipeError) or (self._is_closing and not replies)
             lost = Unsent if has_not_run and self.target.connector is not None else ConnectionLost
-            raise lost(f"the connection to {self.address} broke: {reason(error)}") from error
+            raise lost(self._broke(error)) from error
         except BaseException:
             self.close()
             raise
@@ -220,9 +219,7 @@ class Connection:
             self._socket.sendall(request)
         except OSError as error:
             self.close()
-            raise ConnectionLost(
-                f"the connection to {self.address} broke: {reason(error)}"
-            ) from error
+            raise ConnectionLost(self._broke(error)) from error
 
     def fileno(self) -> int:
         """Return the socket's file descriptor, for select.poll()."""
@@ -239,9 +236,7 @@ class Connection:
             while data := self._socket.recv(_RECEIVE_BYTES):
                 yield from self._parser.feed(data)
         except OSError as error:
-            raise ConnectionLost(
-                f"the connection to {self.address} broke: {reason(error)}"
-            ) from error
+            raise ConnectionLost(self._broke(error)) from error
         raise ConnectionLost(f"{self.address} closed the connection")
 
     def hang_up(self) -> None:
@@ -253,6 +248,9 @@ class Connection:
         """Close the socket; idempotent."""
         self._fd = -1
         self._socket.close()
+
+    def _broke(self, error: OSError) -> str:
+        return f"the connection to {self.address} broke: {self.target.reason(error)}"
 
     def _set_timeout(self, timeout_s: float | None) -> None:
         if timeout_s != self._timeout_s:  # setting it is a system call
@@ -298,15 +296,6 @@ class Connection:
                 replies.append(reply)
             elif reply == CLOSING_PUSH:
                 self._is_closing = True
-
-
-def _connected(target: Target, timeout_s: float | None) -> socket.socket:
-    if target.connector is not None:
-        return target.connector.connect()
-    try:
-        return connected(target.host, target.port, target.tls, timeout_s)
-    except OSError as error:
-        raise ConnectionLost(f"cannot connect to {target.address}: {reason(error)}") from error
 
 
 def retry_at_leader(

@@ -14,6 +14,10 @@ cdef class DirectCalls:
     cdef Connections _pool
     cdef tuple _last_wait
 
+    @cython.locals(near=NearCache)
+    cpdef get(self, bytes key)
+    @cython.locals(near=NearCache, count="unsigned long long")
+    cpdef put(self, key, value)
     @cython.locals(connection=Connection, lock=OwnerLock, command=list)
     cpdef tuple lock(self, timeout, list keys)
     cdef _wait_of(self, timeout)

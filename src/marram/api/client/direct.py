@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Pair
@@ -23,11 +23,12 @@ from marram.api.client.connection import Connection, Unsent, in_doubt, request_o
 from marram.api.client.leader import LOST
 from marram.api.client.near_cache import UNKNOWN
 from marram.api.client.pool import Connections
+from marram.api.client.pooled import PooledDB
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.writes import MAX_KEY_BYTES, MAX_VALUE_BYTES
-from marram.commands.extensions import MAX_ANSWER_BYTES
+from marram.commands.call import MAX_ANSWER_BYTES
 from marram.errors import Closed, Conflict, ConnectionLost
 from marram.foundation.arguments import (
     LOCK_WAIT_S,
@@ -42,9 +43,6 @@ from marram.foundation.native.digits import decimal
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.foundation.protocol.resp_client import encode_command
 
-if TYPE_CHECKING:
-    from marram.api.client.sync import ServerDB
-
 Rows = dict[bytes, bytes | None]
 
 _USUAL_WAIT: Final = calls.lock_wait(LOCK_WAIT_S, None)
@@ -58,7 +56,7 @@ class DirectCalls:
 
     __slots__ = ("_last_wait", "_pool", "_remote")
 
-    def __init__(self, remote: ServerDB) -> None:
+    def __init__(self, remote: PooledDB) -> None:
         self._remote = remote
         self._pool: Connections = remote._home
         self._last_wait: tuple[Duration | None, LockWait] = LOCK_WAIT_S, _USUAL_WAIT
@@ -81,10 +79,16 @@ class DirectCalls:
         """Set `key` to `value`, without a time to live."""
         key, value = check_key(key, MAX_KEY_BYTES), check_value(value, MAX_VALUE_BYTES)
         near = self._pool.near
-        count = 0 if near is None else near.counts_of((key,))[key]
-        self._run(call_of([[b"SET", key, value]], _only_reply, True, False, key))
-        if near is not None:
-            near.learn(key, value, count + 1)
+        count = 0 if near is None else near.versions.count_of(key)
+        try:
+            _only_reply(self._pool.exchange(encode_command([b"SET", key, value]), 1, True, False))
+        except LOST:  # no write has reached the owner (rule write-sent-once)
+            pass
+        else:
+            if near is not None:
+                near.learn(key, value, count + 1)
+            return
+        self._remote.put(key, value)
 
     def commit_if(
         self, expected: Values, writes: Values, add: Mapping[bytes, int] | None,

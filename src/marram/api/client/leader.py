@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
 from marram.api.client.refusals import Redirected
-from marram.api.client.url import Target, address_of, parse_address
+from marram.api.client.target import Target, address_of, host_and_port
 from marram.errors import ConnectionLost, Error
 from marram.foundation.coding.slots import SLOTS
 from marram.foundation.env import posix_env
@@ -137,8 +137,8 @@ class Route:
 
     def at(self, address: str) -> Target:
         """Return the target for the node at an address."""
-        found = parse_address(address)
-        return replace(self.target, host=found.host, port=found.port)
+        host, port = host_and_port(address)
+        return replace(self.target, host=host, port=port)
 
     def search(self, timeout_s: float | None) -> Search:
         """Start a search, for one call that did not reach the leader."""

@@ -13,7 +13,7 @@ cdef class Connections:
     cdef object _made
     cdef bint _is_local
 
-    @cython.locals(idle=Connection, made=Connection)
+    @cython.locals(connection=Connection, was_used=bint)
     cpdef tuple take(self, bint writes, bint fresh)
     cpdef give(self, Connection connection)
     cpdef free(self, permit)
@@ -21,8 +21,11 @@ cdef class Connections:
     cpdef adopt(self, Connection connection)
     cpdef check_owner(self, Connection connection)
     cpdef check(self)
-    @cython.locals(connection=Connection)
-    cpdef run_blocking(self, call, bint fresh=*)
+    cpdef run_blocking(self, call)
+    @cython.locals(connection=Connection, replies=list)
+    cpdef list exchange(
+        self, bytes request, Py_ssize_t count, bint writes, bint patient, bint fresh=*
+    )
     cdef _versions(self)
     @cython.locals(connection=Connection, is_there=bint)
     cdef Connection _pop(self, bint quiet)

@@ -33,9 +33,10 @@ from marram.api.client.connection import (
 from marram.api.client.leader import Route
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Shards
-from marram.api.client.url import Target
+from marram.api.client.target import Target
 from marram.errors import Closed, ConnectionLost, Forked
 from marram.foundation.env.forks import fork_count, notice_fork
+from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")
 
@@ -117,17 +118,18 @@ class Connections:
             if self.closed:  # shut() wakes waiting threads with an extra permit
                 self.check()
             # A dead Unix socket fails on the write itself (Unsent), so it needs no check before.
-            idle = None if fresh else self._pop(writes and not self._is_local)
-            if idle is not None:
-                idle.permit = permit
-                return idle, True
-            target = self.target
-            made = self._met(Connection(target, self.timeout_s, self.forks))
-            made.permit = permit
+            connection = None if fresh else self._pop(writes and not self._is_local)
+            was_used = connection is not None
+            if connection is None:
+                connection = self._met(Connection(self.target, self.timeout_s, self.forks))
+            connection.permit = permit
+            if self.closed:  # shut() may have hung it up just before it had the permit
+                self.drop(connection)
+                self.check()
         except BaseException:
             del permit  # else the traceback would keep it alive
             raise
-        return made, False
+        return connection, was_used
 
     def give(self, connection: Connection) -> None:
         """Take back a healthy connection, and its permit."""
@@ -203,14 +205,24 @@ class Connections:
         if self.closed:
             raise Closed("the connection was closed")
 
-    def run_blocking(self, call: Call[T], fresh: bool = False) -> T:
-        """Run a call, as Transport.run() does. fresh: use a new connection."""
-        connection, was_used = self.take(call.writes, fresh)
+    def run_blocking(self, call: Call[T]) -> T:
+        """Run a call, as Transport.run() does."""
+        replies = self.exchange(request_of(call), len(call.commands), call.writes, call.patient)
+        return answer_of(call, replies)
+
+    def exchange(
+        self, request: bytes, count: int, writes: bool, patient: bool, fresh: bool = False
+    ) -> list[Reply]:
+        """Send `count` encoded commands, and return their replies. Raises as Transport.run().
+
+        writes, patient: as in a Call. fresh: use a new connection.
+        """
+        connection, was_used = self.take(writes, fresh)
         try:
-            replies = connection.exchange(request_of(call), len(call.commands), call.patient)
+            replies = connection.exchange(request, count, patient)
         except ConnectionLost as error:
             self.drop(connection)
-            if call.writes and not isinstance(error, Unsent):
+            if writes and not isinstance(error, Unsent):
                 self.route.leave(connection.address, error)
                 raise in_doubt(error) from error
             if not was_used or isinstance(error.__cause__, TimeoutError):
@@ -220,19 +232,26 @@ class Connections:
             raise
         else:
             self.give(connection)
-            return answer_of(call, replies)
-        return self.run_blocking(call, True)
+            return replies
+        return self.exchange(request, count, writes, patient, True)
 
     # -- private -----------------------------------------------------------------------------------
 
     def _met(self, made: Connection) -> Connection:
-        """Update the slot map and the client-side cache for a new connection, and return it."""
+        """Update the slot map and the client-side cache for a new connection, and return it.
+
+        Raises Closed.
+        """
         self._made[id(made)] = made
         self.shards.learn(made.view, self.route)
         connector = self.route.target.connector
         if connector is not None:
             self.near = connector.near(self.near, self.keyspace)
             made.versions = self._versions()
+        if self.closed:  # shut() may have come before it could see the connection, or the cache
+            self.near = None
+            made.close()
+            self.check()
         return made
 
     def _versions(self) -> tuple[int, int] | None:

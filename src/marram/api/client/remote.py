@@ -38,7 +38,7 @@ class RemoteDB(Handle):
     """A handle on a server, a cluster, a shared directory, etcd or PostgreSQL, for threads."""
 
     __slots__ = ()
-    _hidden = ("commit", "pool", "store", "target")
+    _hidden = ("commit", "owner_calls", "pool", "store", "target")
     pool = None  # a name of earlier releases
 
     @property

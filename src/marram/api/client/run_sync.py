@@ -3,6 +3,7 @@
 The client's logic is written once, as coroutines. An event loop awaits them; a thread passes them
 to block_on(). That works because the shared coroutines wait only through until(), pause(),
 Readiness and the transport, which block the thread instead of suspending under block_on().
+So asyncio is named only where a loop is running, and a program without one never loads it.
 
 Timeouts limits how long a call keeps looking for a lost server.
 
@@ -11,9 +12,8 @@ Threading: any thread.
 
 from __future__ import annotations
 
-import asyncio
+import sys
 import threading
-from asyncio import _get_running_loop
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
@@ -50,7 +50,7 @@ _driven = _Driven()
 
 def block_on(work: Awaitable[T]) -> T:
     """Run an awaitable to its end on this thread, and return its result."""
-    if _get_running_loop() is None:  # HOT: the usual case; _blocks() needs no flag for it
+    if not _has_loop():  # HOT: the usual case; _blocks() needs no flag for it
         return finished(work)
     before = _driven.blocks
     try:
@@ -62,7 +62,13 @@ def block_on(work: Awaitable[T]) -> T:
 
 def _blocks() -> bool:
     """Return whether the current coroutine is driven by block_on(), and so has to block."""
-    return _get_running_loop() is None or _driven.blocks
+    return not _has_loop() or _driven.blocks
+
+
+def _has_loop() -> bool:
+    """Whether an event loop runs on this thread. None does before asyncio is wholly imported."""
+    running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    return running_loop is not None and running_loop() is not None
 
 
 def each(items: AsyncIterator[T]) -> Iterator[T]:
@@ -79,6 +85,8 @@ async def until(pending: Pending[T], wait_s: float | None = None) -> T:
     """Return a future's result, or raise its error; TimeoutError after wait_s, unless None."""
     if _blocks():
         return pending.result(wait_s)
+    import asyncio
+
     loop = asyncio.get_running_loop()
     came = asyncio.Event()
 
@@ -97,6 +105,8 @@ async def pause(seconds: float) -> None:
     if _blocks():
         posix_env().wait(seconds)
     else:
+        import asyncio
+
         await asyncio.sleep(seconds)
 
 
@@ -118,6 +128,8 @@ class Readiness:
         if _blocks():
             wait_ms = None if wait_s is None else min(wait_s * 1000, 2**31 - 1)
             return bool((self._either if writes else self._readable).poll(wait_ms))
+        import asyncio
+
         loop, came = asyncio.get_running_loop(), asyncio.Event()
         loop.add_reader(self._descriptor, came.set)
         if writes:
@@ -149,6 +161,8 @@ async def outcomes(
 
     if _blocks() or len(arguments) == 1:  # no task for the usual case
         return [await outcome(argument) for argument in arguments]
+    import asyncio
+
     return await asyncio.gather(*map(outcome, arguments))
 
 

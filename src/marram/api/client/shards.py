@@ -22,7 +22,7 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 from marram.api.client.calls import Call, Pair, Slice, Slices
 from marram.api.client.leader import ClusterView, Member, Route
 from marram.api.client.refusals import Redirected
-from marram.api.client.url import Target
+from marram.api.client.target import Target
 from marram.errors import ConnectionLost, CrossSlot, Error, ProtocolError, Unsupported
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of, union

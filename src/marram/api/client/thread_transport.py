@@ -22,7 +22,7 @@ from marram.api.client.connection import Connection, Unsent, answer_of, in_doubt
 from marram.api.client.leader import LOST, ClusterView, Route
 from marram.api.client.pool import Connections
 from marram.api.client.shards import Shards, with_slots
-from marram.api.client.url import Target
+from marram.api.client.target import Target
 from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument
 from marram.foundation.coding.slots import Slots
 from marram.foundation.env.forks import fork_count, in_child

@@ -15,10 +15,15 @@ import socket
 import ssl
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any
+from typing import Any, Final
+from urllib.parse import quote
 
+from marram.api.client import tcp
 from marram.errors import InvalidArgument
 from marram.foundation.env.paths import expand_home
+
+FILES: Final = ("ca", "cert", "key")
+"""The settings that name files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +41,29 @@ class Tls:
     insecure: bool = False
 
     def __post_init__(self) -> None:
-        for name in ("ca", "cert", "key"):
+        for name in FILES:
             if path := getattr(self, name):
                 object.__setattr__(self, name, expand_home(path))
+
+    def query(self) -> str:
+        """Return these settings as the query part of a URL."""
+        given = [f"{name}={quote(path)}" for name in FILES if (path := getattr(self, name))]
+        given += ["insecure=true"] if self.insecure else []
+        return f"?{'&'.join(given)}" if given else ""
+
+    def connected(self, host: str, port: int, timeout_s: float | None) -> socket.socket:
+        """Open a blocking connection. Raises InvalidArgument, or OSError."""
+        context = context_of(self)
+        sock = tcp.connected(host, port, timeout_s)
+        try:
+            return context.wrap_socket(sock, server_hostname=host)
+        except BaseException:
+            sock.close()
+            raise
+
+    def reason(self, error: BaseException) -> str:
+        """Describe an error of such a connection in a few words."""
+        return reason(error)
 
 
 def context_of(tls: Tls) -> ssl.SSLContext:
@@ -74,15 +99,7 @@ def _context(tls: Tls, *stamps: tuple[int, ...]) -> ssl.SSLContext:
 
 def connected(host: str, port: int, tls: Tls | None, timeout_s: float | None) -> socket.socket:
     """Open a blocking connection. Raises InvalidArgument, or OSError (see reason())."""
-    context = None if tls is None else context_of(tls)
-    sock = socket.create_connection((host, port), timeout_s)
-    try:
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        return sock if context is None else context.wrap_socket(sock, server_hostname=host)
-    except BaseException:
-        sock.close()
-        raise
+    return (tcp.connected if tls is None else tls.connected)(host, port, timeout_s)
 
 
 def arguments(host: str, tls: Tls | None) -> dict[str, Any]:
@@ -92,11 +109,9 @@ def arguments(host: str, tls: Tls | None) -> dict[str, Any]:
 
 def reason(error: BaseException) -> str:
     """Describe a connection error in a few words."""
-    if isinstance(error, TimeoutError):
-        return "no answer in time"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"no TLS with it, for its certificate is not trusted: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
         what = (error.reason or str(error)).replace("_", " ").lower()
         return f"no TLS with it: {what}"
-    return (error.strerror if isinstance(error, OSError) else None) or str(error)
+    return tcp.reason(error)

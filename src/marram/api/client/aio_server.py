@@ -1,0 +1,276 @@
+"""AsyncServerDB: the handle on a server or a cluster, for asyncio.
+
+Each primitive turns its arguments into calls, and hands them to the router. PooledDB (pooled.py)
+runs the same code on threads, with a Pool as the transport.
+
+All tasks share one connection for each shard and keyspace, and their calls are pipelined on it. A
+call that may take long, such as checkpoint(), compact() or sync(), gets a connection of its own. A
+cancelled call may still take effect; it does not affect the calls of other tasks.
+
+Not here: the primitives on a single key (aio_key_calls.py), the commands (calls.py), the choice
+of a connection (router.py), and connect_async() (aio.py).
+Threading: on the loop that opened it; with a Pool as the transport, from any thread.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from itertools import chain
+from typing import Any, NoReturn, Self, TypeVar
+
+from marram.api.client import calls
+from marram.api.client.ack_levels import acked, reached, wait_ms_of
+from marram.api.client.aio_key_calls import AsyncKeyCalls
+from marram.api.client.calls import Call, Slices, Writes
+from marram.api.client.feeds import places_of
+from marram.api.client.near_cache import BATCH_KEYS
+from marram.api.client.router import Router, SnapshotConnection
+from marram.api.client.shards import single_answer
+from marram.api.client.target import Target
+from marram.api.client.views import (
+    RemoteTransactionView,
+    RemoteView,
+    ScannedChunks,
+    snapshot_of,
+    walk_range,
+)
+from marram.api.client.watch import AsyncRemoteSource
+from marram.api.handles.acks import Acks
+from marram.api.handles.scans import AsyncChunks, Fetched, Scan
+from marram.api.handles.writes import Write
+from marram.api.recipes import leases
+from marram.errors import Behind, CrossSlot, Error, Unsupported
+from marram.foundation.arguments import (
+    Columns,
+)
+from marram.foundation.coding.batch import PUT
+from marram.foundation.coding.position import Position, Positions
+from marram.foundation.protocol.replies import Reply
+from marram.storage.engines.contract import Progress
+from marram.storage.tools.verify import Report
+
+T = TypeVar("T")
+
+
+class AsyncServerDB(AsyncKeyCalls):
+    """A handle on one of the sixteen keyspaces of a server or cluster, for asyncio."""
+
+    __slots__ = ("_home", "_router")
+
+    def __init__(self, router: Router, keyspace: int) -> None:
+        """Use marram.connect_async()."""
+        self._router = router
+        self._home = router.transport(router.shards.home, keyspace)
+
+    @property
+    def target(self) -> Target:
+        return self._home.target
+
+    @property
+    def timeout_s(self) -> float | None:
+        return self._router.timeout_s
+
+    async def contains(self, key: bytes) -> bool:
+        return key != b"" and await self._send(calls.exists(key))
+
+    async def promote(self) -> Position:
+        await self._send(calls.promote())
+        return await self._position()
+
+    async def checkpoint(self, progress: Progress | None = None) -> None:
+        await self._send_everywhere(calls.checkpoint())
+
+    async def compact(
+        self, start: bytes | None = None, stop: bytes | None = None,
+        progress: Progress | None = None,
+    ) -> None:  # fmt: skip
+        await self._send_everywhere(calls.compact(start, stop))
+
+    async def backup(self, name: str | os.PathLike[str]) -> Position:
+        single_answer(await self._send_everywhere(calls.ping()))
+        return await self._send(calls.backup(os.fspath(name)))
+
+    async def verify(self, progress: Progress | None = None) -> Report:
+        single_answer(await self._send_everywhere(calls.ping()))
+        return await self._send(calls.verify())
+
+    async def sync(self) -> None:
+        await self._send_everywhere(calls.sync())
+
+    async def stats(self) -> dict[str, Any]:
+        return single_answer(await self._send_everywhere(calls.stats()))
+
+    async def close(self) -> None:
+        leases.forget(self)
+        await self._router.close()
+
+    def __repr__(self) -> str:
+        return f"<marram.AsyncRemoteDB {self._home.target}{' closed' if self._home.closed else ''}>"
+
+    def __reduce__(self) -> NoReturn:
+        raise Error("an AsyncRemoteDB belongs to its event loop; pass the URL and connect again")
+
+    # -- primitives --------------------------------------------------------------------------------
+
+    def _check_open(self) -> None:
+        self._home.check()
+
+    @property
+    def _resource(self) -> Router:
+        return self._router
+
+    async def _position(self) -> Position:
+        try:
+            async with self.snapshot() as snapshot:
+                return snapshot.position
+        except CrossSlot:
+            with closing(self._watch_source(b"", None, copies=False)) as source:
+                await source.begin()
+                return Positions(source.position)
+
+    async def _open_view(self, at_least: Position | None) -> RemoteView:
+        return RemoteView(await self._open_snapshots(at_least))
+
+    async def _begin(
+        self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]
+    ) -> RemoteTransactionView:
+        if lock_s is None:
+            return RemoteTransactionView(await self._open_snapshots(None), acks, self._home.near)
+        if len(self._router.shards.routes) > 1:
+            raise Unsupported("a cluster of several shards has no exclusive transactions")
+        wait = calls.lock_wait(lock_s, self.timeout_s)
+        snapshots = await self._router.ask_all_shards(
+            self._home, lambda transport: transport.open_snapshot(wait)
+        )
+        return RemoteTransactionView(snapshots, acks, self._home.near, is_exclusive=True)
+
+    async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
+        encoded, near = Writes(writes), self._home.near
+        if encoded.ranges:  # only the command of a transaction takes them
+            view = RemoteTransactionView(await self._open_snapshots(None), acks, None)
+            try:
+                await view.commit_writes(encoded)
+            finally:
+                await view.close()
+            return
+        now_ms = await self._send(calls.time_ms(encoded.first_key)) if encoded.needs_time else 0
+        call = acked(encoded.commit_if(now_ms), acks)
+        await self._send(call if near is None else near.writing(call, encoded.lasting))
+
+    def _chunks(self, wanted: Scan, at_least: Position | None) -> AsyncChunks:
+        return Fetched(ScannedChunks(Slices(*wanted[:6]), partial(self._open_snapshots, at_least)))
+
+    def _watch_source(
+        self, prefix: bytes, after: str | Position | None, *, copies: bool
+    ) -> AsyncRemoteSource:
+        return AsyncRemoteSource(self._router, self._home, prefix, places_of(after), copies=copies)
+
+    async def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:
+        if not all(keys):  # a server would refuse the empty key
+            others = iter(await self._get_many([*filter(None, keys)], at_least))
+            return [next(others) if key else None for key in keys]
+        found: list[bytes | None] = [None] * len(keys)
+        if at_least is not None:
+            await self._send_read(calls.ping(), at_least)
+            self._router.shards.check_position(at_least)  # that read may have updated the slot map
+
+        async def get(part: list[int]) -> None:
+            if len(part) == len(keys):
+                found[:] = await self._send(calls.get_many(keys))
+                return
+            values = await self._send(calls.get_many([keys[index] for index in part]))
+            for index, value in zip(part, values, strict=True):
+                found[index] = value
+
+        await self._router.by_shard(keys, self._home, get)
+        return found
+
+    async def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
+        async def put(part: list[int]) -> None:
+            chosen = pairs
+            if len(part) < len(pairs):
+                chosen = Columns([pairs.keys[at] for at in part], [pairs.values[at] for at in part])
+            if ttl_ms:
+                await self._commit_batch([(PUT, key, value, ttl_ms) for key, value in chosen], acks)
+                return
+            call, near = acked(calls.put_many(chosen), acks), self._home.near
+            if near is not None and len(chosen) <= BATCH_KEYS:
+                call = near.writing(call, list(chosen))
+            await self._send(call)
+
+        await self._router.by_shard(pairs.keys, self._home, put)
+
+    async def _expire_many(self, keys: list[bytes], ttl_ms: int) -> list[bool]:
+        replies = await self._send_each(keys, lambda at: (b"PEXPIRE", keys[at], b"%d" % ttl_ms))
+        return [reply == 1 for reply in replies]
+
+    async def _count(self, start: bytes, stop: bytes | None, type_: str | None) -> int:
+        if type_ is None and not start and stop is None:
+            return sum(await self._send_everywhere(calls.count()))
+        if stop is not None and start >= stop:  # on the wire an empty bound means none
+            return 0
+        call = partial(calls.snapshot_count, stop=stop, type_=type_)
+        return sum(await walk_range(partial(self._open_snapshots, None), start, call))
+
+    async def _keys_of(
+        self, start: bytes, stop: bytes | None, type_: str | None, limit: int | None
+    ) -> list[bytes]:
+        if stop is not None and start >= stop:
+            return []
+
+        def is_enough(parts: list[list[bytes]]) -> bool:
+            return limit is not None and sum(map(len, parts)) >= limit
+
+        call = partial(calls.snapshot_keys, stop=stop, type_=type_)
+        parts = await walk_range(partial(self._open_snapshots, None), start, call, is_enough)
+        return sorted(chain.from_iterable(parts))[:limit]
+
+    async def _first_key(self) -> bytes | None:
+        return min(filter(None, await self._send_everywhere(calls.first_key())), default=None)
+
+    async def _clear(self) -> None:
+        await self._send_everywhere(calls.clear())
+
+    def _in_keyspace(self, number: int) -> Self:
+        return type(self)(self._router, number)
+
+    def _shard_of(self, key: bytes) -> object:
+        return self._router.shards.route_of(key)
+
+    # -- calls -------------------------------------------------------------------------------------
+
+    def _send(self, call: Call[T]) -> Coroutine[Any, Any, T]:
+        return self._router.run(call, self._home)
+
+    def _send_again(self, call: Call[T], error: Error) -> Coroutine[Any, Any, T]:
+        return self._router.retry(call, self._home, error)
+
+    async def _send_each(
+        self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
+    ) -> list[Reply]:
+        return await self._router.each(keys, self._home, command)
+
+    async def _send_by_shard(
+        self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]
+    ) -> None:
+        await self._router.by_shard(keys, self._home, lambda part: self._send(call_of(part)))
+
+    async def _send_everywhere(self, call: Call[T]) -> list[T]:
+        return await self._router.everywhere(call, self._home)
+
+    async def _send_read(self, call: Call[T], at_least: Position | None) -> T:
+        if at_least is None:
+            return await self._send(call)
+        self._router.shards.check_position(at_least)
+        with suppress(Behind):  # wait only 1 ms on the connection that other tasks share
+            return await self._send(reached(call, at_least, 1))
+        return await self._home.run_alone(reached(call, at_least, wait_ms_of(self.timeout_s)))
+
+    async def _open_snapshots(self, at_least: Position | None) -> list[SnapshotConnection]:
+        """Open a snapshot of each shard. Raises Behind."""
+        if at_least is not None:
+            await self._send_read(calls.ping(), at_least)
+        return await self._router.ask_all_shards(self._home, snapshot_of)

@@ -1,0 +1,61 @@
+"""PooledDB: the handle on marram's servers for threads, over a pool of connections.
+
+It wraps an AsyncServerDB (blocking.py). The calls on single keys take a shorter way, without
+coroutines (key_calls.py).
+
+Every process that shares a directory loads this module, because its store may move at any time. So
+nothing here or below imports asyncio, ssl or urllib, which would add a fifth to that start.
+
+Not here: connect(), and pickling (sync.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Self, TypeVar
+
+from marram.api.client.aio_server import AsyncServerDB
+from marram.api.client.blocking import BlockingDB
+from marram.api.client.calls import Call
+from marram.api.client.key_calls import KeyCalls
+from marram.api.client.leader import LOST
+from marram.api.client.router import Router
+from marram.api.client.run_sync import block_on
+from marram.api.client.target import Target
+from marram.api.client.thread_transport import Pool
+from marram.foundation.coding.position import Position
+
+T = TypeVar("T")
+
+
+class PooledDB(KeyCalls, BlockingDB):
+    """A handle on one of the sixteen keyspaces of a server or cluster."""
+
+    __slots__ = ("_home",)
+    _home: Pool
+
+    def __init__(self, db: AsyncServerDB, max_connections: int) -> None:
+        super().__init__(db, max_connections)
+        assert isinstance(db._home, Pool)
+        self._home = db._home
+
+    @classmethod
+    def at(cls, target: Target, timeout_s: float | None, max_connections: int) -> Self:
+        """Return a handle that connects on first use."""
+        router = Router(target, timeout_s, partial(Pool, size=max_connections))
+        return cls(AsyncServerDB(router, target.keyspace), max_connections)
+
+    def _send(self, call: Call[T]) -> T:
+        home = self._home
+        if home.shards.slots is not None or not call.commands:
+            return block_on(self._db._send(call))
+        try:
+            return home.run_blocking(call)  # as Router.run() does, without its coroutines
+        except LOST as error:
+            return block_on(self._db._send_again(call, error))
+
+    def _send_read(self, call: Call[T], at_least: Position | None) -> T:
+        if at_least is None:
+            return self._send(call)
+        return block_on(self._db._send_read(call, at_least))

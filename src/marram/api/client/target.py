@@ -1,0 +1,150 @@
+"""Target: where a server is, and how to log in there.
+
+str() and repr() of a Target mask its password.
+
+Not here: parsing URLs (url.py) and TLS (tls.py). A shared directory needs neither.
+Threading: frozen values.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Protocol
+
+from marram.api.client import tcp
+from marram.errors import ConnectionLost, InvalidArgument
+from marram.foundation.coding.batch import DATABASES
+
+if TYPE_CHECKING:
+    from marram.api.client.near_cache import NearCache
+    from marram.api.client.tls import Tls
+
+DEFAULT_PORT = 7379
+SCHEME = "marram"
+
+_ADDRESS = (
+    r"(?:\[(?P<literal>[0-9A-Fa-f:.%]+)\]|(?P<host>[^\[\]:/@?#,\s]+))(?::(?P<port>[0-9]{1,5}))?"
+)
+
+
+class Connector(Protocol):
+    """Reaches a server that has no host and port: the owner of a shared directory.
+
+    It listens on a Unix socket, and is started again if it has exited.
+    """
+
+    @property
+    def name(self) -> str:
+        """The server's name in messages."""
+        ...
+
+    @property
+    def library(self) -> bytes:
+        """What the client calls itself in the handshake (CLIENT SETINFO LIB-NAME)."""
+        ...
+
+    def connect(self) -> socket.socket:
+        """Open a blocking connection.
+
+        Raises ConnectionLost if a retry may help, or else the cause.
+        """
+        ...
+
+    def near(self, before: NearCache | None, keyspace: int) -> NearCache | None:
+        """Return the client-side cache to use with a new connection; None for no caching.
+
+        before: the cache that was used with earlier connections.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A server's address, and the login and keyspace for the handshake.
+
+    others: (host, port) of more nodes, of the same shard or of others.
+    tls: None for a connection without TLS.
+    connector: what reaches the server, in place of host and port.
+    """
+
+    host: str
+    port: int = DEFAULT_PORT
+    keyspace: int = 0
+    user: str = ""
+    password: str = field(default="", repr=False)
+    others: tuple[tuple[str, int], ...] = ()
+    tls: Tls | None = None
+    connector: Connector | None = field(default=None, repr=False)
+    address: str = field(init=False, repr=False, compare=False)
+    """host:port, or the connector's name."""
+
+    def __post_init__(self) -> None:
+        address = (
+            address_of(self.host, self.port) if self.connector is None else self.connector.name
+        )
+        object.__setattr__(self, "address", address)
+        for _, port in self.hosts:
+            if not 1 <= port <= 65535:
+                raise InvalidArgument(f"the port must be 1 .. 65535, not {port}")
+        if not 0 <= self.keyspace < DATABASES:
+            raise InvalidArgument(f"keyspace must be 0 .. {DATABASES - 1}, not {self.keyspace}")
+
+    @property
+    def hosts(self) -> tuple[tuple[str, int], ...]:
+        """(host, port) of all nodes that the URL names."""
+        return ((self.host, self.port), *self.others)
+
+    @property
+    def url(self) -> str:
+        """The whole URL, password included: for a new connection, not for a message."""
+        return self._url(_quoted(self.password))
+
+    def connected(self, timeout_s: float | None) -> socket.socket:
+        """Open a blocking connection. Raises ConnectionLost, InvalidArgument, or as `connector`."""
+        if self.connector is not None:
+            return self.connector.connect()
+        connect = tcp.connected if self.tls is None else self.tls.connected
+        try:
+            return connect(self.host, self.port, timeout_s)
+        except OSError as error:
+            why = self.reason(error)
+            raise ConnectionLost(f"cannot connect to {self.address}: {why}") from error
+
+    def reason(self, error: BaseException) -> str:
+        """Describe an error of a connection to this server in a few words."""
+        return tcp.reason(error) if self.tls is None else self.tls.reason(error)
+
+    def __str__(self) -> str:
+        if self.connector is not None:
+            return f"{self.connector.name}{f' keyspace {self.keyspace}' if self.keyspace else ''}"
+        return self._url("***" if self.password else "")
+
+    def _url(self, password: str) -> str:
+        login = f"{_quoted(self.user)}:{password}@" if self.user or password else ""
+        keyspace = f"/{self.keyspace}" if self.keyspace else ""
+        hosts = ",".join(address_of(*each) for each in self.hosts)
+        scheme, query = (SCHEME, "") if self.tls is None else (f"{SCHEME}s", self.tls.query())
+        return f"{scheme}://{login}{hosts}{keyspace}{query}"
+
+
+def address_of(host: str, port: int) -> str:
+    """Return host:port, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def host_and_port(text: str, default_port: int = DEFAULT_PORT) -> tuple[str, int]:
+    """Parse HOST[:PORT]. Raises InvalidArgument."""
+    match = re.fullmatch(_ADDRESS, text)
+    if match is None:
+        raise InvalidArgument(f"{text!r} is not HOST:PORT")
+    return match["literal"] or match["host"], int(match["port"] or default_port)
+
+
+def _quoted(text: str) -> str:
+    if not text:
+        return ""
+    from urllib.parse import quote  # url.py, where a login comes from, has loaded it
+
+    return quote(text, safe="")
