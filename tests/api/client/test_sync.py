@@ -20,6 +20,7 @@ import marram
 from marram.api.client import direct
 from marram.api.client.calls import Call, Opened
 from marram.api.client.refusals import Redirected
+from marram.api.client.router import Router
 from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle
@@ -562,3 +563,33 @@ def test_an_owner_that_never_stops_is_asked_for_its_lock_with_pauses_and_not_for
         with pytest.raises(marram.Error, match="stopping"):
             direct.DirectCalls(db).lock(1, [])
     assert 2 <= len(asked) <= 22
+
+
+def test_a_connection_that_is_opened_during_close_is_not_used(running, monkeypatch):
+    learn = Shards.learn
+    for use in lambda db: db.put(b"k", b"v"), lambda db: db._home.lend():
+        db = handle(url_of(running))
+
+        def learn_and_close(*arguments, db=db):
+            learn(*arguments)
+            db.close()
+
+        with monkeypatch.context() as patch, pytest.raises(marram.Closed):
+            patch.setattr(Shards, "learn", learn_and_close)
+            use(db)
+    with marram.connect(url_of(running)) as db:
+        assert db.get(b"k") is None
+
+
+def test_a_closed_router_makes_no_transport():
+    made = []
+
+    def make(*arguments):
+        made.append(Pool(*arguments, size=1))
+        return made[-1]
+
+    router = Router(Target("localhost"), 1, make)
+    finished(router.close())
+    with pytest.raises(marram.Closed):
+        router.transport(router.shards.home, 0)
+    assert not made

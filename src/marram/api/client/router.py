@@ -34,7 +34,7 @@ from marram.api.client.shards import (
     uncovered_slots_error,
     with_slots,
 )
-from marram.api.client.url import Target
+from marram.api.client.target import Target
 from marram.errors import Closed, ConnectionLost, CrossSlot, Error
 from marram.foundation.coding.slots import Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
@@ -182,13 +182,13 @@ class Router:
         After close() no transport is created: that raises Closed.
         """
         transport = self._transports.get((route, keyspace))
-        if transport is None:
+        if transport is None and not self._is_closed:
             # If two threads race here, both use the transport that was stored first.
             made = self._make(self.shards, route, keyspace, self.timeout_s)
             transport = self._transports.setdefault((route, keyspace), made)
-            if self._is_closed:  # only now: close() may have come before it could see this one
-                self._transports.pop((route, keyspace), None)
-                raise Closed("the connection was closed")
+        # Checked again, because close() may have come before it could see a new transport.
+        if transport is None or (self._is_closed and not transport.closed):
+            raise Closed("the connection was closed")
         return transport
 
     async def close(self) -> None:
