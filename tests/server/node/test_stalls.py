@@ -161,6 +161,7 @@ def test_writes_are_refused_and_not_stalled_if_the_flush_fails(
     begin(world, pressed)
     assert client("SET", "k", "w") is PENDING
     monkeypatch.setattr(world.store.checkpointer, "_last_error", "no space left")
+    monkeypatch.setattr(world.store.checkpointer, "_has_gained_room", lambda: False)
     world.advance(LOOK_MS)
     refusal = client.result().text
     assert refusal.startswith("MISCONF no room in memory, because the last flush has failed: no")
