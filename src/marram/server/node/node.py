@@ -78,9 +78,9 @@ class Node(Pipeline):
         replication.hooks     connects to the primary, to replicas and to the other nodes
         replication.address   the addresses that this node announces to them
 
-    In a cluster, the code in server/shard/ also sets:
+    Replication sets `feeds.on_change`, and `is_member` once the node belongs to a shard. In a
+    cluster, the code in server/shard/ also sets:
 
-        is_member                                          once the node belongs to a shard
         channels.tell_others, shard_channels.tell_others   forward messages to the other nodes
         clients.is_moving                                  holds commands back during a slot move
         Row.run of a few commands                          their handlers for a cluster

@@ -340,9 +340,9 @@ class Pipeline(Runner):
         """Recompute `needs_checks`.
 
         A part that owns one of these inputs gets this method as its `on_change` callback, and
-        changes the input only in its own methods. Changes of the settings and of the role go
-        through Node, which calls this too. So does every tick, because redirects_clients and
-        is_stuck() are derived from state that can change without notice.
+        changes the input only in its own methods. It is also called after a change of the
+        settings or of the role, and in every tick, because redirects_clients and is_stuck() are
+        derived from state that can change without notice.
         """
         self.needs_checks = (
             self.clients.paused

@@ -113,7 +113,7 @@ class Feeds:
     def __init__(self, node: NodeState, upkeep: Upkeep) -> None:
         self.is_stopping: bool = False
         self.on_change: Callable[[], None] = lambda: None
-        """Called when the first feed may have begun, or the last one has ended."""
+        """Called when a feed has begun, or the last one has ended. Replication sets it."""
         self._node = node
         self._upkeep = upkeep
         self._readers: dict[Session, _Reader] = {}
