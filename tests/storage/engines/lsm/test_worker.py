@@ -29,7 +29,7 @@ from marram.storage.engines.lsm.compaction.worker import MergeRunner, serve
 from marram.storage.engines.lsm.write.table_meta import check_table
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.disk import MemoryEnv
-from tests.storage.engines.lsm.test_compaction import (
+from tests.storage.engines.lsm.test_merge import (
     DIR,
     FIRST,
     merge_job,
