@@ -32,7 +32,8 @@ from marram.storage.engines.lsm.compaction.job import MERGE, Job, OutputCuts
 from marram.storage.engines.lsm.compaction.levels import pressure
 from marram.storage.engines.lsm.compaction.options import LevelOptions
 from marram.storage.engines.lsm.compaction.picker import pick
-from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit, stop_after
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Version, VersionEdit, stop_after
 
 _PROBES = 10_000
 """Keys that are looked up for the read amplification."""

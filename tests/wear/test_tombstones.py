@@ -51,8 +51,8 @@ def test_scans_pass_few_tombstones_after_many_deletions(
         for number in range(steps):
             if number % (steps // 3) == steps // 4:
                 db.checkpoint()
-            before = engine.tables.passed_tombstones
+            before = engine.map.tables.passed_tombstones
             step(db)
-            most = max(most, engine.tables.passed_tombstones - before)
+            most = max(most, engine.map.tables.passed_tombstones - before)
 
     assert 0 < most <= 10 * LONG_RUN

@@ -82,7 +82,7 @@ def test_a_command_gets_all_its_collections_although_they_push_each_other_out_of
     reopened: World,
 ) -> None:
     if reopened.store.engine.name == "lsm":
-        reopened.store.engine.tables.large._capacity_bytes = 0  # type: ignore[attr-defined]
+        reopened.store.engine.map.tables.large._capacity_bytes = 0  # type: ignore[attr-defined]
     client = reopened.client()
     assert client("LMOVE", "a", "b", "LEFT", "RIGHT") == ELEMENTS[0]
     assert (client("LLEN", "a"), client("LLEN", "b")) == (199, 201)
@@ -95,7 +95,7 @@ def test_a_decode_whose_result_was_invalidated_is_repeated_in_the_background(
     waiting = begin(client, "LLEN", "a")
     reopened.machine.run_background()
     if engine.name == "lsm":
-        engine.tables.large.drop(None)  # type: ignore[attr-defined]  # as when a blob is collected
+        engine.map.tables.large.drop(None)  # type: ignore[attr-defined]  # as when a blob is collected
     reopened.settle()
     assert (waiting.reply, decodings) == (200, [True])
 

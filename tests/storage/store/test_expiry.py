@@ -83,7 +83,7 @@ def test_removed_fields_leave_the_expiry_queue(engine: str) -> None:
             run(db, line)
         run(db, "DEL i")
         space = db.store.engine.spaces[0]
-        hashes = space.hashes if engine == "memory" else db.store.engine.hashes[0]
+        hashes = space.hashes if engine == "memory" else db.store.engine.map.hashes[0]
         assert not hashes._due.count
 
 

@@ -358,7 +358,7 @@ class Canary(set[bytes]):
 def canary_in(db: marram.DB) -> weakref.ref[Canary]:
     """Return a reference that dies when the keyspace in memory is freed."""
     engine: Any = db.store.engine
-    space = engine.tree.active.spaces[0] if engine.name == "lsm" else engine.spaces[0]
+    space = engine.map.tree.active.spaces[0] if engine.name == "lsm" else engine.spaces[0]
     canary = Canary()
     space.history[b"canary"] = (0, canary, None)
     return weakref.ref(canary)

@@ -194,7 +194,7 @@ def _pinned(
 
             assert isinstance(store.engine, LsmEngine)
             with store.engine.editor.editing():
-                version, size_bytes = store.engine.tree.version, file.size()
+                version, size_bytes = store.engine.map.tree.version, file.size()
     with closing(file):
         yield number, position, file, size_bytes, [] if version is None else table_files(version)
 

@@ -34,7 +34,7 @@ from marram.storage.store.store import Store
 from marram.storage.tools.waiting import lock_backup
 
 if TYPE_CHECKING:
-    from marram.storage.engines.lsm.versions.version import TableMeta
+    from marram.storage.engines.lsm.versions.meta import TableMeta
 
 
 @dataclass(slots=True)

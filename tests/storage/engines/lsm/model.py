@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from marram.storage.engines.lsm.compaction.job import DROP, MERGE, MOVE, Job, OutputCuts
-from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit, stop_after
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Version, VersionEdit, stop_after
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.compaction import may_be_below
 

@@ -41,5 +41,5 @@ def freeze(db: DB) -> None:
 
 def listed(db: DB) -> list[str]:
     """The names of the tables of the present version."""
-    levels = engine_of(db).tree.version.levels
+    levels = engine_of(db).map.tree.version.levels
     return sorted(f"{table.number}.sst" for level in levels for table in level.tables)

@@ -19,8 +19,8 @@ from marram.storage.engines.lsm.blob import (
     pointer_of,
 )
 from marram.storage.engines.lsm.blobs import BlobCollector, BlobReferences, OpenBlobs, separated
-from marram.storage.engines.lsm.versions.version import BLOB_FOOTER_SIZE as FOOTER_SIZE
-from marram.storage.engines.lsm.versions.version import BlobRef
+from marram.storage.engines.lsm.versions.meta import BLOB_FOOTER_SIZE as FOOTER_SIZE
+from marram.storage.engines.lsm.versions.meta import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 from marram.storage.engines.sstable.format import BLOCK_OVERHEAD, HEADER_SIZE
 from marram.storage.engines.sstable.writer import TableOptions

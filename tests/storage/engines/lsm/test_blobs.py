@@ -31,7 +31,8 @@ from marram.storage.engines.lsm.verify import check_listed
 from marram.storage.engines.lsm.versions import manifest
 from marram.storage.engines.lsm.versions.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.versions.manifest import Record
-from marram.storage.engines.lsm.versions.version import BlobRef, TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
+from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.sstable.format import HEADER_SIZE
 from marram.storage.engines.sstable.reader import Table
 from marram.storage.tools.convert import convert
@@ -61,9 +62,9 @@ def recount(db: DB) -> dict[int, tuple[int, int]]:
     """What all rows of all tables point to: blob -> (rows, stored bytes)."""
     engine = engine_of(db)
     sums: dict[int, tuple[int, int]] = {}
-    for level in engine.tree.version.levels:
+    for level in engine.map.tree.version.levels:
         for meta in level.tables:
-            table: Table = engine.tables.get(meta)
+            table: Table = engine.map.tables.get(meta)
             for row in (row for rows in table.versions() for row in rows):
                 if is_pointer(row[4]):
                     pointer = pointer_of(row[2])
@@ -74,7 +75,7 @@ def recount(db: DB) -> dict[int, tuple[int, int]]:
 
 def check_counted(db: DB) -> None:
     """What the version says of its blobs is what its rows say, and the files are there."""
-    version = engine_of(db).tree.version
+    version = engine_of(db).map.tree.version
     version._check()
     assert {n: (ref.rows, ref.live_bytes) for n, ref in version.blobs.items()} == recount(db)
 
@@ -261,7 +262,7 @@ def test_values_are_read_every_way(store: tuple[MemoryEnv, DB]) -> None:
     db.checkpoint()
     data |= {b"typed": b"t" * 100, b"short": b"s"}
 
-    assert engine_of(db).tree.version.blobs
+    assert engine_of(db).map.tree.version.blobs
     assert dict(db.scan()) == data
     assert list(db.scan(reverse=True)) == sorted(data.items(), reverse=True)
     assert [db.get(key) for key in data] == list(data.values()) == [db[key] for key in data]
@@ -299,7 +300,7 @@ def test_keys_are_listed_and_counted_without_reading_blobs(store: tuple[MemoryEn
     assert space.keys(b"", None, 3, True) == sorted(data)[:-4:-1]
     db.put(b"0007", b"again")  # is it new? the tables are asked
     assert len(db) == len(data)
-    assert engine.about(0)[0] > 0
+    assert engine.map.about(0)[0] > 0
     with pytest.raises(Corruption, match="blob"):
         db.get(b"0003")
 
@@ -312,7 +313,7 @@ def test_a_scan_keeps_deadlines_and_types(store: tuple[MemoryEnv, DB]) -> None:
     expected = [(b"list", Entry(b"l" * 100, far, 4)), (b"text", Entry(b"t" * 100, far, 0))]
     space = engine_of(db).spaces[0]
 
-    assert engine_of(db).tree.version.blobs
+    assert engine_of(db).map.tree.version.blobs
     assert space.rows(b"", None, 9, False) == expected
     assert space.get_many([b"list", b"text"]) == [held for _, held in expected]
     assert [space.get(key) for key, _ in expected] == [held for _, held in expected]
@@ -342,7 +343,7 @@ def test_a_flush_counts_keys_without_reading_blobs(
     db.put(b"0001", b"again")
     db.checkpoint()
 
-    assert engine_of(db).table_counts[0] == (60, 0)
+    assert engine_of(db).map.table_counts[0] == (60, 0)
     assert "not counted" not in caplog.text
 
 
@@ -382,10 +383,10 @@ def test_collecting_that_fails_leaves_nothing(operation: str) -> None:
         db.checkpoint()
         engine = engine_of(db)
         assert engine.compactor is not None
-        job = pick_in_range(engine.tree.version, engine.compactor.options, b"\0", None)
+        job = pick_in_range(engine.map.tree.version, engine.compactor.options, b"\0", None)
         assert job is not None
         engine.compactor._run(job, 0, None)  # all to the bottom: now there is garbage
-        engine.tables.collect()
+        engine.map.tables.collect()
         before = set(inner.list_dir(tables_path(DIR)))
         fault = env.add(Fault(operation, "*.blob", error=errno.ENOSPC))
         with pytest.raises((StoreFull, OSError)):
@@ -471,7 +472,7 @@ def test_garbage_in_blobs_is_bounded_while_writes_go_on(store: tuple[MemoryEnv, 
     assert dict(db.scan()) == data
     assert totals["blobs"]["garbage_ratio"] <= 0.5
     assert totals["blobs"]["bytes"] <= 2.5 * 100 * 1000
-    assert blobs_on(env) == set(engine_of(db).tree.version.blobs)
+    assert blobs_on(env) == set(engine_of(db).map.tree.version.blobs)
     check_counted(db)
 
 
@@ -588,14 +589,14 @@ def test_verify_reads_every_value_and_recounts_the_pointers() -> None:
 def test_verify_recounts_blob_references(store: tuple[MemoryEnv, DB]) -> None:
     env, db = store
     fill(db)
-    (meta_,) = engine_of(db).tree.version.levels[0].tables
+    (meta_,) = engine_of(db).map.tree.version.levels[0].tables
     file = env.open(table_path(DIR, meta_.number))
     (held,) = meta_.blobs
 
-    assert check_listed(file, meta_, engine_of(db).store_id) == 60
+    assert check_listed(file, meta_, engine_of(db).map.store_id) == 60
     for wrong in ((), (held._replace(rows=59),), (held._replace(live_bytes=held.live_bytes - 1),)):
         with pytest.raises(Corruption):
-            check_listed(file, replace(meta_, blobs=wrong), engine_of(db).store_id)
+            check_listed(file, replace(meta_, blobs=wrong), engine_of(db).map.store_id)
 
 
 def test_p3_a_blob_in_anothers_place_is_refused() -> None:
@@ -627,7 +628,7 @@ def test_open_blobs_are_bounded(store: tuple[MemoryEnv, DB]) -> None:
             other.put(b"%d" % n, value_of(n))
             other.checkpoint()
         assert dict(other.scan()) == {b"%d" % n: value_of(n) for n in range(5)}
-        assert engine_of(other).tables.blob_memory_bytes <= 2 * 1500
+        assert engine_of(other).map.tables.blob_memory_bytes <= 2 * 1500
 
 
 def test_a_helper_process_collects_as_inline(tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ def test_a_due_compaction_runs_in_the_background() -> None:
 
     env.run_background()
 
-    assert len(engine_of(db).tree.version.levels[0]) == 0
+    assert len(engine_of(db).map.tree.version.levels[0]) == 0
     assert env.list_dir(TABLES) == listed(db)
     assert db.get(b"a") == b"3"
     assert compactor_of(db).totals.merges == 1
@@ -132,7 +132,7 @@ def test_a_compaction_without_disk_space_is_retried_after_its_delay() -> None:
     env.advance(2_000)
     compactor.poke()
     env.run_background()
-    assert engine_of(db).tree.version.levels[0].tables == ()
+    assert engine_of(db).map.tree.version.levels[0].tables == ()
     assert db.stats()["lsm"]["compaction"]["error"] == ""
     assert db.store.failure is None
 
@@ -234,7 +234,7 @@ def test_a_row_that_a_replay_needs_outlives_its_deadline(change: Change, after: 
 
     for _ in range(2):  # the second time the memtable is a recovered one
         compact_tables(db)
-        assert engine_of(db).tree.version.rows == 3, "a and z once"
+        assert engine_of(db).map.tree.version.rows == 3, "a and z once"
         assert (db.get(b"k"), len(db)) == (after, 3)
         env = env.crash_clone(1.0, seed=1)
         db = open_lsm(env)
@@ -273,7 +273,7 @@ def test_a_row_is_kept_while_a_change_that_needs_it_is_being_flushed() -> None:
     faulty.add(Fault("write", "*.sst", error=errno.ENOSPC))
     with pytest.raises(StoreFull):
         db.checkpoint()
-    assert len(engine_of(db).tree.frozen) == 1
+    assert len(engine_of(db).map.tree.frozen) == 1
     db.put(b"m", b"1")
     env.advance(2000)
 
@@ -319,7 +319,7 @@ def test_no_compaction_runs_during_a_pause() -> None:
 
     compactor.resume()
     env.run_background()
-    assert engine_of(db).tree.version.levels[0].tables == ()
+    assert engine_of(db).map.tree.version.levels[0].tables == ()
 
 
 def test_compact_says_so_where_compactions_are_paused() -> None:
@@ -368,7 +368,7 @@ def test_holding_the_files_pauses_compactions_until_they_are_released() -> None:
         assert engine_of(db).editor._lock.locked()
     env.run_background()
 
-    assert engine_of(db).tree.version.levels[0].tables == ()
+    assert engine_of(db).map.tree.version.levels[0].tables == ()
 
 
 def test_after_close_nothing_is_started() -> None:
@@ -397,7 +397,7 @@ def test_compact_brings_everything_down_and_leaves_no_garbage() -> None:
 
     db.compact()
 
-    levels = [level for level in engine_of(db).tree.version.levels if level.tables]
+    levels = [level for level in engine_of(db).map.tree.version.levels if level.tables]
     assert len(levels) == 1
     assert env.list_dir(TABLES) == listed(db), "what nobody reads is gone when it returns"
     assert (levels[0].rows, levels[0].tombstones) == (2, 0)

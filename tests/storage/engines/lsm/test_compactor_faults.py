@@ -137,7 +137,7 @@ def test_a_table_that_cannot_be_read_for_the_count_does_not_latch_the_store() ->
         if not faults:  # a table comes meanwhile, which is asked whether it hides the expired key
             db.put_many([(b"a", b"3"), (b"z", b"3")])
             db.checkpoint()
-            newest = db.store.engine.tree.version.levels[0].tables[0].number
+            newest = db.store.engine.map.tree.version.levels[0].tables[0].number
             faults.append(Fault("open", f"*/{newest}.sst", error=errno.EMFILE))
             env.add(faults[0])
 
@@ -146,7 +146,7 @@ def test_a_table_that_cannot_be_read_for_the_count_does_not_latch_the_store() ->
 
     assert faults[0].fired == 1
     assert db.store.failure is None
-    listed = {t.number for level in db.store.engine.tree.version.levels for t in level.tables}
+    listed = {t.number for level in db.store.engine.map.tree.version.levels for t in level.tables}
     names = {f"{number}.sst" for number in listed} | db.store.engine.files()
     assert names == set(memory.list_dir(f"{DIRECTORY}/tables")), "its outputs are gone"
     assert db.get(b"a") == b"3"

@@ -28,7 +28,7 @@ def remove(db: DB, keys: list[bytes]) -> None:
 
 
 def emptied(db: DB) -> list[bytes]:
-    return [bound[1:] for bound in engine_of(db).tree.active.emptied.bounds]
+    return [bound[1:] for bound in engine_of(db).map.tree.active.emptied.bounds]
 
 
 @pytest.mark.parametrize("reverse", [False, True])

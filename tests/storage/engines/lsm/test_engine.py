@@ -56,15 +56,15 @@ def test_a_readers_tree_stays_valid_through_freezes_and_flushes() -> None:
     db = open_lsm()
     db.put(b"a", b"1")
     engine = engine_of(db)
-    tree = engine.tree
+    tree = engine.map.tree
 
     db.checkpoint()
     db.put(b"a", b"2")
 
     assert tree.active.get(0, b"a") == b"1"
-    assert engine.tree.active is not tree.active
-    assert engine.tree.frozen == ()
-    assert engine.get(0, b"a") == b"2"
+    assert engine.map.tree.active is not tree.active
+    assert engine.map.tree.frozen == ()
+    assert engine.map.get(0, b"a") == b"2"
 
 
 def test_a_batch_that_needs_an_unreadable_table_is_refused_whole() -> None:
@@ -105,7 +105,7 @@ def test_freezing_gives_an_empty_memtable_and_nothing_for_an_empty_one() -> None
     work = freeze(db)
     again = freeze(db)
 
-    tree = engine_of(db).tree
+    tree = engine_of(db).map.tree
     assert work._memtables == again._memtables == tree.frozen
     assert not tree.active
     assert tree.active.base_sequence == tree.frozen[0].last == db.store.last
@@ -144,9 +144,9 @@ def test_counts_are_exact_though_writes_do_not_look() -> None:
     db.delete(b"a")
     engine = engine_of(db)
 
-    assert engine.about(0) == (4, 0), "quick, and about: what was written counts as new"
-    assert engine.count(0) == (2, 0)
-    assert engine.about(0) == (2, 0)
+    assert engine.map.about(0) == (4, 0), "quick, and about: what was written counts as new"
+    assert engine.map.count(0) == (2, 0)
+    assert engine.map.about(0) == (2, 0)
 
 
 def test_keys_are_recounted_after_a_range_deletion() -> None:
@@ -173,7 +173,7 @@ def test_a_count_that_was_known_is_right_after_any_batch(changes: list[Change]) 
 
     for number in range(3):
         assert len(db.keyspace(number)) == len(list(db.keyspace(number).scan()))
-    for space in engine_of(db).tree.active.spaces:
+    for space in engine_of(db).map.tree.active.spaces:
         space._check()
 
 
@@ -269,8 +269,8 @@ def test_a_new_deadline_copies_the_value_from_the_table_into_the_memtable() -> N
 
     db.commit([expire(0, b"k", 10**15)])
 
-    held = engine_of(db).get(0, b"k")
+    held = engine_of(db).map.get(0, b"k")
     assert held is not None
     assert entry_of(held)[:2] == (b"v", 10**15)
     db.delete(b"k")
-    assert engine_of(db).get(0, b"k") is DELETED
+    assert engine_of(db).map.get(0, b"k") is DELETED

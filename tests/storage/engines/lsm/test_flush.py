@@ -16,7 +16,8 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, RangeSet
 from marram.storage.engines.lsm.versions import manifest
-from marram.storage.engines.lsm.versions.version import LAST_LEVEL, TableMeta
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import LAST_LEVEL
 from marram.storage.engines.lsm.write.flush import flush
 from marram.storage.engines.lsm.write.loading import write_store
 from marram.storage.engines.lsm.write.new_files import NewFiles, NewTable, table_options

@@ -97,7 +97,7 @@ def test_counts_are_not_persisted_while_a_key_is_being_settled(
     db.put(b"k", b"2")
     engine, store = db.store.engine, db.store
     assert isinstance(engine, LsmEngine)
-    memtable = engine.tree.active
+    memtable = engine.map.tree.active
     with store.lock:
         work = engine.begin_generation(store.checkpointer.context, 9, store.last)
     work._origin = Origin(store.store_id, 1, store.last, 0)  # as write() does, which settles later
@@ -192,7 +192,7 @@ def test_a_reader_beside_a_clear_sees_no_older_value() -> None:
             Memtable.ranges.__set__(self, ranges)
             seen.append(engine.spaces[0].get(b"k"))
 
-    engine.tree.active.__class__ = Watched
+    engine.map.tree.active.__class__ = Watched
     db.clear()
 
     assert seen

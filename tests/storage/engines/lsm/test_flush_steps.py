@@ -28,7 +28,7 @@ def faulty() -> tuple[MemoryEnv, FaultyEnv, DB]:
 
 
 def frozen_count(db: DB) -> int:
-    return len(engine_of(db).tree.frozen)
+    return len(engine_of(db).map.tree.frozen)
 
 
 def test_the_new_manifest_lists_the_old_tables_and_the_new_one() -> None:
@@ -102,7 +102,7 @@ def test_without_room_the_memtable_is_read_on_and_flushed_by_the_next_generation
     db.checkpoint()
 
     assert frozen_count(db) == 0
-    assert len(engine_of(db).tree.version) == 3, "a table each"
+    assert len(engine_of(db).map.tree.version) == 3, "a table each"
     db.close()
     with open_lsm(env) as again:
         assert list(again.scan()) == expected
@@ -139,7 +139,7 @@ def test_what_was_cleared_before_its_flush_is_not_written() -> None:
     logs = [name for name in inner.list_dir(DIRECTORY) if name.startswith("logfile")]
     db.checkpoint()
 
-    (table, *_) = engine_of(db).tree.version.levels[0].tables
+    (table, *_) = engine_of(db).map.tree.version.levels[0].tables
     assert (table.rows, table.range_deletions) == (0, 1)
     assert logs == ["logfile.1", "logfile.2"]
     assert "logfile.2" in inner.list_dir(DIRECTORY), "the log that the first try began"
@@ -212,11 +212,11 @@ def test_counts_are_left_open_where_many_keys_are_unsure_and_nobody_asked(
     flush(db, a=b"1")
     db.close()
     with open_lsm(env) as again:
-        assert again.store.engine.table_counts[0] is None
+        assert again.store.engine.map.table_counts[0] is None
         assert len(again) == 1, "then it is counted"
         again.put(b"b", b"1")
         again.checkpoint()  # somebody asked since the last flush
-        assert engine_of(again).table_counts[0] == (2, 0)
+        assert engine_of(again).map.table_counts[0] == (2, 0)
 
 
 def test_it_tells_its_progress_in_keys() -> None:
@@ -247,4 +247,4 @@ def test_a_flush_replaces_a_file_that_an_earlier_owner_left_under_its_number() -
         db.put(b"k", b"v")
         db.checkpoint()
     with open_lsm(env) as db:
-        assert (db.get(b"k"), len(engine_of(db).tree.version)) == (b"v", 1)
+        assert (db.get(b"k"), len(engine_of(db).map.tree.version)) == (b"v", 1)

@@ -14,7 +14,8 @@ from marram.storage.engines.lsm.compaction.idle import (
 )
 from marram.storage.engines.lsm.compaction.options import LevelOptions
 from marram.storage.engines.lsm.compaction.picker import IDLE_COST, pick, pick_when_idle
-from marram.storage.engines.lsm.versions.version import LAST_LEVEL, TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import LAST_LEVEL, Version, VersionEdit
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import engine_of, flush, open_lsm
 
@@ -23,7 +24,7 @@ PAUSE_MS = PAUSE_S * 1000
 
 def depth(db: DB) -> int:
     """How many tables level 0 has."""
-    return len(engine_of(db).tree.version.levels[0])
+    return len(engine_of(db).map.tree.version.levels[0])
 
 
 @pytest.fixture
@@ -126,7 +127,7 @@ def test_a_large_memtable_is_flushed_and_compacted_when_idle(env: MemoryEnv) -> 
     assert db.stats()["checkpoint"]["count"] == 0, "it was written within the pause"
     pass_time(env, PAUSE_MS)
 
-    tree = engine_of(db).tree
+    tree = engine_of(db).map.tree
     assert (bool(tree.active), len(tree.version.levels[0]), len(tree.version)) == (False, 0, 1)
 
 

@@ -16,7 +16,7 @@ from marram.storage.engines.lsm.compaction.job import (
     Kind,
     OutputCuts,
 )
-from marram.storage.engines.lsm.versions.version import TableMeta
+from marram.storage.engines.lsm.versions.meta import TableMeta
 from tests.depth import deep
 from tests.simulated.compaction import may_be_below
 

@@ -56,7 +56,7 @@ def test_a_snapshot_dropped_by_the_collector_while_a_task_is_started_blocks_nobo
     env.run_background()
     env.garbage = kept
     del kept
-    assert db.store.engine.tables.has_obsolete()
+    assert db.store.engine.map.tables.has_obsolete()
 
     poking = threading.Thread(target=db.store.engine.compactor.poke, daemon=True)
     poking.start()
@@ -175,7 +175,7 @@ def test_a_backup_leaves_no_obsolete_tables_behind() -> None:
     env.run_background()
 
     assert env.list_dir(f"{DIRECTORY}/tables") == [
-        f"{t.number}.sst" for level in db.store.engine.tree.version.levels for t in level.tables
+        f"{t.number}.sst" for level in db.store.engine.map.tree.version.levels for t in level.tables
     ]
 
 
@@ -199,7 +199,7 @@ def test_a_snapshot_closed_by_another_thread_gives_an_error_and_no_answer() -> N
         def __getattr__(self, name: str) -> Any:
             return getattr(self._space, name)
 
-    spaces = db.store.engine.tree.active.spaces
+    spaces = db.store.engine.map.tree.active.spaces
     spaces[0] = Closing(spaces[0])
     snapshot = db.snapshot()
 

@@ -30,7 +30,8 @@ from marram.storage.engines.lsm.versions.manifest import (
     engine_of,
     load,
 )
-from marram.storage.engines.lsm.versions.version import Counts, TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Counts, Version, VersionEdit
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,

@@ -16,7 +16,8 @@ from marram.storage.engines.lsm.compaction.job import Job
 from marram.storage.engines.lsm.compaction.levels import Pressure, pressure
 from marram.storage.engines.lsm.compaction.options import LevelOptions
 from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range
-from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.depth import SEED, deep
 from tests.simulated.compaction import may_be_below

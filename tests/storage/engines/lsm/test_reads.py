@@ -40,7 +40,7 @@ def open_lsm() -> DB:
 def tables_of(db: DB) -> Tables:
     engine = db.store.engine
     assert isinstance(engine, LsmEngine)
-    return engine.tables
+    return engine.map.tables
 
 
 def fill(db: DB, *, ranges: bool) -> dict[bytes, bytes]:
@@ -187,7 +187,7 @@ def test_get_many_sees_the_upper_of_two_ordered_levels(db: DB) -> None:
     db.checkpoint()
     engine = db.store.engine
     assert isinstance(engine, LsmEngine)
-    (table,) = engine.tree.version.levels[0].tables
+    (table,) = engine.map.tree.version.levels[0].tables
     with engine.editor.editing():
         edit = VersionEdit(((3, table),), ((0, table.number),))
         engine.editor.install_compaction(edit, (), db.store.lock)

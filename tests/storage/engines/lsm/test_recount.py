@@ -67,7 +67,7 @@ def test_a_count_is_kept_although_a_flush_came_in_between():
 
         env.pauses, env.meanwhile = 0, flush_once
         assert len(db) == 101
-        assert engine_of(db).table_counts[0] == (101, 0)
+        assert engine_of(db).map.table_counts[0] == (101, 0)
         assert env.pauses < 20, "the tables were scanned once"
 
 
@@ -149,7 +149,7 @@ def test_every_count_is_one_that_the_store_had_during_the_call(seed):
         if engine_of(db).counts_at_once(0, 0):
             rows = engine_of(db).spaces[0].rows(b"", None, 10**6, False)
             volatile = sum(type(entry) is not bytes for _, entry in rows)
-            assert engine_of(db).count(0) == (len(rows), volatile)
+            assert engine_of(db).map.count(0) == (len(rows), volatile)
         if chance.random() < 0.3:
             db.close()
             db = open_lsm(env)

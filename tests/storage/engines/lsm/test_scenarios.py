@@ -28,7 +28,8 @@ from marram.storage.engines.lsm.compaction.job import MERGE, Job
 from marram.storage.engines.lsm.compaction.levels import pressure, shape_of
 from marram.storage.engines.lsm.compaction.options import GIB, LevelOptions
 from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range
-from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.storage.engines.lsm.scenario import Command, check_scenario
 

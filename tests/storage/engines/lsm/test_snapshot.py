@@ -88,7 +88,7 @@ def test_a_pin_keeps_files_and_versions_until_it_is_released() -> None:
     flush(db, a=b"1", z=b"1")
     flush(db, a=b"2", z=b"2")
     pin = db.store.snapshot()
-    version = weakref.ref(engine_of(db).tree.version)
+    version = weakref.ref(engine_of(db).map.tree.version)
     db.compact()
     kept = env.list_dir(TABLES)
 
@@ -236,12 +236,12 @@ def test_compactions_keep_deletions_for_a_pin_and_no_longer() -> None:
     flush(db, x=b"2")
     db.delete(b"a")
     db.compact()  # and it ends
-    kept = engine_of(db).tree.version
+    kept = engine_of(db).map.tree.version
 
     db.store.release(pin)
     db.compact()
 
-    assert (kept.rows, engine_of(db).tree.version.rows) == (2, 1)
+    assert (kept.rows, engine_of(db).map.tree.version.rows) == (2, 1)
 
 
 def test_merges_of_many_rows_are_no_change() -> None:
@@ -276,10 +276,12 @@ def test_rows_are_counted_as_they_are_seen() -> None:
     db = written()
     db.commit([put(0, b"t", b"1", deadline_ms=50)])
     engine = engine_of(db)
-    _, _, version = engine.tree
+    _, _, version = engine.map.tree
 
-    assert count_rows(engine.tables, engine.tree, 0) == (4, 1)
-    assert count_rows(engine.tables, Tree(Memtable(0), (), version), 0) == (4, 0), "tables alone"
+    assert count_rows(engine.map.tables, engine.map.tree, 0) == (4, 1)
+    assert count_rows(engine.map.tables, Tree(Memtable(0), (), version), 0) == (4, 0), (
+        "tables alone"
+    )
 
 
 def test_a_key_can_be_picked_from_any_source() -> None:
@@ -289,7 +291,7 @@ def test_a_key_can_be_picked_from_any_source() -> None:
     db.put(b"d", b"1")
     engine = engine_of(db)
 
-    picked = {pick_key(engine.tree, engine.tables, 0, index) for index in range(4)}
+    picked = {pick_key(engine.map.tree, engine.map.tables, 0, index) for index in range(4)}
 
     assert picked == {b"a", b"b", b"c", b"d"}
-    assert pick_key(engine.tree, engine.tables, 1, 0) == b"", "nothing there"
+    assert pick_key(engine.map.tree, engine.map.tables, 1, 0) == b"", "nothing there"

@@ -15,7 +15,8 @@ from marram.foundation.coding.batch import delete_range
 from marram.foundation.coding.entry import Entry
 from marram.storage.engines.lsm.memtable.memtable import DELETED, stored_of
 from marram.storage.engines.lsm.read.key_ranges import NO_KEYS
-from marram.storage.engines.lsm.read.tables import Tables, check_files, remove_orphans
+from marram.storage.engines.lsm.read.tables import Tables
+from marram.storage.engines.lsm.versions.files import check_files, remove_orphans
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.sstable.block import TOMBSTONE, stored_key
 from tests.simulated.disk import MemoryEnv, _MemoryFile
@@ -36,7 +37,7 @@ def layers(*, deletes_ranges: bool = True) -> tuple[Tables, Version]:
     db.checkpoint()
     engine = engine_of(db)
     assert listed(db) == ["1.sst", "2.sst", "3.sst"]
-    return engine.tables, engine.tree.version
+    return engine.map.tables, engine.map.tree.version
 
 
 # -- looking up ------------------------------------------------------------------------------------
@@ -116,21 +117,21 @@ def test_a_flushed_table_is_cached_before_its_first_read() -> None:
     env.run_background()
     assert list(db.scan()) == [(b"a", b"1"), (b"b", b"2")]
 
-    blocks, _ = engine_of(db).tables.stats()
+    blocks, _ = engine_of(db).map.tables.stats()
     assert (blocks.entries, blocks.misses) == (1, 0)
 
 
 def test_warming_caches_a_table_only_once_a_version_has_it() -> None:
     db = open_lsm()
     engine = engine_of(db)
-    before = engine.tree.version
+    before = engine.map.tree.version
     flush(db, a=b"1")
 
     for version, is_over, kept in (
-        (before, False, 0), (engine.tree.version, True, 0), (engine.tree.version, False, 1),
+        (before, False, 0), (engine.map.tree.version, True, 0), (engine.map.tree.version, False, 1),
     ):  # fmt: skip
-        engine.tables.warm(version, lambda is_over=is_over: is_over)
-        assert engine.tables.stats()[0].entries == kept
+        engine.map.tables.warm(version, lambda is_over=is_over: is_over)
+        assert engine.map.tables.stats()[0].entries == kept
 
 
 # -- when files go ---------------------------------------------------------------------------------
@@ -141,7 +142,7 @@ def test_a_file_stays_while_any_version_that_names_it_lives() -> None:
     db = open_lsm(env)
     flush(db, a=b"1", z=b"1")
     flush(db, a=b"2", z=b"2")
-    tables, version = engine_of(db).tables, engine_of(db).tree.version
+    tables, version = engine_of(db).map.tables, engine_of(db).map.tree.version
 
     db.compact()
     kept = env.list_dir(TABLES)
@@ -162,9 +163,9 @@ def test_a_scan_in_progress_keeps_its_files() -> None:
     db = open_lsm(env, max_open_tables=1)
     for n in range(3):
         flush(db, **{f"{c}{n}": b"1" for c in "abcdef"})
-    tables = engine_of(db).tables
+    tables = engine_of(db).map.tables
     low, high = stored_key(0, b""), b"\1"
-    sources = tables.parts(engine_of(db).tree.version, low, high, False, 0, NO_KEYS)
+    sources = tables.parts(engine_of(db).map.tree.version, low, high, False, 0, NO_KEYS)
 
     db.compact()
     tables.collect()
@@ -259,14 +260,14 @@ def test_a_version_whose_files_are_there_is_accepted() -> None:
     db = open_lsm()
     flush(db, a=b"1")
 
-    check_files(db.store.env, DIRECTORY, engine_of(db).tree.version)
+    check_files(db.store.env, DIRECTORY, engine_of(db).map.tree.version)
 
 
 def test_orphans_are_tables_that_the_version_does_not_name_and_no_other_files() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1")
-    version = engine_of(db).tree.version
+    version = engine_of(db).map.tree.version
     for name in ("7.sst", "notes.txt", "07.sst"):
         env.put_file(f"{TABLES}/{name}", b"x")
     calls: list[tuple[str, str]] = []

@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from marram.errors import InvalidArgument, UnsupportedFormat
 from marram.storage.engines.lsm.versions.edit import decode_edit, encode_edit
+from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import (
     LAST_LEVEL,
     LEVELS,
-    TableMeta,
     Version,
     VersionEdit,
     stop_after,

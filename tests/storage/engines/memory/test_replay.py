@@ -120,7 +120,7 @@ def test_put_many_brings_back_keys_that_only_a_snapshot_sees() -> None:
 
 def lsm_state(engine: Any, flushed: int, last: int) -> list[Any]:
     """All that two engines have to agree on; flushed: the last batch that the tables hold."""
-    memtable = engine.tree.active
+    memtable = engine.map.tree.active
     # A replayed one may have a later batch's number: it hides what the tables hold all the same.
     assert all(flushed < deletion.sequence <= last for deletion in memtable.ranges.deletions)
     deletions = [deletion[:3] for deletion in memtable.ranges.deletions]

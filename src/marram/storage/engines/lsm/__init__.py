@@ -1,13 +1,13 @@
 """The lsm engine: a log-structured merge tree, for stores that are larger than memory.
 
-The life of a write. The store logs a batch, and engine.py applies it to the active memtable. When
+The life of a write. The store logs a batch, and batches.py applies it to the active memtable. When
 that is full it is frozen, and flush_steps.py flushes it to one table of level 0; large values go to
 a blob beside the table. editor.py installs the table with a new manifest, and the old log is no
 longer needed. In the background, compactor.py has picker.py choose tables, and has a helper process
 merge them into the next level. A merge drops overwritten, deleted and expired rows, and leaves the
 values in a blob alone until the blob is mostly garbage. The result is appended to the manifest.
 
-The life of a read. space.py takes the engine's current Tree, which is replaced but never changed,
+The life of a read. space.py takes the map's current Tree, which is replaced but never changed,
 and looks in the active memtable, then in the frozen ones. Then tables.py tries the row cache, the
 tables of level 0 from the newest on, and one table on each deeper level. The first entry found is
 the newest. A scan (snapshot.py) merges all of these sources instead. A snapshot holds on to its
@@ -16,8 +16,10 @@ Tree, and a file stays for as long as a live version names it.
 The format of a table is in sstable/. The files here, in reading order:
 
 The engine
-    engine.py         applies batches, takes snapshots, and ties the parts together
+    map.py            the memtables and tables, which all parts share; lookups
     space.py          one keyspace, as the layers above see it
+    batches.py        applies batches, and takes snapshots
+    engine.py         opens and closes the parts, and decides when to flush
     budget.py         divides the memory limit among memtables and caches
 
 Its parts
@@ -39,5 +41,5 @@ Counts, statistics and checks
     verify.py         checks the manifest, the tables and the blobs
 
 Threading: reads from any thread, writes under the store's lock. Flushes and compactions run in the
-background; engine.py has the order of the locks.
+background; map.py has the order of the locks.
 """

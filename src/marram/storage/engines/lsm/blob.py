@@ -27,8 +27,8 @@ from marram.foundation.coding.entry import Stored
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import blob_path
 from marram.foundation.knobs import knob
-from marram.storage.engines.lsm.versions.version import BLOB_FOOTER_SIZE as FOOTER_SIZE
-from marram.storage.engines.lsm.versions.version import BlobRef
+from marram.storage.engines.lsm.versions.meta import BLOB_FOOTER_SIZE as FOOTER_SIZE
+from marram.storage.engines.lsm.versions.meta import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE
 from marram.storage.engines.sstable.format import (
     BLOB,

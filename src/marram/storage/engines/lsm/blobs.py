@@ -39,7 +39,7 @@ from marram.storage.engines.lsm.blob import (
     pointer_of,
 )
 from marram.storage.engines.lsm.read.cache import LargeCollections
-from marram.storage.engines.lsm.versions.version import BlobRef
+from marram.storage.engines.lsm.versions.meta import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 
 # About what an open blob takes in memory.

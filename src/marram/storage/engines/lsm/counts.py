@@ -29,7 +29,8 @@ from math import ceil
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Stored, deadline_of
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, Tree
-from marram.storage.engines.lsm.versions.version import Counts, TableMeta, Version
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Counts, Version
 
 GetOlder = Callable[[int, bytes], Stored | None]
 """get_older(n, key): a key's entry in what is older than memtable n; DELETED or None for none."""

@@ -18,16 +18,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import CountingStep, Lock
 from marram.storage.engines.lsm import counts
+from marram.storage.engines.lsm.compaction.compactor import Compactor
+from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import Memtable, Tree
 from marram.storage.engines.lsm.read.snapshot import LsmPin, count_rows
-
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine
+from marram.storage.engines.lsm.versions.editor import TreeEditor
 
 FEW_UNSURE: Final = knob("lsm.census.few_unsure", 500)
 """Up to this many unsure keys are looked up at once. That takes about 2 ms."""
@@ -36,95 +36,99 @@ FEW_UNSURE: Final = knob("lsm.census.few_unsure", 500)
 _LOOKUPS: Final = knob("lsm.census.lookups", 256)
 
 
-def next_step(engine: LsmEngine, pin: LsmPin, physical: int) -> CountingStep | None:
+def next_step(
+    map_: LsmMap, editor: TreeEditor, compactor: Compactor | None, pin: LsmPin, physical: int
+) -> CountingStep | None:
     """Return the next step towards an exact count; None if no step can help now.
 
     pin: a snapshot of the newest state, which the caller keeps until the step has ended.
     """
-    engine.count_asked = True  # so that flushes keep the counts known from now on
-    with engine.counting:
-        tree = engine.tree
+    map_.count_asked = True  # so that flushes keep the counts known from now on
+    with map_.counting:
+        tree = map_.tree
         memtables = counts.visible(tree.memtables, physical)
         tallies = [memtable.tallies[physical] for memtable in memtables]
-        if engine.table_counts[physical] is None and not tallies[-1].cleared:
-            drift = engine.editor.drifts[physical]
-            return partial(count_tables, engine, tree, physical, drift, drift.counts)
+        if map_.table_counts[physical] is None and not tallies[-1].cleared:
+            drift = editor.drifts[physical]
+            return partial(
+                count_tables, map_, editor, compactor, tree, physical, drift, drift.counts
+            )
         for memtable, tally in zip(memtables[::-1], tallies[::-1], strict=True):
             if tally.unsure_count and not tally.is_unknown:
-                return partial(look_up_unsure, engine, memtable, physical)
-        older = counts.exact_or_none(tree.frozen, engine.table_counts, physical)
+                return partial(look_up_unsure, map_, editor, memtable, physical)
+        older = counts.exact_or_none(tree.frozen, map_.table_counts, physical)
         if older is None or not tallies[0].is_unknown:
             return None  # a frozen memtable's tally is unknown; it will soon be flushed
-        if physical in engine.editor.recounting:
+        if physical in editor.recounting:
             return None  # that count relies on the keys written since its snapshot staying unsure
-        engine.editor.recounting.add(physical)
+        editor.recounting.add(physical)
         tallies[0].make_all_sure()
         assumed = older[0] + tallies[0].keys, older[1] + tallies[0].volatile
-        return partial(count_active, engine, tree, pin, physical, assumed)
+        return partial(count_active, map_, editor, tree, pin, physical, assumed)
 
 
 def count_tables(
-    engine: LsmEngine, tree: Tree, physical: int, drift: counts.Drift, before: tuple[int, int],
-    lock: Lock, pause: Callable[[], None],
+    map_: LsmMap, editor: TreeEditor, compactor: Compactor | None, tree: Tree, physical: int,
+    drift: counts.Drift, before: tuple[int, int], lock: Lock, pause: Callable[[], None],
 ) -> None:  # fmt: skip
     """Count the keys in the tables of `tree`, and save the number in the manifest.
 
-    drift, before: the editor's drift, and its value, when `tree` was the engine's.
+    drift, before: the editor's drift, and its value, when `tree` was the map's.
     """
 
     def stay_asked() -> None:
-        engine.count_asked = True
+        map_.count_asked = True
         pause()
 
     tables_alone = Tree(Memtable(0), (), tree.version)
-    keys, volatile = count_rows(engine.tables, tables_alone, physical, pause=stay_asked)
-    with engine.editor.editing():
-        with engine.counting:
-            if engine.editor.drifts[physical] is not drift:
+    keys, volatile = count_rows(map_.tables, tables_alone, physical, pause=stay_asked)
+    with editor.editing():
+        with map_.counting:
+            if editor.drifts[physical] is not drift:
                 return
-            engine.table_counts[physical] = (
+            map_.table_counts[physical] = (
                 keys + drift.counts[0] - before[0],
                 volatile + drift.counts[1] - before[1],
             )
-        if engine.compactor is not None:
-            engine.compactor.save_counts()
+        if compactor is not None:
+            compactor.save_counts()
 
 
 def look_up_unsure(
-    engine: LsmEngine, memtable: Memtable, physical: int, lock: Lock, pause: Callable[[], None]
-) -> None:
+    map_: LsmMap, editor: TreeEditor, memtable: Memtable, physical: int, lock: Lock,
+    pause: Callable[[], None],
+) -> None:  # fmt: skip
     """Look up a memtable's unsure keys in what is older, in key order, and correct its tally."""
     tally, order, start = memtable.tallies[physical], memtable.spaces[physical].order, b""
     while tally.unsure_count:
         pause()
         # Keep compactions out: one could remove a row that was just found.
-        with engine.editor.editing():
+        with editor.editing():
             with lock:
-                tree = engine.tree
+                tree = map_.tree
                 keys = order.chunk(start, None, _LOOKUPS)
                 unsure = [key for key in keys if tally.is_unsure(key)]
             if not keys or memtable not in tree.memtables:
                 return
             number = tree.memtables.index(memtable)
-            entries = [engine.get_older(tree, number, physical, key, False) for key in unsure]
-            with lock, engine.counting:
+            entries = [map_.get_older(tree, number, physical, key, False) for key in unsure]
+            with lock, map_.counting:
                 for key, entry in zip(unsure, entries, strict=True):
                     counts.resolve_key(memtable, physical, key, entry)
         start = keys[-1] + b"\0"
 
 
 def count_active(
-    engine: LsmEngine, tree: Tree, pin: LsmPin, physical: int, assumed: tuple[int, int],
-    lock: Lock, pause: Callable[[], None],
+    map_: LsmMap, editor: TreeEditor, tree: Tree, pin: LsmPin, physical: int,
+    assumed: tuple[int, int], lock: Lock, pause: Callable[[], None],
 ) -> None:  # fmt: skip
     """Count the keys of a snapshot, and correct the tally of the memtable that was active in it.
 
     assumed: the sum of the tables' count and all tallies, at the snapshot.
     """
-    editor = engine.editor
     try:
-        found = count_rows(engine.tables, tree, physical, pin=pin, lock=lock, pause=pause)
-        with lock, engine.counting:
+        found = count_rows(map_.tables, tree, physical, pin=pin, lock=lock, pause=pause)
+        with lock, map_.counting:
             tally = pin.memtable.tallies[physical]
             if tally.is_unknown and pin.has_newest_ranges():
                 tally.keys += found[0] - assumed[0]

@@ -17,18 +17,18 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.storage.engines.contract import ANY
+from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Tree
 from marram.storage.engines.lsm.read.tables import Tables
-from marram.storage.engines.lsm.versions.version import TableMeta, Version
-
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Version
 
 _DRAWS = 8  # how many rows are tried for each key that is wanted
 
@@ -63,23 +63,23 @@ class _Places(NamedTuple):
 _in_tables: WeakKeyDictionary[Version, dict[int, _Places]] = WeakKeyDictionary()
 
 
-def live_bytes(engine: LsmEngine) -> int:
+def live_bytes(map_: LsmMap) -> int:
     """Estimate the size of the keys and values that are neither overwritten nor deleted."""
-    engine.count_asked = True  # so that flushes keep the counts known
-    tree = engine.tree
+    map_.count_asked = True  # so that flushes keep the counts known
+    tree = map_.tree
     found = 0
-    for space in engine.spaces:
+    for physical in range(KEYSPACES):
         in_memory = 0
         for memtable in tree.memtables:
-            own, tally = memtable.spaces[space.number], memtable.tallies[space.number]
+            own, tally = memtable.spaces[physical], memtable.tallies[physical]
             found += own.data_bytes - tally.tombstone_bytes - tally.hidden_bytes
             in_memory += len(own.map) - tally.tombstones - tally.hidden_keys
             if tally.cleared:
                 break
         else:
-            if engine.table_counts[space.number] != (0, 0):
-                get_older = engine.count(space.number)[0] - in_memory
-                found += max(0, get_older) * row_bytes(tree.version)
+            if map_.table_counts[physical] != (0, 0):
+                in_tables = map_.count(physical)[0] - in_memory
+                found += max(0, in_tables) * row_bytes(tree.version)
     return found
 
 
@@ -92,10 +92,10 @@ def row_bytes(version: Version) -> int:
     return max(1, (version.size_bytes + values) // rows)
 
 
-def weigh(engine: LsmEngine, physical: int, key: bytes) -> tuple[int, int] | None:
+def weigh(map_: LsmMap, physical: int, key: bytes) -> tuple[int, int] | None:
     """See contract.Space.weigh()."""
-    tree = engine.tree
-    entry = _entry(engine, tree, physical, key)
+    tree = map_.tree
+    entry = _entry(map_, tree, physical, key)
     if entry is None:
         return None
     if any(key in memtable.spaces[physical].map for memtable in tree.memtables):
@@ -104,17 +104,17 @@ def weigh(engine: LsmEngine, physical: int, key: bytes) -> tuple[int, int] | Non
 
 
 def sample(
-    engine: LsmEngine, physical: int, count: int, random_below: Callable[[int], int], among: int
+    map_: LsmMap, physical: int, count: int, random_below: Callable[[int], int], among: int
 ) -> list[tuple[bytes, int]]:
     """See contract.Space.sample(). If few keys have a deadline, it may find none of them."""
-    tree = engine.tree
-    places = _places(tree, engine.tables, physical)
+    tree = map_.tree
+    places = _places(tree, map_.tables, physical)
     total = places.starts[-1]
     found: dict[bytes, int] = {}
     for at in range(total) if total <= count else _drawn(total, count, random_below):
-        key = places.key_at(engine.tables, at)
+        key = places.key_at(map_.tables, at)
         if key not in found:
-            entry = _entry(engine, tree, physical, key)
+            entry = _entry(map_, tree, physical, key)
             if entry is not None and (among == ANY or deadline_of(entry)):
                 found[key] = deadline_of(entry)
                 if len(found) == count:
@@ -151,9 +151,9 @@ def _places(tree: Tree, tables: Tables, physical: int) -> _Places:
     return found
 
 
-def _entry(engine: LsmEngine, tree: Tree, physical: int, key: bytes) -> Stored | None:
+def _entry(map_: LsmMap, tree: Tree, physical: int, key: bytes) -> Stored | None:
     """Return a key's entry, or None. A value in a blob is not read."""
     entry = tree.active.get(physical, key)
     if entry is None:
-        entry = engine.get_older(tree, 0, physical, key, False)
+        entry = map_.get_older(tree, 0, physical, key, False)
     return None if entry is DELETED else entry

@@ -1,7 +1,7 @@
 """One keyspace of the lsm engine, as the layers above see it.
 
 An LsmSpace holds only the number of a *physical* keyspace, the one that is stored with the keys.
-Its index in LsmEngine.spaces is the *logical* keyspace that clients name. SWAPDB exchanges two
+Its index in Engine.spaces is the *logical* keyspace that clients name. SWAPDB exchanges two
 LsmSpaces in that list, and no key has to move.
 
 Threading: get() any thread; the others under the store's lock, or on the one thread that writes.
@@ -12,55 +12,53 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from math import ceil
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import DueFields, Rows
 from marram.storage.engines.lsm.counts import shares
+from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import DELETED
 from marram.storage.engines.lsm.read.snapshot import fill_from_older, newest_rows
 from marram.storage.engines.lsm.sampling import pick_key, sample, weigh
-
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine
 
 
 class LsmSpace:
     """A keyspace at its newest state; a contract.Space. number: the physical keyspace."""
 
-    __slots__ = ("_engine", "number")
+    __slots__ = ("_map", "number")
 
-    def __init__(self, engine: LsmEngine, number: int) -> None:
-        self._engine = engine
+    def __init__(self, map_: LsmMap, number: int) -> None:
+        self._map = map_
         self.number: int = number
 
     def __len__(self) -> int:
         """Count the keys exactly, expired ones included. This may read from disk (counts.py)."""
-        return self._engine.count(self.number)[0]
+        return self._map.count(self.number)[0]
 
     def estimate_count(self) -> int:
         """Estimate the number of keys, without reading from disk."""
-        return self._engine.about(self.number)[0]
+        return self._map.about(self.number)[0]
 
     @property
     def volatile(self) -> int:
         """About how many keys have a deadline; 0 only if none has."""
-        tree = self._engine.tree
+        tree = self._map.tree
         some = any(memtable.spaces[self.number].volatile for memtable in tree.memtables) or any(
             level.expirable_rows for level in tree.version.levels
         )
-        return max(1, self._engine.about(self.number)[1]) if some else 0
+        return max(1, self._map.about(self.number)[1]) if some else 0
 
     @property
     def may_expire(self) -> bool:
         """See contract.Space."""
-        return self.volatile > 0 or self.number in self._engine.hashes
+        return self.volatile > 0 or self.number in self._map.hashes
 
     @property
     def data_bytes(self) -> int:
         """About the size of the keys and values. Tables count with their garbage."""
-        tree = self._engine.tree
-        tables = shares(tree.version, self._engine.table_counts, self.number)
+        tree = self._map.tree
+        tables = shares(tree.version, self._map.table_counts, self.number)
         return sum(memtable.spaces[self.number].data_bytes for memtable in tree.memtables) + sum(
             ceil(share * (table.size_bytes + table.blob_bytes)) for table, share in tables
         )
@@ -70,43 +68,43 @@ class LsmSpace:
         entry = self.get_at_hand(key)
         if entry is not ...:
             return entry
-        entry = self._engine.get(self.number, key)
+        entry = self._map.get(self.number, key)
         return None if entry is DELETED else entry
 
     def get_at_hand(self, key: bytes) -> Stored | EllipsisType | None:
         """See contract.Space."""
-        engine = self._engine
-        tree = engine.tree
+        map_ = self._map
+        tree = map_.tree
         active = tree.active
         entry: Stored | EllipsisType | None = active.spaces[self.number].map.get(key)
         if entry is None:
             if active.ranges.deletions and active.ranges.cover(self.number, key):
                 return None
             if tree.frozen:
-                entry = engine.get_older(tree, 0, self.number, key, False)
+                entry = map_.get_older(tree, 0, self.number, key, False)
                 if entry is not None and type(entry) is not bytes:
-                    entry = engine.tables.at_hand(tree.version, entry)
+                    entry = map_.tables.at_hand(tree.version, entry)
             else:  # the usual case, so it saves a call
-                entry = engine.tables.newest(tree.version, self.number, key)
+                entry = map_.tables.newest(tree.version, self.number, key)
         return entry if type(entry) is bytes or entry is not DELETED else None
 
     def keep_decoded(self, key: bytes, value: bytes, live: Any) -> bool:
         """See contract.Space. There is a place in the active memtable, and for a cached value."""
-        entries = self._engine.tree.active.spaces[self.number].map
+        entries = self._map.tree.active.spaces[self.number].map
         entry = entries.get(key)
         if type(entry) is Entry and entry.type == live.type and entry.value is value:
             entries[key] = entry._replace(value=live)
             return True
-        return self._engine.tables.large.replace(value, live)
+        return self._map.tables.large.replace(value, live)
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
         """get() for each key, in their order. Each block of a table is read once."""
-        engine = self._engine
-        tree = engine.tree
+        map_ = self._map
+        tree = map_.tree
         active = tree.active
         first = list(map(active.spaces[self.number].map.get, keys))
         return fill_from_older(
-            engine.tables.newest_many, keys, first, active.ranges, tree, self.number
+            map_.tables.newest_many, keys, first, active.ranges, tree, self.number
         )
 
     def keys(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> list[bytes]:
@@ -121,14 +119,14 @@ class LsmSpace:
     def _newest(
         self, start: bytes, stop: bytes | None, limit: int, reverse: bool, keys_only: bool = False
     ) -> Rows:
-        engine = self._engine
+        map_ = self._map
         return newest_rows(
-            engine.tables, engine.tree, self.number, start, stop, limit, reverse, keys_only
+            map_.tables, map_.tree, self.number, start, stop, limit, reverse, keys_only
         )
 
     def key_at(self, index: int) -> bytes:
         """Return a key near the rank `index`, which is in [0, len)."""
-        near = pick_key(self._engine.tree, self._engine.tables, self.number, index)
+        near = pick_key(self._map.tree, self._map.tables, self.number, index)
         following = self.keys(near, None, 1, False) or self.keys(b"", None, 1, False)
         return following[0]
 
@@ -136,7 +134,7 @@ class LsmSpace:
         self, count: int, random_below: Callable[[int], int], among: int
     ) -> list[tuple[bytes, int]]:
         """See contract.Space."""
-        return sample(self._engine, self.number, count, random_below, among)
+        return sample(self._map, self.number, count, random_below, among)
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
         """See contract.Space. Returns nothing, because it would take a scan of all tables."""
@@ -144,26 +142,26 @@ class LsmSpace:
 
     def weigh(self, key: bytes) -> tuple[int, int] | None:
         """See contract.Space."""
-        return weigh(self._engine, self.number, key)
+        return weigh(self._map, self.number, key)
 
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """Up to `limit` keys of the active memtable past their deadlines.
 
         Expired keys in tables are removed by compactions, or when they are read.
         """
-        return self._engine.tree.active.spaces[self.number].due(now_ms, limit)
+        return self._map.tree.active.spaces[self.number].due(now_ms, limit)
 
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
         """Up to `limit` fields that are due, of hashes written since the store was opened.
 
         Tables are not searched for others. Those are hidden, and deleted when their hash is read.
         """
-        hashes = self._engine.hashes.get(self.number)
+        hashes = self._map.hashes.get(self.number)
         return [] if hashes is None else hashes.due_fields(now_ms, limit)
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether an expired key may still be stored. With now_ms 0, none has expired."""
-        tree = self._engine.tree
+        tree = self._map.tree
         return now_ms > 0 and (
             any(memtable.spaces[self.number].expired_count(now_ms) for memtable in tree.memtables)
             or any(

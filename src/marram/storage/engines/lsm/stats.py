@@ -6,19 +6,30 @@ Threading: any thread; the numbers may be slightly out of date.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from marram.storage.engines.lsm.budget import Budget
+from marram.storage.engines.lsm.compaction.compactor import Compactor
+from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.read.cache import CacheStats
-
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine
+from marram.storage.engines.lsm.versions.editor import TreeEditor
 
 
-def describe(engine: LsmEngine) -> dict[str, Any]:
+def memory_bytes(map_: LsmMap) -> int:
+    """Estimate the memory in use: memtables, caches, open tables and blobs."""
+    blocks, tables = map_.tables.stats()
+    size_bytes = sum(memtable.memory_bytes() for memtable in map_.tree.memtables)
+    size_bytes += map_.tables.row_stats().bytes + map_.tables.blob_memory_bytes
+    return size_bytes + blocks.bytes + tables.bytes
+
+
+def describe(
+    map_: LsmMap, editor: TreeEditor, compactor: Compactor | None, budget: Budget
+) -> dict[str, Any]:
     """Return levels, amplification, caches, memory and compactions as nested plain values."""
-    tree, budget = engine.tree, engine.budget
-    blocks, tables = engine.tables.stats()
-    rows = engine.tables.row_stats()
+    tree = map_.tree
+    blocks, tables = map_.tables.stats()
+    rows = map_.tables.row_stats()
     memtable_bytes = sum(memtable.memory_bytes() for memtable in tree.memtables)
     blobs = tree.version.blobs.values()
     deepest = max((n for n, level in enumerate(tree.version.levels) if level.tables), default=0)
@@ -36,7 +47,7 @@ def describe(engine: LsmEngine) -> dict[str, Any]:
             if level.tables
         ],
         "tables": len(tree.version),
-        "obsolete_tables": len(engine.tables.obsolete()),
+        "obsolete_tables": len(map_.tables.obsolete()),
         "table_bytes": tree.version.size_bytes,
         "blobs": {
             "files": len(blobs),
@@ -61,18 +72,16 @@ def describe(engine: LsmEngine) -> dict[str, Any]:
         },
         "memory": {
             "limit_bytes": budget.total_bytes,
-            "bytes": engine.memory_bytes(),
+            "bytes": memory_bytes(map_),
         },
         "block_cache": _cache(blocks),
         "row_cache": _cache(rows),
         "table_cache": _cache(tables),
-        **_compaction(engine),
+        **_compaction(compactor, editor.flushed_bytes),
     }
 
 
-def _compaction(engine: LsmEngine) -> dict[str, Any]:
-    flushed = engine.editor.flushed_bytes
-    compactor = engine.compactor
+def _compaction(compactor: Compactor | None, flushed: int) -> dict[str, Any]:
     if compactor is None:
         return {"flushed_bytes": flushed, "write_amplification": 0.0}
     totals, pressure = compactor.totals, compactor.pressure()

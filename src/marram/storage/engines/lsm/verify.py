@@ -13,7 +13,7 @@ from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm.blob import Blob
 from marram.storage.engines.lsm.blobs import BlobReferences
 from marram.storage.engines.lsm.versions import manifest
-from marram.storage.engines.lsm.versions.version import BlobRef, TableMeta
+from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
 from marram.storage.engines.lsm.write.table_meta import check_table
 from marram.storage.engines.sstable.reader import Table
 

@@ -7,7 +7,7 @@ A job that fails leaves its inputs as they are. If the disk was full, it is trie
 Corruption stops compactions until the store is reopened, and shows in the statistics. If an edit
 can't be made durable, the store becomes read-only (P4).
 
-Jobs are picked and run as if the time were LsmEngine.purge_before_ms(), so they remove no expired
+Jobs are picked and run as if the time were LsmMap.purge_before_ms(), so they remove no expired
 row that a replay needs (rule keep-rows-for-replay). If a write comes to depend on such a row while
 the job runs, the job is cancelled.
 
@@ -26,7 +26,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import ref
 
 from marram.errors import (
@@ -39,6 +39,7 @@ from marram.errors import (
 )
 from marram.foundation.env.api import Task
 from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
+from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compaction.idle import IdleDetector
 from marram.storage.engines.lsm.compaction.job import MERGE, Job
 from marram.storage.engines.lsm.compaction.levels import Pressure, pressure
@@ -51,11 +52,11 @@ from marram.storage.engines.lsm.compaction.merge import (
 from marram.storage.engines.lsm.compaction.options import LevelOptions
 from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range, pick_when_idle
 from marram.storage.engines.lsm.compaction.worker import PROGRESS_MS, MergeRunner
-from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.map import LsmMap
+from marram.storage.engines.lsm.versions.editor import TreeEditor
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.lsm.write.new_files import remove_tables, table_options
-
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine
 
 _logger = logging.getLogger("marram.lsm")
 
@@ -90,14 +91,17 @@ class Compactor:
     """Runs the compactions of one engine; a contract.BackgroundWork."""
 
     def __init__(
-        self, engine: LsmEngine, context: EngineContext, fail: Callable[[BaseException], None]
-    ) -> None:
+        self, map_: LsmMap, editor: TreeEditor, budget: Budget, context: EngineContext,
+        fail: Callable[[BaseException], None],
+    ) -> None:  # fmt: skip
         self.totals: CompactionTotals = CompactionTotals()
         self.error: str = ""  # why compactions have stopped, or wait for a retry
         self.running: Job | None = None
         self.paused: bool = False
-        self.options: LevelOptions = LevelOptions.for_memtable(engine.budget.memtable_bytes)
-        self._engine = engine
+        self.options: LevelOptions = LevelOptions.for_memtable(budget.memtable_bytes)
+        self._map = map_
+        self._editor = editor
+        self._budget = budget
         self._context = context
         self._fail = fail
         self._runner = MergeRunner(context.env)
@@ -135,9 +139,9 @@ class Compactor:
                     raise
                 _logger.error("compaction could not be started: %s", error)
 
-    def follow_budget(self) -> None:
+    def follow_budget(self, budget: Budget) -> None:
         """Size the next jobs by the engine's budget, which has changed."""
-        budget = self._engine.budget
+        self._budget = budget
         options = LevelOptions.for_memtable(budget.memtable_bytes)
         if budget.limit_bytes:
             options = replace(options, blob_garbage_ratio=_LIMITED_BLOB_GARBAGE)
@@ -145,7 +149,7 @@ class Compactor:
 
     def catch_up(self) -> None:
         """Wait for the jobs that are due, unless they take long and level 0 is not too deep."""
-        most_bytes = 0 if self._engine.options.compaction_rate else _CATCH_UP_BYTES
+        most_bytes = 0 if self._context.options.compaction_rate else _CATCH_UP_BYTES
         self.poke()
         while self._busy:
             job = self.running
@@ -213,9 +217,9 @@ class Compactor:
         with self._job_lock:
             self._runner.close()
 
-    def drop_engine(self, absent: Any) -> None:
-        """After close(), replace the reference to the engine, so that it can be freed at once."""
-        self._engine = absent
+    def drop_map(self, absent: Any) -> None:
+        """After close(), replace the references to the map, so that it can be freed at once."""
+        self._map = self._editor = absent
 
     def compact(self, start: bytes, stop: bytes | None, progress: Progress | None = None) -> None:
         """Compact the rows of stored keys [start, stop) as deep as they go, without garbage.
@@ -223,14 +227,12 @@ class Compactor:
         It ends even if writes go on. progress: gets about how many bytes were read. Raises
         Interrupted if compactions are paused; StoreFull, StoreFailed, Corruption, OSError, Closed.
         """
-        engine = self._engine
-        upto = max(
-            (t.max_sequence for n in engine.tree.version.levels for t in n.tables), default=0
-        )
-        blobs_below = engine.editor.next_table
+        map_ = self._map
+        upto = max((t.max_sequence for n in map_.tree.version.levels for t in n.tables), default=0)
+        blobs_below = self._editor.next_table
         total = sum(
             table.size_bytes
-            for level in engine.tree.version.levels
+            for level in map_.tree.version.levels
             for table in level.overlapping(start, stop)
         )
         done = 0
@@ -241,9 +243,9 @@ class Compactor:
                 self._check()
                 expired_ms = self._expired_ms()
                 job = pick_in_range(
-                    engine.tree.version, self.options, start, stop,
+                    map_.tree.version, self.options, start, stop,
                     now_ms=expired_ms, upto_sequence=upto, blobs_below=blobs_below,
-                    kept_after=engine.kept_after(),
+                    kept_after=map_.kept_after(),
                 )  # fmt: skip
                 if job is None:
                     break
@@ -265,16 +267,16 @@ class Compactor:
                         raise
                     raise StoreFull(f"no room for a compaction: {error}") from error
                 finally:
-                    engine.tables.collect()
+                    map_.tables.collect()
         if progress is not None:
             progress(max(done, total), max(done, total))
 
     def pressure(self) -> Pressure:
         """Return how far compactions have fallen behind; cached for each version."""
-        version, cached = self._engine.tree.version, self._pressure
+        version, cached = self._map.tree.version, self._pressure
         if cached is None or cached[0]() is not version:
             # Weakly, or the cache would keep obsolete files (rule files-outlive-versions).
-            expired_ms = self._engine.purge_before_ms(self._now_ms())
+            expired_ms = self._map.purge_before_ms(self._now_ms())
             cached = self._pressure = (ref(version), pressure(version, self.options, expired_ms))
         return cached[1]
 
@@ -309,9 +311,9 @@ class Compactor:
 
     def _tidy(self, is_over: Callable[[], bool]) -> None:
         """Remove obsolete files, and load new tables into the cache until is_over()."""
-        tables = self._engine.tables
+        tables = self._map.tables
         tables.collect()
-        tables.warm(self._engine.tree.version, lambda: self._is_stopped() or is_over())
+        tables.warm(self._map.tree.version, lambda: self._is_stopped() or is_over())
         tables.collect()  # warm() held a version, which may have become obsolete meanwhile
 
     def _tidy_a_while(self) -> None:
@@ -321,8 +323,8 @@ class Compactor:
         def is_over() -> bool:
             return self._is_stopped() or self._context.env.monotonic_ns() >= until_ns
 
-        self._engine.tables.collect(is_over)
-        self._engine.tables.warm(self._engine.tree.version, is_over)
+        self._map.tables.collect(is_over)
+        self._map.tables.warm(self._map.tree.version, is_over)
 
     def _work(self) -> None:
         while not (self._is_stopped() or self._broken):
@@ -339,7 +341,7 @@ class Compactor:
                     if job.reason == "rest":
                         self._idle.note_done()
                 if self._runner.pid is None:  # without a helper, nothing is tidied during merges
-                    self._engine.tables.collect()
+                    self._map.tables.collect()
                 self._context.env.pause()  # compact() may wait for its turn
             except (Cancelled, Closed):
                 if job is not None and job.reason == "rest":
@@ -350,27 +352,27 @@ class Compactor:
                 return
 
     def _pick(self, expired_ms: int) -> Job | None:
-        version = self._engine.tree.version
+        version = self._map.tree.version
         deletions = [
             deletion
             for level in version.levels
             if level.range_deletions
             for table in level.tables
             if table.range_deletions
-            for deletion in self._engine.tables.get(table).ranges
+            for deletion in self._map.tables.get(table).ranges
         ]
         return pick(
             version, self.options, now_ms=expired_ms, deletions=deletions,
-            kept_after=self._engine.kept_after(),
+            kept_after=self._map.kept_after(),
         )  # fmt: skip
 
     def _pick_when_idle(self, expired_ms: int) -> Job | None:
         """Return a job that is not due yet, if the store is idle; else have that watched for."""
-        engine = self._engine
-        active_bytes = engine.tree.active.memory_bytes()
-        is_flush = active_bytes >= max(1, engine.budget.memtable_bytes // _FLUSHED_SHARE)
+        map_ = self._map
+        active_bytes = map_.tree.active.memory_bytes()
+        is_flush = active_bytes >= max(1, self._budget.memtable_bytes // _FLUSHED_SHARE)
         job = pick_when_idle(
-            engine.tree.version, self.options, now_ms=expired_ms, kept_after=engine.kept_after()
+            map_.tree.version, self.options, now_ms=expired_ms, kept_after=map_.kept_after()
         )
         if job is None and not is_flush:
             return None
@@ -387,25 +389,25 @@ class Compactor:
         """_run(), with the disk's reserve. On a full disk the inputs are removed without delay."""
         with self._context.room(job.input_bytes) as is_tight:
             if is_tight:
-                self._engine.tables.collect()  # those that a reader had kept
+                self._map.tables.collect()  # those that a reader had kept
             self._run(job, expired_ms, progress)
             if is_tight:
-                self._engine.tables.collect()
+                self._map.tables.collect()
 
     def _run(self, job: Job, expired_ms: int, progress: Callable[[int, int], None] | None) -> None:
         """Run a job and install it. Raises OSError, Error, Cancelled; the inputs then stay."""
-        engine, context = self._engine, self._context
+        context = self._context
         self.running = job
         try:
             if job.kind != MERGE:
-                with engine.editor.editing():
+                with self._editor.editing():
                     self._install(job.edit(), (), expired_ms)
             else:
                 task = self._task_of(job, expired_ms)
                 result = self._merge(task, progress)
                 added = tuple(self._with_covered_bytes(job, table) for table in result.tables)
                 try:
-                    with engine.editor.editing():
+                    with self._editor.editing():
                         self._install(job.edit(added), result.expired_keys, expired_ms)
                 except (Cancelled, StoreFull, Corruption, UnsupportedFormat, OSError):
                     # The manifest is unchanged. If that were uncertain, it would be StoreFailed.
@@ -420,12 +422,12 @@ class Compactor:
             self.running = None
 
     def _task_of(self, job: Job, expired_ms: int) -> MergeTask:
-        engine, count = self._engine, numbers_needed(job)
-        with engine.editor.editing():
-            first = engine.editor.allocate(count)
+        options, count = self._context.options, numbers_needed(job)
+        with self._editor.editing():
+            first = self._editor.allocate(count)
         return MergeTask(
-            self._context.directory, engine.store_id, job, first, count, expired_ms,
-            table_options(engine.options), engine.options.compaction_rate,
+            self._context.directory, self._map.store_id, job, first, count, expired_ms,
+            table_options(options), options.compaction_rate,
         )  # fmt: skip
 
     def _merge(self, task: MergeTask, progress: Callable[[int, int], None] | None) -> MergeResult:
@@ -444,16 +446,16 @@ class Compactor:
                 self._install(VersionEdit(), (), 0)
 
     def _install(self, edit: VersionEdit, expired_keys: tuple[bytes, ...], expired_ms: int) -> None:
-        newest = self._engine.editor.counted_keys(edit, expired_keys)
+        newest = self._editor.counted_keys(edit, expired_keys)
         if newest:
             # A writer that read the clock before the job did, but took the lock after it, may have
             # come to depend on an expired row. This assumes that no writer is so late that it
             # arrives after the whole merge, while the edit is being written.
             with self._context.lock:
-                if self._engine.purge_before_ms(expired_ms) < expired_ms:
+                if self._map.purge_before_ms(expired_ms) < expired_ms:
                     raise Cancelled
         try:
-            self._engine.editor.install_compaction(edit, newest, self._context.lock)
+            self._editor.install_compaction(edit, newest, self._context.lock)
         except OSError as error:
             # The edit may or may not survive a crash: no file may be removed, and no edit follow.
             self._fail(error)
@@ -463,9 +465,7 @@ class Compactor:
         """Return the table with covered_bytes: how much its range deletions hide below."""
         if not table.range_deletions:
             return table
-        covered = self._engine.tree.version.enclosed_bytes(
-            job.output_level, table.start, table.stop
-        )
+        covered = self._map.tree.version.enclosed_bytes(job.output_level, table.start, table.stop)
         return replace(table, covered_bytes=covered)
 
     def _count(self, result: MergeResult) -> None:
@@ -485,7 +485,7 @@ class Compactor:
 
     def _is_oversized(self) -> bool:
         """Whether the store has a limit, and its files leave just room for a compaction."""
-        limit_bytes, version = self._engine.budget.limit_bytes, self._engine.tree.version
+        limit_bytes, version = self._budget.limit_bytes, self._map.tree.version
         return limit_bytes > 0 and (
             version.size_bytes + version.blob_bytes > _STOP_FACTOR * limit_bytes
         )
@@ -503,7 +503,7 @@ class Compactor:
         """Return the deadline up to which rows may be removed now (rule keep-rows-for-replay)."""
         # Under the lock: a writer that holds it has judged its key's deadline by an earlier clock.
         with self._context.lock:
-            return self._engine.purge_before_ms(self._now_ms())
+            return self._map.purge_before_ms(self._now_ms())
 
     def _now_ms(self) -> int:
         return self._context.now_ms()

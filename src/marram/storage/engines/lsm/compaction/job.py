@@ -29,7 +29,8 @@ from typing import Literal, NamedTuple
 
 from marram.errors import InvalidArgument
 from marram.foundation.knobs import knob
-from marram.storage.engines.lsm.versions.version import TableMeta, VersionEdit
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import VersionEdit
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT
 
 Kind = Literal["merge", "move", "drop"]

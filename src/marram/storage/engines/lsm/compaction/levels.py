@@ -20,7 +20,8 @@ from dataclasses import dataclass
 from itertools import accumulate
 
 from marram.storage.engines.lsm.compaction.options import LevelOptions
-from marram.storage.engines.lsm.versions.version import LAST_LEVEL, LEVELS, TableMeta, Version
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import LAST_LEVEL, LEVELS, Version
 
 _EMPTYING_SCORE = 10.0
 """The score of a level that should be empty. It is urgent, but level 0 can be more so."""

@@ -43,7 +43,7 @@ from marram.storage.engines.lsm.compaction.coverage import clip, stored_stop
 from marram.storage.engines.lsm.compaction.job import EXPIRED_KEYS_LIMIT, MERGE, Job, OutputCuts
 from marram.storage.engines.lsm.compaction.survivors import Retention, compact, kept_ranges
 from marram.storage.engines.lsm.read.chain import Part
-from marram.storage.engines.lsm.versions.version import BlobRef, TableMeta
+from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
 from marram.storage.engines.lsm.write.new_files import NewFiles, NewTable
 from marram.storage.engines.lsm.write.table_meta import check_table
 from marram.storage.engines.lsm.write.window import CopiedWindow, RowWindow

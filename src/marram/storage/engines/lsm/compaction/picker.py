@@ -48,7 +48,8 @@ from marram.storage.engines.lsm.compaction.job import (
 )
 from marram.storage.engines.lsm.compaction.levels import Weights, shape_of
 from marram.storage.engines.lsm.compaction.options import LevelOptions
-from marram.storage.engines.lsm.versions.version import LAST_LEVEL, BlobRef, TableMeta, Version
+from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
+from marram.storage.engines.lsm.versions.version import LAST_LEVEL, Version
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 

@@ -13,7 +13,7 @@ were removed from the map when it came, so whatever the map has is newer.
 A frozen memtable doesn't change, except that old values are dropped when no snapshot needs them.
 Its dicts never change, because a flush reads them in place (sstable/frozen.py).
 
-Not here: applying batches (engine.py), the tables, and the log.
+Not here: applying batches (batches.py), the tables, and the log.
 
 Threading: changes under the store's lock; get() needs none.
 """

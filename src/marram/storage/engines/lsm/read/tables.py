@@ -26,7 +26,6 @@ from functools import partial
 from types import EllipsisType
 from weakref import WeakSet
 
-from marram.errors import Corruption
 from marram.foundation.coding.entry import Stored, entry_of
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, FileSource
@@ -47,7 +46,8 @@ from marram.storage.engines.lsm.read.cache import (
 from marram.storage.engines.lsm.read.chain import Part
 from marram.storage.engines.lsm.read.kept_files import KeptFiles
 from marram.storage.engines.lsm.read.key_ranges import KeyRanges
-from marram.storage.engines.lsm.versions.version import TableMeta, Version, stop_after
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Version, stop_after
 from marram.storage.engines.lsm.write.table_meta import check_table
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import Probe, probe_of
@@ -588,43 +588,3 @@ def _covering(ranges: Iterable[RangeDeletion], keyspace: int, key: bytes) -> int
         ),
         default=-1,
     )
-
-
-def check_files(env: Env, directory: str, version: Version) -> None:
-    """Check that a version's tables and blobs exist, with the right sizes. Raises Corruption."""
-    expected = [
-        (layout.table_path(directory, table.number), table.size_bytes)
-        for level in version.levels
-        for table in level.tables
-    ]
-    expected += [
-        (layout.blob_path(directory, ref.number), ref.size_bytes) for ref in version.blobs.values()
-    ]
-    for path, size_bytes in expected:
-        try:
-            file = env.open(path)
-        except FileNotFoundError:
-            raise Corruption("the file is missing", path) from None
-        try:
-            size = file.size()
-        finally:
-            file.close()
-        if size != size_bytes:
-            raise Corruption(f"{size} bytes, the manifest says {size_bytes}", path)
-
-
-def remove_orphans(env: Env, directory: str, version: Version) -> list[str]:
-    """Remove the tables and blobs that the version doesn't list, and return their names."""
-    folder = layout.tables_path(directory)
-    removed = []
-    for name in env.list_dir(folder):
-        table, blob = layout.table_number(name), layout.blob_number(name)
-        if (table is not None and version.level_of(table) is None) or (
-            blob is not None and blob not in version.blobs
-        ):
-            with suppress(FileNotFoundError):
-                env.remove(f"{folder}/{name}")
-            removed.append(f"{layout.TABLES}/{name}")
-    if removed:
-        env.sync_dir(folder)
-    return removed

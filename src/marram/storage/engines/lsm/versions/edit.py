@@ -26,7 +26,8 @@ from __future__ import annotations
 import struct
 
 from marram.errors import LaterFormat
-from marram.storage.engines.lsm.versions.version import LEVELS, BlobRef, TableMeta, VersionEdit
+from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
+from marram.storage.engines.lsm.versions.version import LEVELS, VersionEdit
 
 EDIT_FORMAT = 1
 """The format of an edit's bytes. Never reuse a number."""

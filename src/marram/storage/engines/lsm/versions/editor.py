@@ -1,6 +1,6 @@
 """Changes which tables the engine has: installs flushes, compactions and replacements.
 
-Each change is made durable in the manifest first. Then the engine's Tree is replaced, together with
+Each change is made durable in the manifest first. Then the map's Tree is replaced, together with
 the counts of keys, and the files that the new version lacks are marked as obsolete. A compaction
 appends an edit to the current manifest. A flush and a replacement bring a new manifest.
 
@@ -15,39 +15,45 @@ the store's.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator, Sequence
 
 from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.env.api import Env
 from marram.foundation.env.forks import freed_lock
+from marram.foundation.options import Options
 from marram.storage.engines.contract import Lock
 from marram.storage.engines.lsm import counts
+from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import Tree
 from marram.storage.engines.lsm.versions.manifest import Listing, LoadedManifest, Manifest, Record
-from marram.storage.engines.lsm.versions.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.lsm.write.new_files import NewFiles, remove_tables, table_options
-
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine
 
 
 class TreeEditor:
-    """Keeps an engine's version and its manifest in step.
+    """Keeps a map's version and its manifest in step.
 
     generation: the number of the current manifest. next_table: the next free number for a table or
     a blob. flushed_bytes: how much flushes have written since the store was opened.
-    drifts: by physical keyspace; guarded by the engine's lock `counting`.
-    recounting: the physical keyspaces that census.count_active() is counting now.
+    drifts: by physical keyspace; guarded by the map's lock `counting`.
+    recounting: the physical keyspaces that recount.count_active() is counting now.
     """
 
-    def __init__(self, engine: LsmEngine, generation: int, loaded: LoadedManifest) -> None:
+    def __init__(
+        self, map_: LsmMap, env: Env, directory: str, options: Options, generation: int,
+        loaded: LoadedManifest,
+    ) -> None:  # fmt: skip
         self.generation: int = generation
         self.next_table: int = loaded.next_table
         self.flushed_bytes: int = 0
         self.drifts: list[counts.Drift] = []
         self.forget_drifts()
         self.recounting: set[int] = set()
-        self._engine = engine
+        self._map = map_
+        self._env = env
+        self._directory = directory
+        self._options = options
         self._lock = freed_lock()
         self._loaded: LoadedManifest | None = loaded  # until resume()
         self._manifest: Manifest | None = None  # from resume() on
@@ -61,10 +67,7 @@ class TreeEditor:
     def resume(self) -> None:
         """Open the manifest for appending. Raises OSError."""
         assert self._loaded is not None
-        engine = self._engine
-        self._manifest = Manifest.resume(
-            engine.env, engine.directory, self.generation, self._loaded
-        )
+        self._manifest = Manifest.resume(self._env, self._directory, self.generation, self._loaded)
         self._loaded = None
 
     @contextlib.contextmanager
@@ -73,36 +76,25 @@ class TreeEditor:
         with self._lock:
             yield
 
-    @contextlib.contextmanager
-    def listing(self) -> Iterator[Listing]:
-        """Yield a listing of the current tables: the state at the last generation's position.
-
-        Their files stay until the `with` block ends.
-        """
-        engine = self._engine
+    def listing(self) -> Listing:
+        """Return a listing of the current tables. Their files stay for as long as it lives."""
         with self._lock:
-            known = tuple(map(counts.plausible, engine.table_counts))
-            found = Listing(self._origin, self._spaces, engine.tree.version, self.next_table, known)
-        try:
-            yield found
-        finally:
-            del found
-            if engine.compactor is not None:
-                engine.compactor.poke()  # to remove the files that became obsolete meanwhile
+            version = self._map.tree.version
+            known = tuple(map(counts.plausible, self._map.table_counts))
+            return Listing(self._origin, self._spaces, version, self.next_table, known)
 
     def new_files(self, store_id: bytes) -> NewFiles:
         """Return the files of a flush or a replacement, none of which is begun yet."""
-        engine = self._engine
 
         def allocate() -> int:
             with self._lock:
                 number = self.allocate(1)
             # The merge process of an owner that was killed may have left a file with this number.
-            remove_tables(engine.env, engine.directory, [number])
+            remove_tables(self._env, self._directory, [number])
             return number
 
-        options = table_options(engine.options)
-        return NewFiles(engine.env, engine.directory, store_id, options, allocate)
+        options = table_options(self._options)
+        return NewFiles(self._env, self._directory, store_id, options, allocate)
 
     # -- within editing() --------------------------------------------------------------------------
 
@@ -116,35 +108,38 @@ class TreeEditor:
         self, number: int, new: Manifest, listing: Listing, added: Sequence[TableMeta], lock: Lock
     ) -> None:
         """Go on in generation `number`, whose tables `added` replace the frozen memtables."""
-        engine, version = self._engine, listing.version
-        engine.tables.add(version, added, is_new=True)
+        map_, version = self._map, listing.version
+        map_.tables.add(version, added, is_new=True)
         self.flushed_bytes += sum(
             table.size_bytes + sum(ref.size_bytes for ref in table.blobs) for table in added
         )
-        with lock, engine.counting:
-            active, frozen, _ = engine.tree
+        with lock, map_.counting:
+            active, frozen, _ = map_.tree
             for physical in range(KEYSPACES):
-                engine.table_counts[physical] = counts.exact_or_none(
-                    frozen, engine.table_counts, physical
+                map_.table_counts[physical] = counts.exact_or_none(
+                    frozen, map_.table_counts, physical
                 )
                 self.drifts[physical] = self.drifts[physical].after_flush(frozen, physical)
-            engine.tree = Tree(active, (), version)
+            map_.tree = Tree(active, (), version)
         old = self._switch(number, new, listing)
         if old is not None:
             old.close()
 
-    def install_replacement(self, number: int, new: Manifest, listing: Listing) -> Manifest | None:
+    def install_replacement(
+        self, number: int, new: Manifest, listing: Listing, take_over: Callable[[Listing], None]
+    ) -> Manifest | None:
         """Go on in a generation of another store's rows; return the old manifest, to be closed.
 
+        take_over: puts the listing in the place of all data.
         Call it within LsmEngine.hold_files(), under the store's lock. It must not raise, because
         the file `version` has been switched already.
         """
-        engine = self._engine
-        before = engine.tree.version
-        engine.take_over(listing)
+        map_ = self._map
+        before = map_.tree.version
+        take_over(listing)
         old = self._switch(number, new, listing)
-        engine.tables.retire(table.number for level in before.levels for table in level.tables)
-        engine.tables.retire(before.blobs)
+        map_.tables.retire(table.number for level in before.levels for table in level.tables)
+        map_.tables.retire(before.blobs)
         return old
 
     def counted_keys(self, edit: VersionEdit, expired_keys: Sequence[bytes]) -> list[bytes]:
@@ -153,7 +148,7 @@ class TreeEditor:
         A row counted if no newer table has a row or a range deletion for its stored key.
         Raises Corruption, OSError: a table can't be read.
         """
-        version, inputs = self._engine.tree.version, {number for _, number in edit.removed}
+        version, inputs = self._map.tree.version, {number for _, number in edit.removed}
         return [row for row in expired_keys if not self._is_hidden(version, row, inputs)]
 
     def install_compaction(self, edit: VersionEdit, counted: Sequence[bytes], lock: Lock) -> None:
@@ -162,8 +157,8 @@ class TreeEditor:
         Raises what Manifest.append() raises.
         """
         assert self._manifest is not None
-        engine = self._engine
-        before = engine.tree.version
+        map_ = self._map
+        before = map_.tree.version
         version = before.apply(edit)
         inputs = {number for _, number in edit.removed}
         # Counts that this edit changes are recorded as unknown. They are worked out below, under
@@ -171,19 +166,19 @@ class TreeEditor:
         changed = {row[0] for row in counted}
         known = tuple(
             None if n in changed else counts.plausible(count)
-            for n, count in enumerate(engine.table_counts)
+            for n, count in enumerate(map_.table_counts)
         )
         self._manifest.append(Record(edit, self.next_table, known))
         added = [table for _, table in edit.added]
-        engine.tables.add(version, added, is_new=True)
-        with lock, engine.counting:
-            active, frozen, _ = engine.tree
+        map_.tables.add(version, added, is_new=True)
+        with lock, map_.counting:
+            active, frozen, _ = map_.tree
             for row in counted:
-                counts.take_expired(engine.tree.memtables, engine.table_counts, row)
+                counts.take_expired(map_.tree.memtables, map_.table_counts, row)
                 self.drifts[row[0]].add(-1, -1)
-            engine.tree = Tree(active, frozen, version)
-        engine.tables.retire(inputs - {table.number for table in added})
-        engine.tables.retire(before.blobs.keys() - version.blobs.keys())
+            map_.tree = Tree(active, frozen, version)
+        map_.tables.retire(inputs - {table.number for table in added})
+        map_.tables.retire(before.blobs.keys() - version.blobs.keys())
 
     def close(self) -> None:
         """Close the manifest; idempotent."""
@@ -202,6 +197,6 @@ class TreeEditor:
         for meta in version.holding(row):
             if meta.number in inputs:
                 return False
-            if self._engine.tables.has_entry(meta, row):
+            if self._map.tables.has_entry(meta, row):
                 return True
         return False

@@ -28,7 +28,7 @@ from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.blob import is_pointer
 from marram.storage.engines.lsm.memtable.memtable import Memtable, window_of
-from marram.storage.engines.lsm.versions.version import TableMeta
+from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.write.new_files import NewTable
 from marram.storage.engines.sstable.frozen import FrozenRows
 from marram.storage.engines.sstable.ranges import RangeDeletion

@@ -17,22 +17,23 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Stored, entry_of
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import EngineContext, Origin, Progress
+from marram.storage.engines.lsm.compaction.compactor import Compactor
+from marram.storage.engines.lsm.counts import exact_or_none
+from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import Memtable
 from marram.storage.engines.lsm.recount import look_up_unsure
+from marram.storage.engines.lsm.versions.editor import TreeEditor
 from marram.storage.engines.lsm.versions.manifest import Listing, new_manifest
-from marram.storage.engines.lsm.versions.version import TableMeta, VersionEdit
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import VersionEdit
 from marram.storage.engines.lsm.write.flush import flush
 from marram.storage.engines.lsm.write.new_files import NewTable
-
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine
 
 _logger = logging.getLogger("marram.lsm")
 
@@ -45,7 +46,9 @@ class LsmGeneration:
 
     def __init__(
         self,
-        engine: LsmEngine,
+        map_: LsmMap,
+        editor: TreeEditor,
+        compactor: Compactor | None,
         context: EngineContext,
         number: int,
         position: int,
@@ -54,19 +57,21 @@ class LsmGeneration:
         count_asked: bool,
     ) -> None:
         self.position = position
-        self._engine = engine
+        self._map = map_
+        self._editor = editor
+        self._compactor = compactor
         self._context = context
         self._number = number
         self._memtables = memtables
         self._spaces = spaces
         self._count_asked = count_asked
         self._origin: Origin | None = None
-        self._files = engine.editor.new_files(engine.store_id)
+        self._files = self._editor.new_files(map_.store_id)
         self._tables: list[TableMeta] = []  # oldest first
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Flush the memtables, oldest first. Raises OSError."""
-        engine, context = self._engine, self._context
+        map_, context = self._map, self._context
         self._origin = origin
         total = sum(len(space.map) for memtable in self._memtables for space in memtable.spaces)
         done = 0
@@ -80,8 +85,8 @@ class LsmGeneration:
         for at in range(len(self._memtables) - 1, -1, -1):
             memtable = self._memtables[at]
             hidden = set[int]().union(*(newer.cleared() for newer in self._memtables[:at]))
-            bottom = memtable is self._memtables[-1] and not len(engine.tree.version)
-            file = NewTable(self._files, engine.options.blob_bytes)
+            bottom = memtable is self._memtables[-1] and not len(map_.tree.version)
+            file = NewTable(self._files, context.options.blob_bytes)
             table = flush(
                 memtable, file, context.lock, check, on_rows, self._keep_large,
                 bottom=bottom, hidden=hidden,
@@ -97,21 +102,24 @@ class LsmGeneration:
     @contextlib.contextmanager
     def switching(self) -> Iterator[None]:
         """Write the new manifest, and use it if the caller's switch of `version` succeeds."""
-        engine, context = self._engine, self._context
+        map_, context = self._map, self._context
         assert self._origin is not None
-        with engine.editor.editing():
-            version = engine.tree.version.apply(
+        with self._editor.editing():
+            version = map_.tree.version.apply(
                 VersionEdit(tuple((0, table) for table in self._tables))
             )
-            table_counts = engine.counts_after_flush(self._memtables)
+            with map_.counting:
+                table_counts = tuple(
+                    exact_or_none(self._memtables, map_.table_counts, n) for n in range(KEYSPACES)
+                )
             listing = Listing(
-                self._origin, self._spaces, version, engine.editor.next_table, table_counts
+                self._origin, self._spaces, version, self._editor.next_table, table_counts
             )
             with new_manifest(context, self._number, listing) as new:
                 yield
-            engine.editor.install_flush(self._number, new, listing, self._tables, context.lock)
-        if engine.compactor is not None:
-            engine.compactor.retry()
+            self._editor.install_flush(self._number, new, listing, self._tables, context.lock)
+        if self._compactor is not None:
+            self._compactor.retry()
 
     def end(self, is_kept: bool) -> None:
         """See contract.NewGeneration."""
@@ -120,19 +128,19 @@ class LsmGeneration:
 
     def _keep_large(self, keyspace: int, key: bytes, entry: Stored, pointer: bytes) -> None:
         """Keep a flushed collection in memory, unless the key has been written again."""
-        engine = self._engine
+        map_ = self._map
         with self._context.lock:
-            for memtable in engine.tree.memtables:
+            for memtable in map_.tree.memtables:
                 newest = memtable.get(keyspace, key)
                 if newest is entry:
-                    engine.tables.large.put(pointer, entry_of(entry).value)
+                    map_.tables.large.put(pointer, entry_of(entry).value)
                 if newest is not None:
                     return
 
     def _resolve_unsure(self, check: Callable[[], None]) -> None:
         """Look up the unsure keys, if they are few or the count is in use (counts.py)."""
-        engine = self._engine
-        is_in_use = self._count_asked or engine.count_asked
+        map_ = self._map
+        is_in_use = self._count_asked or map_.count_asked
 
         def pause() -> None:
             check()
@@ -142,4 +150,6 @@ class LsmGeneration:
             unsure = sum(memtable.tallies[keyspace].unsure_count for memtable in self._memtables)
             if is_in_use or unsure <= _RESOLVE_ALWAYS:
                 for memtable in self._memtables:
-                    look_up_unsure(engine, memtable, keyspace, self._context.lock, pause)
+                    look_up_unsure(
+                        map_, self._editor, memtable, keyspace, self._context.lock, pause
+                    )

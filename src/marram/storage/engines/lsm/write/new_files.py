@@ -16,7 +16,7 @@ from marram.foundation.env.api import Env, File
 from marram.foundation.options import Options
 from marram.storage.engines.lsm.blob import BlobWriter
 from marram.storage.engines.lsm.blobs import BlobReferences, separated
-from marram.storage.engines.lsm.versions.version import TableMeta
+from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.write.table_meta import finish_table
 from marram.storage.engines.lsm.write.window import RowWindow
 from marram.storage.engines.sstable.frozen import LARGE_BYTES

@@ -14,30 +14,36 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from marram.foundation.coding.batch import KEYSPACES
 from marram.storage.engines.contract import EngineContext, Origin
+from marram.storage.engines.lsm.versions.editor import TreeEditor
 from marram.storage.engines.lsm.versions.manifest import Listing, Manifest, new_manifest
 from marram.storage.engines.lsm.versions.version import Version
 from marram.storage.engines.lsm.write.loading import BulkLoader
 from marram.storage.engines.sstable.block import Row
-
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine
 
 
 class LsmReplacement:
     """A contract.Replacement."""
 
     def __init__(
-        self, engine: LsmEngine, context: EngineContext, number: int, origin: Origin
+        self,
+        editor: TreeEditor,
+        hold_files: Callable[[], contextlib.AbstractContextManager[None]],
+        take_over: Callable[[Listing], None],
+        context: EngineContext,
+        number: int,
+        origin: Origin,
     ) -> None:
-        self._engine = engine
+        """hold_files: see Engine. take_over: see TreeEditor.install_replacement()."""
+        self._editor = editor
+        self._hold_files = hold_files
+        self._take_over = take_over
         self._context = context
         self._number = number
         self._origin = origin
-        self._files = engine.editor.new_files(origin.store_id)
+        self._files = editor.new_files(origin.store_id)
         self._loader = BulkLoader(self._files, context.options, origin.sequence)
         self._version = Version()
 
@@ -52,17 +58,17 @@ class LsmReplacement:
     @contextlib.contextmanager
     def switching(self) -> Iterator[Callable[[], None]]:
         """Write the manifest, and yield the function that replaces the Tree."""
-        engine, context = self._engine, self._context
-        with engine.hold_files():
+        editor, context = self._editor, self._context
+        with self._hold_files():
             listing = Listing(
-                self._origin, tuple(range(KEYSPACES)), self._version, engine.editor.next_table,
+                self._origin, tuple(range(KEYSPACES)), self._version, editor.next_table,
                 tuple(self._loader.counts),
             )  # fmt: skip
             old: Manifest | None = None
 
             def take_over() -> None:
                 nonlocal old
-                old = engine.editor.install_replacement(self._number, new, listing)
+                old = editor.install_replacement(self._number, new, listing, self._take_over)
 
             with new_manifest(context, self._number, listing) as new:
                 yield take_over

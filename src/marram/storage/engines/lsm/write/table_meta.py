@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.env.api import Env
 from marram.storage.engines.lsm.compaction.coverage import stored_stop
-from marram.storage.engines.lsm.versions.version import TableMeta, stop_after
+from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.version import stop_after
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table

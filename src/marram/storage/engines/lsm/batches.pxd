@@ -1,4 +1,4 @@
-# The types of engine.py.
+# The types of batches.py.
 
 cimport cython
 from libc.stdint cimport int64_t
@@ -7,21 +7,19 @@ from marram.storage.engines.lsm.read.emptied cimport limited
 from marram.storage.engines.lsm.memtable.memtable cimport Memtable, Tally, Tree
 from marram.storage.engines.lsm.read.snapshot cimport LsmPin
 from marram.storage.engines.lsm.space cimport LsmSpace
-from marram.storage.engines.lsm.read.tables cimport Tables
+from marram.storage.engines.lsm.map cimport LsmMap
 from marram.storage.engines.lsm.memtable.keyspace cimport MemtableSpace
 from marram.foundation.coding.batch cimport stored_by
 from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
 from marram.foundation.coding.collections cimport first_due_of
 from marram.storage.engines.engine cimport Engine
 
-cdef class LsmEngine(Engine):
-    cdef public object table_counts, budget, compactor, count_asked, counting, directory, editor
-    cdef public object env, incarnation, now_ms, options, store_id
+cdef class BatchEngine(Engine):
+    cdef readonly LsmMap map
     cdef public list spaces
-    cdef readonly dict hashes
-    cdef public Tables tables
-    cdef public Tree tree
-    cdef object _backlog_bytes, _kept_since_ms, _pinned, _prepared
+    cdef public object compactor
+    cdef readonly object incarnation
+    cdef dict _prepared
     cdef tuple _numbers
 
     cpdef int64_t prepare(self, Batch batch) except -1
@@ -29,13 +27,11 @@ cdef class LsmEngine(Engine):
     cpdef apply(self, Batch batch, int64_t sequence)
     @cython.locals(space=LsmSpace)
     cdef _change(self, list changes, int64_t sequence)
-    cpdef get_older(self, Tree tree, Py_ssize_t number, Py_ssize_t physical, bytes key,
-                    bint with_value=*)
     @cython.locals(tree=Tree)
     cpdef snapshot(self, position)
     @cython.locals(memtable=Memtable)
     cpdef release(self, LsmPin pin)
-    cpdef expect_fields(self, Py_ssize_t physical, bytes key, entry)
+    cdef _expect_fields(self, Py_ssize_t physical, bytes key, entry)
     @cython.locals(memtable=Memtable, space=MemtableSpace, tally=Tally)
     cdef _put(self, Py_ssize_t physical, bytes key, entry, int64_t sequence)
     @cython.locals(
