@@ -1,11 +1,11 @@
-"""An ordered map from bytes to values, in which the memory engine keeps its keys.
+"""An ordered map from bytes to values, for the memory engine and for memtables.
 
 Compiled, a key and its value are packed into one allocation, which a hash table, a B+ tree and a
 heap of deadlines point to (packed.pyx). The fallback is a dict and two sorted lists.
 
 A value is bytes, or a tuple (value, deadline in ms, type below 16) of the class given to the
-constructor. The value inside a tuple may be any object with a length. What a read returns is equal
-to what was stored. It is the same object only if that is not bytes, or is long.
+constructor. Any other object with a length may stand in place of the bytes. What a read returns is
+equal to what was stored. It is the same object only if that is not bytes, or is long.
 
 Two special states of a key serve readers of older states:
 
@@ -31,9 +31,11 @@ KEY_BYTES: Final = 160
 
 Compiled it is 40; 35 were measured with a million keys of 16 bytes and values of 100."""
 
+INLINE_BYTES: Final = 1024
+"""Compiled, a value of this size or more stays a separate object. copies() stops at such a one."""
+
 _SIZES = struct.Struct("<II")
 _TYPES = 16
-_INLINE = 1024  # as in packed.pyx, where values from this size on stay separate objects
 
 
 class Packed:
@@ -298,9 +300,9 @@ class Packed:
         for key in self._order[bisect_left(self._order, start) :]:
             stored = self._stored[key]
             value, deadline_ms, type_ = (
-                stored if type(stored) is self._kind else (stored or b"", 0, 0)
+                stored if type(stored) is self._kind else (b"" if stored is None else stored, 0, 0)
             )
-            if limit <= 0 or type_ or len(value) >= _INLINE:
+            if limit <= 0 or type_ or type(value) is not bytes or len(value) >= INLINE_BYTES:
                 return made, rows, places, keys, key
             limit -= 1
             if self.hides(position) and key in self._hidden:
@@ -378,7 +380,7 @@ class Packed:
         Returns how many it has added. Hot: like put_many(), for a bulk load during a checkpoint.
         """
         for at, (key, value) in enumerate(zip(keys, values, strict=True)):
-            is_short = type(value) is bytes and len(value) < _INLINE
+            is_short = type(value) is bytes and len(value) < INLINE_BYTES
             if not is_short or key in self._stored or not self.put_hidden(key, value, pinned):
                 return at
         return len(keys)

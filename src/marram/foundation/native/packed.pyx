@@ -69,6 +69,7 @@ cdef enum:
     _INLINE = 1024  # values of this size or more stay objects, so that a read need not copy them
 
 KEY_BYTES = 40
+INLINE_BYTES = _INLINE
 
 cdef uint64_t _OFFSET = 0x7FFFFFFFFFFFFFFF  # masks the deadline bit of an offset in put_rows()
 

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from marram.foundation.coding.entry import Entry, Stored, entry_of
 from marram.storage.engines.contract import Rows
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
-from marram.storage.engines.lsm.memtable.memtable import DELETED, SpaceColumns
-from marram.storage.engines.lsm.read.chain import Chain, Column, Part, Stretch
+from marram.storage.engines.lsm.memtable.memtable import DELETED, NEWEST, SpaceRows
+from marram.storage.engines.lsm.read.chain import Chain, Part, Stretch
 from marram.storage.engines.lsm.read.emptied import TombstoneRuns
+from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import DataBlock, encode_rows
 
 Said = dict[bytes, Stored]
@@ -26,14 +26,14 @@ SAID = st.dictionaries(st.binary(min_size=1, max_size=2), HELD, max_size=30)
 PLAIN = st.dictionaries(st.binary(min_size=1, max_size=2), st.binary(max_size=1), max_size=60)
 
 
-def columns(said: Said, sizes: list[int], reverse: bool) -> Iterator[Any]:
-    """A source: columns of so many rows, over and over."""
+def lists(said: Said, sizes: list[int], reverse: bool) -> Iterator[Any]:
+    """A source: lists of so many rows, over and over."""
     keys = sorted(said)
     at = 0
-    parts: list[Column] = []
+    parts: list[Rows] = []
     while at < len(keys):
         part = keys[at : at + sizes[len(parts) % len(sizes)]]
-        parts.append((part, [said[key] for key in part]))
+        parts.append([(key, said[key]) for key in part])
         at += len(part)
     return iter(parts[::-1] if reverse else parts)
 
@@ -61,10 +61,10 @@ def shown(sources: list[Iterator[Part]], reverse: bool, most: int) -> Iterator[R
 
 
 def stretches(said: Said, sizes: list[int], reverse: bool) -> Iterator[Stretch]:
-    """columns(), in blocks of a table, of which the first and the last row do not belong to it."""
+    """lists(), in blocks of a table, of which the first and the last row do not belong to it."""
     parts = []
-    for keys, held in columns(said, sizes, False):
-        rows = [(3, key, *entry_of(value), 1) for key, value in zip(keys, held, strict=True)]
+    for part in lists(said, sizes, False):
+        rows = [(3, key, *entry_of(value), 1) for key, value in part]
         rows = [(3, b"", b"before", 0, 0, 1), *rows, (3, b"\xff" * 3, b"after", 0, 0, 1)]
         payload = encode_rows(3, *list(zip(*rows, strict=True))[1:])
         parts.append((DataBlock(b"".join(payload)), 1, len(rows) - 1))
@@ -77,11 +77,11 @@ def stretches(said: Said, sizes: list[int], reverse: bool) -> Iterator[Stretch]:
     st.booleans(),
     st.integers(1, 12),
 )
-def test_blocks_and_columns_are_laid_over_each_other(
+def test_blocks_and_lists_are_laid_over_each_other(
     sources: list[tuple[Said, bool]], sizes: list[int], reverse: bool, most: int
 ) -> None:
     parts: list[Iterator[Part]] = [
-        stretches(said, sizes, reverse) if is_table else columns(said, sizes, reverse)
+        stretches(said, sizes, reverse) if is_table else lists(said, sizes, reverse)
         for said, is_table in sources
     ]
 
@@ -98,7 +98,7 @@ def test_no_source_has_no_rows() -> None:
 @pytest.mark.parametrize("reverse", [False, True])
 def test_a_reader_that_stops_early_has_read_little(reverse: bool) -> None:
     said: list[Said] = [{b"%04d" % n: b"" for n in range(first, 4000, 4)} for first in range(4)]
-    sources = [columns(each, [10], reverse) for each in said]
+    sources = [lists(each, [10], reverse) for each in said]
 
     rows = next(shown(list(sources), reverse, 5))
 
@@ -109,7 +109,7 @@ def test_a_reader_that_stops_early_has_read_little(reverse: bool) -> None:
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("first", [1, 3, 256])
 def test_a_memtable_gives_its_rows_as_of_a_position(first: int, reverse: bool) -> None:
-    space = MemtableSpace()
+    space = Space()
     for n in range(600):
         space.put(b"%03d" % n, b"old", 1, -1)
     for n in range(0, 600, 2):
@@ -117,16 +117,14 @@ def test_a_memtable_gives_its_rows_as_of_a_position(first: int, reverse: bool) -
     for n in range(600, 700):
         space.put(b"%03d" % n, b"late", 2, 1)
 
-    def said(position: int | None) -> Said:
+    def said(position: int) -> Said:
         lock = contextlib.nullcontext()
-        found = list(
-            SpaceColumns(space, b"100", b"650", position, lock, reverse=reverse, first=first)
-        )
-        assert all(keys == sorted(keys) and keys for keys, _ in found)
-        ends = [keys[0] for keys, _ in found]
+        found = list(SpaceRows(space, b"100", b"650", position, lock, reverse=reverse, first=first))
+        assert all(rows == sorted(rows) and rows for rows in found)
+        ends = [rows[0][0] for rows in found]
         assert ends == sorted(ends, reverse=reverse)
-        return {key: value for keys, held in found for key, value in zip(keys, held, strict=True)}
+        return {key: value for rows in found for key, value in rows}
 
     assert said(1) == {b"%03d" % n: b"old" for n in range(100, 600)}
     newest: Said = {b"%03d" % n: b"old" if n % 2 else b"new" for n in range(100, 600)}
-    assert said(None) == newest | {b"%03d" % n: b"late" for n in range(600, 650)}
+    assert said(NEWEST) == newest | {b"%03d" % n: b"late" for n in range(600, 650)}

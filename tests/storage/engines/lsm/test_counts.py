@@ -9,8 +9,9 @@ import pytest
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.lsm import counts
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
-from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, RangeSet, Tally
+from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, RangeSet
+from marram.storage.engines.lsm.memtable.tally import Tally
+from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
@@ -30,12 +31,12 @@ def memtable_with(**held: Stored) -> Memtable:
 
 
 def write(memtable: Memtable, key: bytes, value: Stored) -> None:
-    before = memtable.spaces[0].put(key, value, 1, -1)
-    memtable.tallies[0].note(key, before, value)
+    memtable.tallies[0].note(key, value is DELETED)
+    memtable.spaces[0].put(key, value, 1, -1)
 
 
 def clear(memtable: Memtable) -> None:
-    memtable.spaces[0] = space = MemtableSpace()
+    memtable.spaces[0] = space = Space()
     memtable.tallies[0] = Tally(space.map, cleared=True)
 
 
@@ -211,8 +212,7 @@ def test_dropping_an_expired_row_under_a_range_deletion_keeps_the_count(
 ) -> None:
     memtable = memtable_with(**since)
     memtable.ranges = RangeSet((RangeDeletion(0, b"a", b"z", 1),))
-    memtable.tallies[0].keys -= 1
-    memtable.tallies[0].volatile -= 1
+    memtable.tallies[0].correct(-1, -1)
     table_counts = base_of((1, 1))
 
     counts.take_expired([memtable], table_counts, stored_key(0, b"k"))

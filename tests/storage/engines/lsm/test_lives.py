@@ -13,8 +13,8 @@ import marram
 from marram.api.embedded.db import DB
 from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env, Task
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
 from marram.storage.engines.memory.old_versions import Keyspace
+from marram.storage.engines.memory.space import Space
 from tests.simulated.disk import MemoryEnv
 
 DIRECTORY = "/data/db"
@@ -188,7 +188,7 @@ def test_a_snapshot_closed_by_another_thread_gives_an_error_and_no_answer() -> N
     class Closing(Keyspace):
         """Stands before the memtable's space: compiled, its class cannot be changed."""
 
-        def __init__(self, space: MemtableSpace) -> None:
+        def __init__(self, space: Space) -> None:
             super().__init__()
             self._space = space
 

@@ -1,4 +1,4 @@
-"""memtable/memtable.py: what a memtable says of keys, its ranges, its rows, its tallies."""
+"""memtable/memtable.py: what a memtable says of keys, its ranges, its rows."""
 
 from __future__ import annotations
 
@@ -7,18 +7,17 @@ from contextlib import nullcontext
 from hypothesis import given
 from hypothesis import strategies as st
 
-from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import SLICE_KEYS
 from marram.storage.engines.lsm.compaction.coverage import Coverage
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
 from marram.storage.engines.lsm.memtable.memtable import (
     DELETED,
     KEY_OVERHEAD,
+    NEWEST,
     Memtable,
     RangeSet,
-    SpaceColumns,
-    Tally,
+    SpaceRows,
 )
+from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
@@ -144,32 +143,32 @@ def test_a_range_overlaps_another_where_they_share_a_key_and_it_came_later() -> 
 # -- rows ------------------------------------------------------------------------------------------
 
 
-def test_columns_come_whole_and_once_over_many_slices_in_both_directions() -> None:
-    space = MemtableSpace()
+def test_rows_come_whole_and_once_over_many_slices_in_both_directions() -> None:
+    space = Space()
     keys = [b"%04d" % n for n in range(3 * SLICE_KEYS)]
     for key in keys:
         space.put(key, b"", 1, -1)
 
-    forward = SpaceColumns(space, b"0002", b"0700", None, NO_LOCK, False)
-    backward = SpaceColumns(space, b"0002", b"0700", None, NO_LOCK, True)
+    forward = SpaceRows(space, b"0002", b"0700", NEWEST, NO_LOCK, False)
+    backward = SpaceRows(space, b"0002", b"0700", NEWEST, NO_LOCK, True)
 
-    assert [key for column, _ in forward for key in column] == keys[2:700]
-    assert [key for column, _ in backward for key in column[::-1]] == keys[2:700][::-1]
+    assert [key for rows in forward for key, _ in rows] == keys[2:700]
+    assert [key for rows in backward for key, _ in rows[::-1]] == keys[2:700][::-1]
 
 
-def test_columns_come_whole_over_more_slices_than_a_size_can_double() -> None:
+def test_rows_come_whole_over_more_slices_than_a_size_can_double() -> None:
     memtable = Memtable(0)
     keys = [b"%05d" % n for n in range(70 * SLICE_KEYS)]
     for key in keys:
         memtable.spaces[0].put(key, b"", 1, -1)
 
-    columns = SpaceColumns(memtable.spaces[0], b"", None, None, NO_LOCK, False)
+    slices = SpaceRows(memtable.spaces[0], b"", None, NEWEST, NO_LOCK, False)
 
-    assert [key for column, _ in columns for key in column] == keys
+    assert [key for rows in slices for key, _ in rows] == keys
 
 
 def test_the_lock_is_taken_for_each_slice_and_not_held_between() -> None:
-    space, events = MemtableSpace(), []
+    space, events = Space(), []
     for n in range(SLICE_KEYS + 1):
         space.put(b"%04d" % n, b"", 1, -1)
 
@@ -180,92 +179,17 @@ def test_the_lock_is_taken_for_each_slice_and_not_held_between() -> None:
         def __exit__(self, *_: object) -> None:
             events.append("released")
 
-    for _ in SpaceColumns(space, b"", None, None, Lock(), False):
+    for _ in SpaceRows(space, b"", None, NEWEST, Lock(), False):
         events.append("slice")
 
     assert events == ["taken", "released", "slice"] * 2
 
 
 def test_a_short_scan_looks_at_few_keys_first() -> None:
-    space = MemtableSpace()
+    space = Space()
     for n in range(100):
         space.put(b"%04d" % n, b"", 1, -1)
 
-    slices = SpaceColumns(space, b"", None, None, NO_LOCK, False, 3)
+    slices = SpaceRows(space, b"", None, NEWEST, NO_LOCK, False, 3)
 
-    assert [len(keys) for keys, _ in slices] == [3, 8, 16, 32, 41]
-
-
-# -- tallies ---------------------------------------------------------------------------------------
-
-
-def test_a_new_key_is_counted_and_marked_unsure_once() -> None:
-    held: dict[bytes, Stored] = {}
-    tally = Tally(held)
-
-    change(tally, held, b"k", b"1")
-    change(tally, held, b"k", Entry(b"2", 50, 0))
-
-    assert (tally.keys, tally.volatile, tally.unsure()) == (1, 1, [b"k"])
-
-
-def test_a_deletion_subtracts_what_the_memtable_itself_added() -> None:
-    held: dict[bytes, Stored] = {}
-    tally = Tally(held)
-
-    change(tally, held, b"k", Entry(b"1", 50, 0))
-    change(tally, held, b"k", DELETED)
-    change(tally, held, b"gone", DELETED)
-
-    assert (tally.keys, tally.volatile) == (0, 0)
-    change(tally, held, b"gone", b"again")
-    assert tally.keys == 1
-    assert set(tally.unsure()) == {b"k", b"gone"}, "what is behind them is still to be taken off"
-
-
-def test_keys_in_a_cleared_keyspace_are_never_unsure() -> None:
-    held: dict[bytes, Stored] = {}
-    tally = Tally(held, cleared=True)
-
-    change(tally, held, b"k", b"1")
-
-    assert (tally.keys, tally.unsure_count, tally.unsure()) == (1, 0, [])
-    assert not tally.is_unsure(b"k")
-
-
-def test_keys_that_a_range_deletion_removes_are_subtracted_and_no_longer_unsure() -> None:
-    held: dict[bytes, Stored] = {}
-    tally = Tally(held)
-    change(tally, held, b"a", Entry(b"1", 50, 0))
-    change(tally, held, b"b", DELETED)
-
-    for key in (b"a", b"b"):
-        tally.forget(key, held.pop(key))
-
-    assert (tally.keys, tally.volatile, tally.unsure_count, tally.unsure()) == (0, 0, 0, [])
-
-
-def test_only_keys_added_since_the_last_settling_are_unsure() -> None:
-    held: dict[bytes, Stored] = {}
-    tally = Tally(held)
-    for key in (b"a", b"b", b"c"):
-        change(tally, held, key, b"1")
-    tally.make_all_sure()
-
-    change(tally, held, b"b", b"2")
-    assert (tally.unsure_count, tally.unsure()) == (0, [])
-    change(tally, held, b"d", b"1")
-    assert (tally.unsure_count, tally.unsure()) == (1, [b"d"])
-    tally.forget(b"a", held.pop(b"a"))
-    change(tally, held, b"a", b"1")
-
-    assert (tally.unsure_count, tally.unsure()) == (2, [b"a", b"d"])
-    assert [key for key in held if tally.is_unsure(key)] == [b"d", b"a"]
-    tally.make_sure(b"a")
-    assert (tally.unsure_count, tally.unsure()) == (1, [b"d"])
-
-
-def change(tally: Tally, held: dict[bytes, Stored], key: bytes, value: Stored) -> None:
-    before = held.get(key)
-    held[key] = value
-    tally.note(key, before, value)
+    assert [len(rows) for rows in slices] == [3, 8, 16, 32, 41]

@@ -130,8 +130,8 @@ def lsm_state(engine: Any, flushed: int, last: int) -> list[Any]:
         counts = {
             name: getattr(tally, name) for name in ("keys", "volatile", "cleared", "is_unknown")
         }
-        order = space.order.chunk(b"", None, 1000)
-        found.append((space.map, order, space.data_bytes, counts, sorted(tally.unsure())))
+        rows = space.rows(b"", None, 1000, False)
+        found.append((rows, space.data_bytes, counts, tally.unsure()))
     return found
 
 

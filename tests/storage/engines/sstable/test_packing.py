@@ -7,8 +7,9 @@ import random
 import pytest
 
 from marram.errors import InvalidArgument
-from marram.foundation.coding.entry import Stored, stored
-from marram.storage.engines.sstable.frozen import FrozenRows
+from marram.foundation.coding.entry import Entry, Stored, stored
+from marram.foundation.native.packed import Packed
+from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
 from marram.storage.engines.sstable.writer import TableInfo, TableOptions, TableWriter
 from tests.simulated.disk import MemoryEnv
 
@@ -16,6 +17,17 @@ NUMBER, STORE_ID = 7, bytes(range(16))
 Held = dict[bytes, Stored]
 Bounds = list[tuple[int, bool]]
 """Up to which rows are added, and whether as rows of a map."""
+
+
+def frozen(held: Held, sequence: int) -> FrozenRows:
+    """The rows in key order. Their values come as others, which may be of any size."""
+    keys = Packed(Entry)
+    for key in held:
+        keys.put(key, b"")
+    strings, count, *_ = keys.copies(b"", len(held), 0, {})
+    assert count == len(held)
+    values: dict[int, Stored | None] = {row: held[key] for row, key in enumerate(sorted(held))}
+    return frozen_copies(strings, count, values, sequence)
 
 
 def begun(options: TableOptions, env: MemoryEnv) -> TableWriter:
@@ -31,7 +43,7 @@ def written(
     env = MemoryEnv()
     writer = begun(options, env)
     writer.add_columns(1, [b"first"], [b"1"], None, None, [sequence])
-    rows = FrozenRows(held, 1 << 20, lambda: None, sequence)
+    rows = frozen(held, sequence)
     at = 0
     for bound, is_frozen in bounds:
         while at < bound:
@@ -39,7 +51,7 @@ def written(
                 before, at = at, writer.add_frozen(3, rows, at, bound)
                 assert before < at <= bound
             else:
-                keys, values, deadlines, sequences = rows.plain_columns(at, bound)
+                keys, values, deadlines, sequences = rows.columns(at, bound)
                 writer.add_columns(3, keys, values, deadlines or None, None, sequences)
                 at = bound
     writer.add_columns(9, [b"last"], [b"9"], None, None, [sequence])
@@ -107,7 +119,7 @@ def test_rows_are_refused(keyspace: int, sequence: int, last: bytes | None) -> N
     writer = begun(TableOptions(block_bytes=1), MemoryEnv())
     if last is not None:
         writer.add(0, last, b"", sequence=1)
-    rows = FrozenRows({b"a": b"", b"c": b""}, 100, lambda: None, sequence)
+    rows = frozen({b"a": b"", b"c": b""}, sequence)
 
     with pytest.raises(InvalidArgument):
         writer.add_frozen(keyspace, rows, 0, 2)

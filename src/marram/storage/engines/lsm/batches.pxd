@@ -4,11 +4,12 @@ cimport cython
 from libc.stdint cimport int64_t
 
 from marram.storage.engines.lsm.read.emptied cimport limited
-from marram.storage.engines.lsm.memtable.memtable cimport Memtable, Tally, Tree
+from marram.storage.engines.lsm.memtable.memtable cimport Memtable, Tree
+from marram.storage.engines.lsm.memtable.tally cimport Tally
 from marram.storage.engines.lsm.read.snapshot cimport LsmPin
 from marram.storage.engines.lsm.space cimport LsmSpace
 from marram.storage.engines.lsm.map cimport LsmMap
-from marram.storage.engines.lsm.memtable.keyspace cimport MemtableSpace
+from marram.storage.engines.memory.space cimport Space
 from marram.foundation.coding.batch cimport stored_by
 from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
 from marram.foundation.coding.collections cimport first_due_of
@@ -32,9 +33,7 @@ cdef class BatchEngine(Engine):
     @cython.locals(memtable=Memtable)
     cpdef release(self, LsmPin pin)
     cdef _expect_fields(self, Py_ssize_t physical, bytes key, entry)
-    @cython.locals(memtable=Memtable, space=MemtableSpace, tally=Tally)
+    @cython.locals(memtable=Memtable, space=Space, tally=Tally)
     cdef _put(self, Py_ssize_t physical, bytes key, entry, int64_t sequence)
-    @cython.locals(
-        memtable=Memtable, space=MemtableSpace, tally=Tally, before=list, at=Py_ssize_t
-    )
+    @cython.locals(memtable=Memtable, space=Space, tally=Tally, at=Py_ssize_t)
     cdef _put_many(self, Py_ssize_t physical, list keys, list values, int64_t sequence)

@@ -47,13 +47,14 @@ from marram.storage.engines.contract import (
 )
 from marram.storage.engines.engine import LARGE_BYTES, Engine
 from marram.storage.engines.lsm.map import LsmMap
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
-from marram.storage.engines.lsm.memtable.memtable import DELETED, Tally
+from marram.storage.engines.lsm.memtable.memtable import DELETED
+from marram.storage.engines.lsm.memtable.tally import Tally
 from marram.storage.engines.lsm.read.emptied import limited
 from marram.storage.engines.lsm.read.snapshot import LsmPin
 from marram.storage.engines.lsm.space import LsmSpace
 from marram.storage.engines.memory.hashes import Hashes
 from marram.storage.engines.memory.old_versions import Link
+from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
 
@@ -160,14 +161,14 @@ class BatchEngine(Engine):
         self.map.tables.large.replace(value, None)
 
     def replay(self, batches: list[Batch], sequence: int) -> None:
-        """See Engine. New keys are put in order by one sort, not one by one."""
+        """See Engine. New keys are put in order together, not one by one."""
         for batch in by_column(batches):
             self.apply(batch, sequence)
 
     def end_replay(self) -> None:
         """See Engine. Sorts the keys that were loaded."""
         for space in self.map.tree.active.spaces:
-            space.order.sort_in()
+            space.map.end_loading()
 
     def _change(self, changes: list[Change], sequence: int) -> None:
         for kind, keyspace, key, value, number, type_ in changes:
@@ -214,7 +215,7 @@ class BatchEngine(Engine):
     def release(self, pin: LsmPin) -> list[dict[bytes, Link]]:
         """Unpin a snapshot. Returns old values that it kept alive; the caller frees them later."""
         memtable = pin.memtable
-        spaces: Collection[MemtableSpace] = pin.spaces
+        spaces: Collection[Space] = pin.spaces
         if tuple(memtable.spaces) != spaces:  # one was cleared since
             spaces = {*memtable.spaces, *spaces}
         retired = memtable.pins.remove(pin.position, spaces)
@@ -270,13 +271,14 @@ class BatchEngine(Engine):
     def _put(self, physical: int, key: bytes, entry: Stored, sequence: int) -> None:
         """Put an entry into the active memtable, and count it."""
         memtable = self.map.tree.active
-        space: MemtableSpace = memtable.spaces[physical]
+        space: Space = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
         if memtable.emptied.bounds and entry is not DELETED:
             memtable.emptied = limited(memtable.emptied.without(physical, key))
         if self.map.tree.frozen:
             self.map.tree.note_hidden(physical, key)
-        tally.note(key, space.put(key, entry, sequence, memtable.pins.newest), entry)
+        tally.note(key, entry is DELETED)
+        space.put(key, entry, sequence, memtable.pins.newest)
         if self.map.hashes or type(entry) is Entry:
             self._expect_fields(physical, key, entry)
 
@@ -292,13 +294,13 @@ class BatchEngine(Engine):
         """Change a collection's elements: in place, unless a snapshot or older data has it."""
         entry = self._before(space, key)
         memtable = self.map.tree.active
-        own: MemtableSpace = memtable.spaces[space.number]
-        live = live_in(entry, type_)
+        own: Space = memtable.spaces[space.number]
+        live = own.map.live(key, type_, 0)
         if live is not None:
             before_ms = first_due_of(live, type_)
             grown = edit_in_place(live, steps, memtable.shared_until())
             if grown is not None:
-                own.data_bytes += grown
+                own.map.grow(key, grown)
                 if before_ms != first_due_of(live, type_):
                     self._expect_fields(space.number, key, entry)
                 return
@@ -309,7 +311,7 @@ class BatchEngine(Engine):
     ) -> None:
         """_put() for each key and the value with the same index."""
         memtable = self.map.tree.active
-        space: MemtableSpace = memtable.spaces[physical]
+        space: Space = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
         if memtable.emptied.bounds:
             for key in keys:
@@ -317,10 +319,11 @@ class BatchEngine(Engine):
         if self.map.tree.frozen:
             for key in set(keys):
                 self.map.tree.note_hidden(physical, key)
-        before = space.put_many(keys, values, sequence, memtable.pins.newest)
+        for at in range(len(keys)):
+            tally.note(keys[at], values[at] is DELETED)
+        space.put_many(keys, values, sequence, memtable.pins.newest)
         for at in range(len(keys)):
             entry = values[at]
-            tally.note(keys[at], before[at], entry)
             if self.map.hashes or type(entry) is Entry:
                 self._expect_fields(physical, keys[at], entry)
 
@@ -334,18 +337,17 @@ class BatchEngine(Engine):
             self.map.tree.note_hidden_range(physical, start, stop)
         memtable.ranges = memtable.ranges.with_range(RangeDeletion(physical, start, stop, sequence))
         if is_all:
-            # Snapshots hold on to the old MemtableSpace, so clearing copies nothing.
-            memtable.spaces[physical] = space = MemtableSpace()
+            # Snapshots hold on to the old Space, so clearing copies nothing.
+            memtable.spaces[physical] = space = Space()
             memtable.tallies[physical] = Tally(space.map, cleared=True)
             self.map.hashes.pop(physical, None)
             return
-        while keys := space.order.chunk(start, stop, 1000):
+        while keys := space.keys(start, stop, 1000, False):
             for key in keys:
                 if self.map.hashes:
                     self._expect_fields(physical, key, DELETED)
-                before = space.delete(key, sequence, memtable.pins.newest)
-                if before is not None:
-                    tally.forget(key, before)
+                tally.forget(key)
+                space.delete(key, sequence, memtable.pins.newest)
             start = keys[-1] + b"\0"
         # The range also hides an unknown number of older keys.
         tally.is_unknown = tally.is_unknown or not tally.cleared

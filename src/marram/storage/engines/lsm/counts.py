@@ -1,7 +1,7 @@
 """Counting keys: exact when asked, although a write never reads what it replaces.
 
 The count of a physical keyspace is a sum. `table_counts` says how many keys the tables hold, and
-the tally of each memtable (memtable.Tally) says how that memtable changes the number. A tally that
+the tally of each memtable (tally.py) says how that memtable changes the number. A tally that
 is `cleared` hides everything older.
 
 A write can't afford to look its key up in the tables. So a key that enters a memtable is counted as
@@ -169,11 +169,11 @@ def resolve(
         tally = memtables[number].tallies[keyspace]
         if tally.is_unknown:
             found = count_from(number)
-            tally.keys, tally.volatile = found[0] - keys, found[1] - volatile
+            tally.correct(found[0] - keys - tally.keys, found[1] - volatile - tally.volatile)
             tally.make_all_sure()
             tally.is_unknown = False
         else:
-            for key in sorted(tally.unsure()):
+            for key in tally.unsure():
                 resolve_key(memtables[number], keyspace, key, get_older(number, key))
         keys += tally.keys
         volatile += tally.volatile
@@ -188,8 +188,7 @@ def resolve_key(memtable: Memtable, keyspace: int, key: bytes, entry: Stored | N
         # A key that one of the memtable's range deletions hides was subtracted with the range.
         hidden = bool(memtable.ranges) and memtable.ranges.cover(keyspace, key)
         if entry is not None and entry is not DELETED and not hidden:
-            tally.keys -= 1
-            tally.volatile -= deadline_of(entry) != 0
+            tally.correct(-1, -1 if deadline_of(entry) else 0)
 
 
 def take_expired(memtables: Sequence[Memtable], table_counts: list[Counts], row: bytes) -> None:
@@ -209,6 +208,5 @@ def take_expired(memtables: Sequence[Memtable], table_counts: list[Counts], row:
         hides = bool(memtable.ranges) and memtable.ranges.cover(keyspace, key)
         if hides or key in memtable.spaces[keyspace].map:
             if hides or not tally.is_unsure(key):  # the tally has subtracted the row
-                tally.keys += 1
-                tally.volatile += 1
+                tally.correct(1, 1)
             return

@@ -58,7 +58,7 @@ from marram.storage.engines.lsm.write.replacement import LsmReplacement
 from marram.storage.log.writer import GROW_MAX, GROW_MIN
 
 _RESERVE_MIN = 256 * 1024
-_ROW_BYTES = 100  # what a dict allocates at once for each of its keys when it grows
+_ROW_BYTES = 100  # what a dict or a set allocates at once for each of its keys when it grows
 
 
 class LsmEngine(BatchEngine):

@@ -99,14 +99,14 @@ def look_up_unsure(
     pause: Callable[[], None],
 ) -> None:  # fmt: skip
     """Look up a memtable's unsure keys in what is older, in key order, and correct its tally."""
-    tally, order, start = memtable.tallies[physical], memtable.spaces[physical].order, b""
+    tally, space, start = memtable.tallies[physical], memtable.spaces[physical], b""
     while tally.unsure_count:
         pause()
         # Keep compactions out: one could remove a row that was just found.
         with editor.editing():
             with lock:
                 tree = map_.tree
-                keys = order.chunk(start, None, _LOOKUPS)
+                keys = space.keys(start, None, _LOOKUPS, False)
                 unsure = [key for key in keys if tally.is_unsure(key)]
             if not keys or memtable not in tree.memtables:
                 return
@@ -131,8 +131,7 @@ def count_active(
         with lock, map_.counting:
             tally = pin.memtable.tallies[physical]
             if tally.is_unknown and pin.has_newest_ranges():
-                tally.keys += found[0] - assumed[0]
-                tally.volatile += found[1] - assumed[1]
+                tally.correct(found[0] - assumed[0], found[1] - assumed[1])
                 tally.is_unknown = False
     finally:
         editor.recounting.discard(physical)

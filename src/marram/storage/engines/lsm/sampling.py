@@ -24,11 +24,11 @@ from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.storage.engines.contract import ANY
 from marram.storage.engines.lsm.map import LsmMap
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Tree
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version
+from marram.storage.engines.memory.space import Space
 
 _DRAWS = 8  # how many rows are tried for each key that is wanted
 
@@ -40,22 +40,25 @@ class _Places(NamedTuple):
     starts: how many rows come before each place, and last how many there are.
     """
 
-    places: list[tuple[range, MemtableSpace | TableMeta]]
+    places: list[tuple[range, Space | TableMeta]]
     starts: list[int]
 
-    def add(self, rows: range, place: MemtableSpace | TableMeta) -> None:
+    def add(self, rows: range, place: Space | TableMeta) -> None:
         """Append a place."""
         self.places.append((rows, place))
         self.starts.append(self.starts[-1] + len(rows))
 
-    def key_at(self, tables: Tables, at: int) -> bytes:
-        """Return the key of row `at`, counting through one place after the other."""
+    def key_at(self, tables: Tables, at: int, is_exact: bool = False) -> bytes:
+        """Return the key of row `at`, counting through one place after the other.
+
+        In a memtable it is a key near that row. is_exact: count the rows there, which must be few.
+        """
         number = bisect_right(self.starts, at) - 1
         rows, place = self.places[number]
         row = rows[at - self.starts[number]]
         if isinstance(place, TableMeta):
             return tables.get(place).key_at(row)[1:]
-        return place.order.at(row)
+        return place.keys(b"", None, row + 1, False)[row] if is_exact else place.key_at(row)
 
 
 # For each version, the tables of the keyspaces that were sampled. A cache samples for every write,
@@ -112,7 +115,7 @@ def sample(
     total = places.starts[-1]
     found: dict[bytes, int] = {}
     for at in range(total) if total <= count else _drawn(total, count, random_below):
-        key = places.key_at(map_.tables, at)
+        key = places.key_at(map_.tables, at, total <= count)
         if key not in found:
             entry = _entry(map_, tree, physical, key)
             if entry is not None and (among == ANY or deadline_of(entry)):
@@ -146,8 +149,8 @@ def _places(tree: Tree, tables: Tables, physical: int) -> _Places:
         known[physical] = found
     found = _Places(list(known[physical].places), list(known[physical].starts))
     for memtable in tree.memtables:
-        space: MemtableSpace = memtable.spaces[physical]
-        found.add(range(len(space.order)), space)
+        space: Space = memtable.spaces[physical]
+        found.add(range(len(space)), space)
     return found
 
 

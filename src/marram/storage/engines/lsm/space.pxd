@@ -4,12 +4,13 @@ cimport cython
 
 from marram.storage.engines.lsm.map cimport LsmMap
 from marram.storage.engines.lsm.memtable.memtable cimport Memtable, RangeSet, Tree
+from marram.storage.engines.memory.space cimport Space
 
 cdef class LsmSpace:
     cdef LsmMap _map
     cdef readonly Py_ssize_t number
 
-    @cython.locals(map_=LsmMap, tree=Tree, active=Memtable)
+    @cython.locals(map_=LsmMap, tree=Tree, active=Memtable, own=Space)
     cpdef get_at_hand(self, bytes key)
     cpdef get(self, bytes key)
     @cython.locals(map_=LsmMap, tree=Tree, active=Memtable)

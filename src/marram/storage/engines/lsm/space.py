@@ -21,6 +21,7 @@ from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import DELETED
 from marram.storage.engines.lsm.read.snapshot import fill_from_older, newest_rows
 from marram.storage.engines.lsm.sampling import pick_key, sample, weigh
+from marram.storage.engines.memory.space import Space
 
 
 class LsmSpace:
@@ -76,7 +77,8 @@ class LsmSpace:
         map_ = self._map
         tree = map_.tree
         active = tree.active
-        entry: Stored | EllipsisType | None = active.spaces[self.number].map.get(key)
+        own: Space = active.spaces[self.number]
+        entry: Stored | EllipsisType | None = own.map.get(key)
         if entry is None:
             if active.ranges.deletions and active.ranges.cover(self.number, key):
                 return None
@@ -92,8 +94,8 @@ class LsmSpace:
         """See contract.Space. There is a place in the active memtable, and for a cached value."""
         entries = self._map.tree.active.spaces[self.number].map
         entry = entries.get(key)
-        if type(entry) is Entry and entry.type == live.type and entry.value is value:
-            entries[key] = entry._replace(value=live)
+        if type(entry) is Entry and entry.type == live.type and entry.value == value:
+            entries.put(key, entry._replace(value=live))
             return True
         return self._map.tables.large.replace(value, live)
 

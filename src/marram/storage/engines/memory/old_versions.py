@@ -1,8 +1,7 @@
 """The old versions of changed keys, which snapshots read (multi-version concurrency control).
 
-Keyspace is the base class of the memory engine's Space (space.py) and of a memtable's keyspace
-(lsm/memtable/keyspace.py). They have the newest values. While a snapshot is live, `history` has
-what each changed key was before, as a chain of links from new to old:
+Keyspace is the base class of Space (space.py), which has the newest values. While a snapshot is
+live, `history` has what each changed key was before, as a chain of links from new to old:
 
     history[key] = (sequence, the value before that batch, the next older link or None)
 

@@ -1,4 +1,4 @@
-"""One keyspace of the memory engine: the newest value of each key, and reading as of a snapshot.
+"""One keyspace of the memory engine, or of a memtable: its newest values, and those of snapshots.
 
 `map` has the newest values, in key order. The base class has the old versions, in `history`
 (old_versions.py). A deleted key that a live snapshot may still see is a *ghost*: it stays in `map`

@@ -12,5 +12,4 @@ The rest is a fast path for compiled code, which writes tables mostly without th
 
 frozen.py   rows that no longer change, as arrays of addresses in key order
 packing.py  building many data blocks at once from frozen rows
-sorting.py  a radix sort for keys
 """

@@ -30,7 +30,7 @@ cdef class Packing:
         keys="unsigned long long[::1]", values="unsigned long long[::1]",
         deadlines="unsigned long long[::1]", has_deadlines=cython.bint,
         sequences="unsigned long long[::1]", has_sequences=cython.bint,
-        places="unsigned int[::1]", wanted=Py_ssize_t,
+        wanted=Py_ssize_t,
     )
     cpdef Py_ssize_t fill(
         self, FrozenRows rows, unsigned char keyspace, Py_ssize_t start, Py_ssize_t stop,
@@ -45,52 +45,52 @@ cdef class Packing:
     cdef Py_ssize_t _fill(
         self, unsigned long long[::1] keys, unsigned long long[::1] values,
         unsigned long long[::1] deadlines, bint has_deadlines,
-        unsigned long long[::1] sequences, bint has_sequences, unsigned int[::1] places,
+        unsigned long long[::1] sequences, bint has_sequences,
         unsigned char keyspace, Py_ssize_t start, Py_ssize_t stop, Py_ssize_t block_bytes,
         unsigned long long offset, unsigned int seed,
     ) noexcept nogil
     @cython.locals(
-        at=Py_ssize_t, place="unsigned int", key_size=Py_ssize_t, value_size=Py_ssize_t,
+        at=Py_ssize_t, key_size=Py_ssize_t, value_size=Py_ssize_t,
         total=Py_ssize_t,
     )
     cdef Py_ssize_t _stop_of(
         self, unsigned long long[::1] keys, unsigned long long[::1] values,
-        unsigned int[::1] places, Py_ssize_t start, Py_ssize_t stop, Py_ssize_t size,
+        Py_ssize_t start, Py_ssize_t stop, Py_ssize_t size,
         Py_ssize_t last_size, Py_ssize_t block_bytes,
     ) noexcept nogil
     @cython.locals(
         room="unsigned char*", count=Py_ssize_t, at=Py_ssize_t, key_end_at=Py_ssize_t,
         value_end_at=Py_ssize_t, key_at=Py_ssize_t, value_at=Py_ssize_t,
-        key_end=Py_ssize_t, value_end=Py_ssize_t, row=Py_ssize_t, place="unsigned int",
+        key_end=Py_ssize_t, value_end=Py_ssize_t, row=Py_ssize_t,
         key="unsigned long long", value="unsigned long long", key_size=Py_ssize_t,
         value_size=Py_ssize_t, flags="unsigned int",
     )
     cdef void _put_columns(
         self, unsigned long long[::1] keys, unsigned long long[::1] values,
-        unsigned int[::1] places, unsigned char keyspace, Py_ssize_t start, Py_ssize_t stop,
+        unsigned char keyspace, Py_ssize_t start, Py_ssize_t stop,
         bint with_deadlines, bint with_sequences, Py_ssize_t key_bytes,
     ) noexcept nogil
     @cython.locals(at=Py_ssize_t, row=Py_ssize_t, number="unsigned long long")
     cdef void _put_sequences(
-        self, unsigned long long[::1] sequences, bint has_sequences, unsigned int[::1] places,
+        self, unsigned long long[::1] sequences, bint has_sequences,
         Py_ssize_t start, Py_ssize_t stop, bint with_deadlines,
     ) noexcept nogil
     @cython.locals(
-        at=Py_ssize_t, row=Py_ssize_t, place="unsigned int", deadline_ms="unsigned long long",
+        at=Py_ssize_t, row=Py_ssize_t, deadline_ms="unsigned long long",
     )
     cdef void _put_deadlines(
         self, unsigned long long[::1] keys, unsigned long long[::1] values,
-        unsigned long long[::1] deadlines, unsigned int[::1] places, Py_ssize_t start,
+        unsigned long long[::1] deadlines, Py_ssize_t start,
         Py_ssize_t stop,
     ) noexcept nogil
     @cython.locals(row=Py_ssize_t, key="unsigned long long", last="unsigned long long")
     cdef bint _note_keys(
-        self, unsigned long long[::1] keys, unsigned int[::1] places, unsigned char keyspace,
+        self, unsigned long long[::1] keys, unsigned char keyspace,
         Py_ssize_t first, Py_ssize_t start, Py_ssize_t stop,
     ) noexcept nogil
 
 @cython.locals(found="unsigned long long", row=Py_ssize_t)
 cdef bint _any_of(
-    unsigned long long[::1] numbers, unsigned int[::1] places, Py_ssize_t step, Py_ssize_t start,
+    unsigned long long[::1] numbers, Py_ssize_t step, Py_ssize_t start,
     Py_ssize_t stop,
 ) noexcept nogil

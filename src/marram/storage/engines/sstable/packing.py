@@ -124,9 +124,7 @@ class Packing:
 
         size: the bytes of the rows that are in the block, > 0; last_size: that of its last key.
         """
-        return self._stop_of(
-            rows.keys, rows.values, rows.places, start, stop, size, last_size, block_bytes
-        )
+        return self._stop_of(rows.keys, rows.values, start, stop, size, last_size, block_bytes)
 
     def fill(
         self,
@@ -142,17 +140,16 @@ class Packing:
 
         n is below `stop`: the last block is left out, because later rows may still join it. So n is
         `start` if all rows fit one block. offset: where the first block will be in the file; seed:
-        the file's place_start(). Raises InvalidArgument if the rows are out of order, which means
-        that their map has changed.
+        the file's place_start(). Raises InvalidArgument if the rows are out of order.
         """
         assert 0 <= start < stop <= rows.count
-        keys, values, places = rows.keys, rows.values, rows.places
+        keys, values = rows.keys, rows.values
         deadlines, has_deadlines = rows.deadlines, rows.has_deadlines
         sequences, has_sequences = rows.sequences, rows.has_sequences
         while True:
             with cython.nogil:
                 wanted = self._fill(
-                    keys, values, deadlines, has_deadlines, sequences, has_sequences, places,
+                    keys, values, deadlines, has_deadlines, sequences, has_sequences,
                     keyspace, start, stop, block_bytes, offset, seed,
                 )  # fmt: skip
             if wanted < 0:
@@ -175,7 +172,6 @@ class Packing:
         has_deadlines: bool,
         sequences: memoryview,
         has_sequences: int,
-        places: memoryview,
         keyspace: int,
         start: int,
         stop: int,
@@ -193,12 +189,12 @@ class Packing:
         self._next = start
         while self._count < _MOST_BLOCKS:
             first, key_bytes, value_bytes = self._next, self.key_bytes, self.value_bytes
-            end = self._stop_of(keys, values, places, first, stop, 0, 0, block_bytes)
+            end = self._stop_of(keys, values, first, stop, 0, 0, block_bytes)
             size = _COLUMNS_AT + self._size
-            with_sequences = _any_of(sequences, places, has_sequences, first, end)
+            with_sequences = _any_of(sequences, has_sequences, first, end)
             if with_sequences:
                 size += _NUMBER * (end - first)
-            with_deadlines = has_deadlines and _any_of(deadlines, places, 1, first, end)
+            with_deadlines = has_deadlines and _any_of(deadlines, 1, first, end)
             if with_deadlines:
                 size += _NUMBER * (end - first)
             if end == stop or self.used + size + _OVERHEAD > self._room_bytes:
@@ -206,16 +202,16 @@ class Packing:
                 return size + _OVERHEAD if end < stop and not self._count else 0
             at = self.used
             self._put_columns(
-                keys, values, places, keyspace, first, end, with_deadlines, with_sequences,
+                keys, values, keyspace, first, end, with_deadlines, with_sequences,
                 key_bytes,
             )  # fmt: skip
             if with_sequences:
-                self._put_sequences(sequences, has_sequences, places, first, end, with_deadlines)
+                self._put_sequences(sequences, has_sequences, first, end, with_deadlines)
             else:
                 self.lowest_sequence = 0
             if with_deadlines:
-                self._put_deadlines(keys, values, deadlines, places, first, end)
-            if not self._note_keys(keys, places, keyspace, start, first, end):
+                self._put_deadlines(keys, values, deadlines, first, end)
+            if not self._note_keys(keys, keyspace, start, first, end):
                 return -1
             self._room[at], self._room[at + 1] = _KIND, 0
             put_u32(self._room, at + 2, size)
@@ -234,7 +230,6 @@ class Packing:
         self,
         keys: memoryview,
         values: memoryview,
-        places: memoryview,
         start: int,
         stop: int,
         size: int,
@@ -246,8 +241,7 @@ class Packing:
         It adds the rows that fit to key_bytes and value_bytes, and sets _size to the block's size.
         """
         for at in range(start, stop):
-            place = places[at]
-            key_size, value_size = size_at(keys[place]), size_at(values[place])
+            key_size, value_size = size_at(keys[at]), size_at(values[at])
             total = size + key_size + value_size + _ENDS
             # A long last key would bloat the index: let more rows share its block.
             if (
@@ -267,7 +261,6 @@ class Packing:
         self,
         keys: memoryview,
         values: memoryview,
-        places: memoryview,
         keyspace: int,
         start: int,
         stop: int,
@@ -293,8 +286,7 @@ class Packing:
         value_at = key_at + self.key_bytes - key_bytes
         key_end = value_end = 0
         for row in range(start, stop):
-            place = places[row]
-            key, value = keys[place], values[place]
+            key, value = keys[row], values[row]
             key_size, value_size = size_at(key), size_at(value)
             put_view(room, key_at + key_end, bytes_at(key), key_size)
             put_view(room, value_at + value_end, bytes_at(value), value_size)
@@ -307,7 +299,6 @@ class Packing:
         self,
         sequences: memoryview,
         has_sequences: int,
-        places: memoryview,
         start: int,
         stop: int,
         with_deadlines: bool,
@@ -316,7 +307,7 @@ class Packing:
         at = self.used + _PAYLOAD_AT + _COLUMNS_AT
         at += (_ENDS + _NUMBER * with_deadlines) * (stop - start)
         for row in range(start, stop):
-            number = sequences[places[row] * has_sequences]
+            number = sequences[row * has_sequences]
             self.lowest_sequence = min(self.lowest_sequence, number)
             self.highest_sequence = max(self.highest_sequence, number)
             put_u64(self._room, at + _NUMBER * (row - start), number)
@@ -326,19 +317,17 @@ class Packing:
         keys: memoryview,
         values: memoryview,
         deadlines: memoryview,
-        places: memoryview,
         start: int,
         stop: int,
     ) -> None:
         """Write the next block's column of deadlines, and count its rows that have one."""
         at = self.used + _PAYLOAD_AT + _COLUMNS_AT + _ENDS * (stop - start)
         for row in range(start, stop):
-            place = places[row]
-            deadline_ms = deadlines[place]
+            deadline_ms = deadlines[row]
             put_u64(self._room, at + _NUMBER * (row - start), deadline_ms)
             if deadline_ms:
                 self.expirable_rows += 1
-                self.expirable_bytes += size_at(keys[place]) + size_at(values[place])
+                self.expirable_bytes += size_at(keys[row]) + size_at(values[row])
                 self.latest_ms = max(self.latest_ms, deadline_ms)
                 if not self.earliest_ms or deadline_ms < self.earliest_ms:
                     self.earliest_ms = deadline_ms
@@ -346,7 +335,6 @@ class Packing:
     def _note_keys(
         self,
         keys: memoryview,
-        places: memoryview,
         keyspace: int,
         first: int,
         start: int,
@@ -357,21 +345,21 @@ class Packing:
         first: the row whose checksum is at index 0.
         """
         for row in range(start, stop):
-            key = keys[places[row]]
+            key = keys[row]
             if row > first:
-                last = keys[places[row - 1]]
+                last = keys[row - 1]
                 if order(bytes_at(last), size_at(last), bytes_at(key), size_at(key)) >= 0:
                     return False
             self._checksums[row - first] = crc32_run(bytes_at(key), 0, size_at(key), keyspace)
         return True
 
 
-def _any_of(numbers: memoryview, places: memoryview, step: int, start: int, stop: int) -> bool:
+def _any_of(numbers: memoryview, step: int, start: int, stop: int) -> bool:
     """Whether any of the rows [start, stop) has a number other than 0.
 
     step: 1, or 0 if numbers[0] applies to all rows.
     """
     found = 0
     for row in range(start, stop):
-        found |= numbers[places[row] * step]
+        found |= numbers[row * step]
     return found != 0

@@ -283,7 +283,7 @@ class TableWriter:
                     self._usable = True
                     return packed
                 joined = stop  # less than a full block: later rows may join it
-        keys, values, deadlines, sequences = rows.plain_columns(start, joined)
+        keys, values, deadlines, sequences = rows.columns(start, joined)
         self._add_columns(keyspace, keys, values, deadlines or None, None, sequences)
         self._usable = True
         return joined

@@ -1,28 +1,17 @@
 # The types of memtable.py.
 
 cimport cython
+from libc.stdint cimport int64_t
 
 from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges
-from marram.storage.engines.lsm.memtable.keyspace cimport MemtableSpace
+from marram.storage.engines.lsm.memtable.tally cimport Tally
+from marram.storage.engines.memory.space cimport Space
 from marram.storage.engines.lsm.versions.version cimport Version
 from marram.storage.engines.memory.pins cimport Pins
 
 cdef class RangeSet:
     cdef readonly tuple deletions
     cdef object _coverage
-
-cdef class Tally:
-    cdef public Py_ssize_t keys, volatile, tombstones, tombstone_bytes, hidden_keys, hidden_bytes
-    cdef dict _map
-    cdef set _sure
-    cdef public bint cleared, is_unknown
-
-    @cython.locals(found=list, missing=Py_ssize_t)
-    cpdef list unsure(self)
-    cpdef bint is_unsure(self, bytes key) except -1
-    cpdef make_sure(self, bytes key)
-    cpdef note(self, bytes key, before, after)
-    cpdef forget(self, bytes key, before)
 
 cdef class Memtable:
     cdef public object base_sequence, last, needed_until_ms, carried_bytes
@@ -31,6 +20,7 @@ cdef class Memtable:
     cdef public RangeSet ranges
     cdef public KeyRanges emptied
 
+    @cython.locals(space=Space)
     cpdef get(self, Py_ssize_t keyspace, bytes key)
     cpdef shared_until(self)
 
@@ -42,12 +32,10 @@ cdef class Tree:
     @cython.locals(memtable=Memtable, tally=Tally)
     cpdef note_hidden(self, Py_ssize_t keyspace, bytes key)
 
-cdef class SpaceColumns:
-    cdef MemtableSpace _space
+cdef class SpaceRows:
+    cdef Space _space
     cdef bytes _start, _stop
-    cdef object _position, _lock
+    cdef int64_t _position
+    cdef object _lock
     cdef bint _reverse
     cdef Py_ssize_t _limit, _following
-
-    @cython.locals(space=MemtableSpace, keys=list, column=tuple)
-    cdef tuple _next(self)

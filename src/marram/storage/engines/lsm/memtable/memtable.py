@@ -1,7 +1,7 @@
 """The memtable, which has the writes since the last flush, and the Tree that stacks memtables.
 
-A memtable has a map for each physical keyspace (keyspace.py), and a set of range deletions. For one
-key it gives one of three answers:
+A memtable has one of the memory engine's maps for each physical keyspace (memory/space.py), and a
+set of range deletions. For one key it gives one of three answers:
 
     a value    the map has one
     DELETED    the map has this tombstone; or it lacks the key, and a range deletion covers it
@@ -11,7 +11,6 @@ A range deletion hides only older memtables and tables. The keys of its range th
 were removed from the map when it came, so whatever the map has is newer.
 
 A frozen memtable doesn't change, except that old values are dropped when no snapshot needs them.
-Its dicts never change, because a flush reads them in place (sstable/frozen.py).
 
 Not here: applying batches (batches.py), the tables, and the log.
 
@@ -34,22 +33,36 @@ from marram.foundation.coding.entry import (
     flat_values,
 )
 from marram.foundation.knobs import knob
-from marram.storage.engines.contract import SLICE_KEYS, Lock
+from marram.storage.engines.contract import SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.compaction.coverage import Coverage
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
+from marram.storage.engines.lsm.memtable.tally import Tally
 from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges
 from marram.storage.engines.lsm.versions.version import Version
 from marram.storage.engines.lsm.write.window import RowWindow
 from marram.storage.engines.memory.pins import Pins
+from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
-DELETED = Entry(b"", 0, TOMBSTONE)
+
+class _Tombstone(Entry):
+    """Not exactly an Entry, so the map keeps the object itself, and counts no bytes for it."""
+
+    __slots__ = ()
+
+    def __len__(self) -> int:
+        return 0
+
+
+DELETED: Entry = _Tombstone(b"", 0, TOMBSTONE)
 """The tombstone: the entry of a deleted key in a memtable."""
 
+NEWEST = 2**63 - 1
+"""A position after every batch."""
+
 KEY_OVERHEAD = 200
-"""The estimated bytes that a key costs beyond its own. A slot in the dict, a place in the index and
-the objects take 150 to 175. If keys are counted, there is also a slot in the tally's set."""
+"""The most bytes that a key costs beyond its own and its value's, roughly. The map takes 40, or 160
+interpreted. A tombstone, or a key that is written while keys are counted, is also in its tally."""
 
 MAX_RANGES = knob("lsm.memtable.max_ranges", 1024)
 """A memtable with more range deletions than this is flushed, because each one slows lookups."""
@@ -123,110 +136,6 @@ class RangeSet:
         return RangeSet((*kept, added))
 
 
-class Tally:
-    """How a memtable changes the key counts of one physical keyspace (counts.py).
-
-    keys, volatile: what to add to the older data's count of keys, and of keys with a deadline.
-    cleared: the keyspace was cleared, so the older data counts for nothing.
-    vague: what to add is unknown, because a range deletion hides an unknown number of older keys.
-    tombstones, tombstone_bytes: how many keys of the map are DELETED, and the size of those keys.
-    hidden_keys, hidden_bytes: in a frozen memtable, how many of its values newer memtables have
-        overwritten or deleted, and their size with their keys.
-
-    A key that was counted as new without a lookup in the older data is *unsure*. Usually all keys
-    are, so the tally records the others, in `_sure`. A new key then costs no extra memory.
-    """
-
-    __slots__ = (
-        "_map",
-        "_sure",
-        "cleared",
-        "hidden_bytes",
-        "hidden_keys",
-        "is_unknown",
-        "keys",
-        "tombstone_bytes",
-        "tombstones",
-        "volatile",
-    )  # fmt: skip
-
-    def __init__(self, entries: dict[bytes, Stored], *, cleared: bool = False) -> None:
-        """entries: the keyspace's map. It is changed before note() or forget() is called."""
-        self.keys: int = 0
-        self.volatile: int = 0
-        self.tombstones: int = 0
-        self.tombstone_bytes: int = 0
-        self.hidden_keys: int = 0
-        self.hidden_bytes: int = 0
-        self.cleared: bool = cleared
-        self.is_unknown: bool = False
-        self._map = entries
-        self._sure: set[bytes] = set()  # keys of the map; empty if cleared, when all are sure
-
-    @property
-    def unsure_count(self) -> int:
-        """How many keys are unsure."""
-        return 0 if self.cleared else len(self._map) - len(self._sure)
-
-    def unsure(self) -> list[bytes]:
-        """Return the unsure keys, newest first. It walks the map back to the oldest of them."""
-        found: list[bytes] = []
-        missing = self.unsure_count
-        if not missing:
-            return found
-        # From the end: if the count is asked for often, only the newest keys are unsure.
-        for key in reversed(self._map):
-            if key not in self._sure:
-                found.append(key)
-                if len(found) == missing:
-                    break
-        return found
-
-    def is_unsure(self, key: bytes) -> bool:
-        """Whether a key is unsure."""
-        return not self.cleared and key in self._map and key not in self._sure
-
-    def make_sure(self, key: bytes) -> None:
-        """Note that the key was looked up in the older data, or is counted in another way."""
-        if key in self._map:
-            if not self.cleared:
-                self._sure.add(key)
-        else:
-            self._sure.discard(key)
-
-    def make_all_sure(self) -> None:
-        """make_sure() of every key."""
-        if not self.cleared:
-            self._sure.update(self._map)
-
-    def note(self, key: bytes, before: Stored | None, after: Stored) -> None:
-        """Count a change of a key's entry; `before` is None if the memtable had none."""
-        if before is DELETED:
-            self.tombstones -= 1
-            self.tombstone_bytes -= len(key)
-        elif before is not None:
-            self.keys -= 1
-            self.volatile -= deadline_of(before) != 0
-        if type(after) is bytes:
-            self.keys += 1
-        elif after is DELETED:
-            self.tombstones += 1
-            self.tombstone_bytes += len(key)
-        else:
-            self.keys += 1
-            self.volatile += deadline_of(after) != 0
-
-    def forget(self, key: bytes, before: Stored) -> None:
-        """Count that a range deletion has removed a key's entry from the map."""
-        self._sure.discard(key)
-        if before is DELETED:
-            self.tombstones -= 1
-            self.tombstone_bytes -= len(key)
-        else:
-            self.keys -= 1
-            self.volatile -= deadline_of(before) != 0
-
-
 class Memtable:
     """One memtable.
 
@@ -248,7 +157,7 @@ class Memtable:
         self.last: int = base_sequence
         self.needed_until_ms: int = NEVER_MS
         self.carried_bytes: int = 0
-        self.spaces: list[MemtableSpace] = [MemtableSpace() for _ in range(KEYSPACES)]
+        self.spaces: list[Space] = [Space() for _ in range(KEYSPACES)]
         self.ranges: RangeSet = RangeSet()
         self.tallies: list[Tally] = [Tally(space.map) for space in self.spaces]
         self.pins: Pins = Pins()
@@ -259,7 +168,8 @@ class Memtable:
 
     def get(self, keyspace: int, key: bytes) -> Stored | None:
         """Return a key's entry: a value, DELETED, or None if the memtable knows nothing of it."""
-        entry = self.spaces[keyspace].map.get(key)
+        space: Space = self.spaces[keyspace]
+        entry: Stored | None = space.map.get(key)
         if entry is None and self.ranges and self.ranges.cover(keyspace, key):
             return DELETED
         return entry
@@ -295,12 +205,6 @@ class Memtable:
         Otherwise one change of a collection that is larger than a memtable would fill the next one.
         """
         return self.memory_bytes() - self.carried_bytes
-
-    def columns(self, lock: Lock) -> Iterator[tuple[int, list[bytes], list[Stored]]]:
-        """All rows of a frozen memtable in table order, as (keyspace, keys, entries)."""
-        for keyspace, space in enumerate(self.spaces):
-            for keys, entries in SpaceColumns(space, b"", None, None, lock, False):
-                yield keyspace, keys, entries
 
 
 class Tree:
@@ -340,19 +244,19 @@ class Tree:
         """note_hidden() for all keys of [start, stop), before that range is deleted."""
         keys: set[bytes] = set()
         for memtable in self.frozen:
-            order = memtable.spaces[keyspace].order
-            keys.update(order.chunk(start, stop, len(order)))
+            space = memtable.spaces[keyspace]
+            keys.update(space.keys(start, stop, len(space), False))
         for key in keys:
             self.note_hidden(keyspace, key)
 
 
-class SpaceColumns:
-    """An iterator over [start, stop) of a memtable's keyspace at a position; None: the newest.
+class SpaceRows:
+    """An iterator over [start, stop) of a memtable's keyspace at a position, or NEWEST.
 
-    It yields columns: (keys, entries). A column always ascends; in reverse, the columns with the
-    higher keys come first. lock: taken for each column. first: how many keys to read for the first
-    column. A number other than SLICE_KEYS is what the reader probably needs in all, so the second
-    column is shorter.
+    It yields lists of rows, tombstones included. A list always ascends; in reverse, the lists with
+    the higher keys come first. lock: taken for each list. first: how many keys to read for the
+    first list. A number other than SLICE_KEYS is what the reader probably needs in all, so the
+    second list is shorter.
     """
 
     __slots__ = (
@@ -361,10 +265,10 @@ class SpaceColumns:
 
     def __init__(
         self,
-        space: MemtableSpace,
+        space: Space,
         start: bytes,
         stop: bytes | None,
-        position: int | None,
+        position: int,
         lock: Lock,
         reverse: bool,
         first: int = SLICE_KEYS,
@@ -379,33 +283,27 @@ class SpaceColumns:
         if first != SLICE_KEYS:
             self._following = max(first // _MORE_SHARE, _MORE_MIN)
 
-    def __iter__(self) -> SpaceColumns:
+    def __iter__(self) -> SpaceRows:
         return self
 
-    def __next__(self) -> tuple[list[bytes], list[Stored]]:
-        column = self._next()
-        if column is None:
-            raise StopIteration
-        return column
-
-    def _next(self) -> tuple[list[bytes], list[Stored]] | None:
-        space = self._space
+    def __next__(self) -> Rows:
         while self._limit:
             with self._lock:
-                keys = space.order.chunk(self._start, self._stop, self._limit, self._reverse)
-                column = space.columns(keys, self._position)
-            if len(keys) < self._limit:
+                rows, resume_at = self._space.rows_at(
+                    self._start, self._stop, self._limit, self._position, 0, self._reverse
+                )
+            if resume_at is None:
                 self._limit = 0
             else:
                 if self._reverse:
-                    self._stop = keys[-1]
+                    self._stop = resume_at
                 else:
-                    self._start = keys[-1] + b"\0"
+                    self._start = resume_at
                 self._limit = min(self._following, SLICE_KEYS)
                 self._following = 2 * self._limit  # from the capped limit, or it would overflow
-            if column[0]:
-                return (column[0][::-1], column[1][::-1]) if self._reverse else column
-        return None
+            if rows:
+                return rows[::-1] if self._reverse else rows
+        raise StopIteration
 
 
 def stored_of(row: VersionRow) -> Stored:
@@ -417,10 +315,9 @@ def stored_of(row: VersionRow) -> Stored:
     return row[2]
 
 
-def window_of(
-    keyspace: int, keys: list[bytes], entries: list[Stored], sequence: int, pause: Pause
-) -> RowWindow:
-    """Convert at least one key and entry of a memtable to a window for a flush."""
+def window_of(keyspace: int, rows: Rows, sequence: int, pause: Pause) -> RowWindow:
+    """Convert at least one row of a memtable to a window for a flush."""
+    keys, entries = [row[0] for row in rows], [row[1] for row in rows]
     if {*map(type, entries)} == _BYTES:
         return RowWindow(keyspace, keys, entries, None, None, [sequence] * len(keys))  # type: ignore[arg-type]
     values: list[bytes] = []

@@ -12,9 +12,9 @@ cdef Py_ssize_t _WINDOW_BYTES
 
 cdef class SourceCursor:
     cdef object _source
-    cdef bint _reverse
+    cdef bint _reverse, _is_plain
     cdef DataBlock _block
-    cdef list _keys, _entries
+    cdef list _rows
     cdef Py_ssize_t _row, _left
     cdef Py_ssize_t age, size
     cdef int keyspace
@@ -24,11 +24,10 @@ cdef class SourceCursor:
     @cython.locals(low=Py_ssize_t, high=Py_ssize_t)
     cdef bint load(self) except -1
     cdef bint advance(self) except -1
-    @cython.locals(block=DataBlock, keys=list, entries=list)
+    @cython.locals(block=DataBlock)
     cdef show(self, list rows, now_ms, TombstoneRuns runs)
     @cython.locals(left=Py_ssize_t)
     cdef bint show_rest(self, list rows, now_ms, Py_ssize_t most, TombstoneRuns runs) except -1
-    cdef bint is_plain(self) except -1
     @cython.locals(block=DataBlock, row=Py_ssize_t, start=Py_ssize_t, stop=Py_ssize_t)
     cdef bint copy_to(self, FrozenRowsBuilder copies) except -1
     cdef tuple version(self)
@@ -38,8 +37,13 @@ cdef class SourceCursor:
     cdef bint show_some(self, list rows, Py_ssize_t count) except -1
     @cython.locals(known=Py_ssize_t, ahead=Py_ssize_t, high=Py_ssize_t, at=Py_ssize_t)
     cdef Py_ssize_t lead(self, SourceCursor other, Py_ssize_t most) except -1
-    @cython.locals(block=DataBlock, start=Py_ssize_t, stop=Py_ssize_t)
+    @cython.locals(block=DataBlock, key=bytes, start=Py_ssize_t, stop=Py_ssize_t)
     cdef bint _precedes(self, Py_ssize_t row, SourceCursor other) except -1
+    @cython.locals(found=tuple)
+    cdef bytes _key_at(self, Py_ssize_t row)
+
+@cython.locals(row=tuple)
+cdef bint _are_plain(list rows) except -1
 
 cdef class Chain:
     cdef bint _reverse, _is_taken, _several

@@ -6,12 +6,12 @@ returns.
 
 A source yields *parts*, none of them empty, in one of two shapes:
 
-    (keys, entries)                 columns of a memtable; a deleted key has the entry DELETED
+    [(key, entry), ...]             rows of a memtable; a deleted key has the entry DELETED
     (block, first row, end)         a stretch of a table's block, whose order was checked
 
 Keys strictly ascend within a part, and from one part to the next. A reverse source yields the later
-parts first, but each still ascends. Columns don't name their keyspace, so if any source yields
-columns, all sources must be of one keyspace.
+parts first, but each still ascends. A memtable's rows don't name their keyspace, so if any source
+yields those, all sources must be of one keyspace.
 
 Hot: compiled, a row of a scan takes 0.1 us from one source, and 0.2 us from four.
 
@@ -42,9 +42,8 @@ if not cython.compiled:  # else they are inlined
 # A window of rows that are not copied ends once their values reach this size.
 _WINDOW_BYTES = knob("lsm.chain.window_bytes", 4 * 1024 * 1024)
 
-Column = tuple[list[bytes], list[Stored]]
 Stretch = tuple[DataBlock, int, int]
-Part = Column | Stretch
+Part = Rows | Stretch
 
 
 class SourceCursor:
@@ -55,7 +54,7 @@ class SourceCursor:
     """
 
     __slots__ = (
-        "_block", "_entries", "_keys", "_left", "_reverse", "_row", "_source", "age", "following",
+        "_block", "_is_plain", "_left", "_reverse", "_row", "_rows", "_source", "age", "following",
         "key", "keyspace", "size",
     )  # fmt: skip
 
@@ -71,8 +70,8 @@ class SourceCursor:
         self.keyspace: int = 0
         # One of the two shapes of a part; the other is None.
         self._block: DataBlock | None = None
-        self._keys: list[bytes] | None = None
-        self._entries: list[Stored] | None = None
+        self._rows: Rows | None = None
+        self._is_plain = False  # whether all rows of the part are strings without a deadline
         self._row = 0
         self._left = 0  # rows left in the part, the current one included
 
@@ -81,13 +80,13 @@ class SourceCursor:
         part = next(self._source, None)
         if part is None:
             return False
-        self._block = self._keys = self._entries = None
-        if len(part) == 2:
-            self._keys, self._entries = part
-            low, high = 0, len(part[0])
+        self._block = self._rows = None
+        if isinstance(part, list):
+            self._rows, low, high = part, 0, len(part)
+            self._is_plain = _are_plain(part)
         else:
             self._block, low, high = part
-            self.keyspace = self._block.keyspace
+            self.keyspace, self._is_plain = self._block.keyspace, self._block.is_plain
         self._row = high - 1 if self._reverse else low
         self._left = high - low
         self._point()
@@ -104,7 +103,7 @@ class SourceCursor:
 
     def show(self, rows: Rows, now_ms: int, runs: TombstoneRuns) -> None:
         """Append the current row to `rows`, unless it is DELETED or has expired."""
-        block, keys, entries = self._block, self._keys, self._entries
+        block = self._block
         entry: Stored
         if block is not None:
             key = block.key(self._row)
@@ -112,8 +111,8 @@ class SourceCursor:
                 block.value(self._row) if block.is_plain else stored_of(block.version(self._row))
             )
         else:
-            assert keys is not None and entries is not None
-            key, entry = keys[self._row], entries[self._row]
+            assert self._rows is not None
+            key, entry = self._rows[self._row]
         if type(entry) is bytes or is_visible(entry, now_ms):
             rows.append((key, entry))
         elif entry is DELETED:
@@ -123,7 +122,7 @@ class SourceCursor:
 
     def show_rest(self, rows: Rows, now_ms: int, most: int, runs: TombstoneRuns) -> bool:
         """show() and advance() until there are `most` rows or the part ends; False at the end."""
-        if self.is_plain() and not self._reverse:
+        if self._is_plain and not self._reverse:
             return self.show_some(rows, min(most - len(rows), self._left))
         left = self._left
         while left > 0 and len(rows) < most:
@@ -136,8 +135,11 @@ class SourceCursor:
     def show_some(self, rows: Rows, count: int) -> bool:
         """show() and advance() `count` times, in a plain part; False at the end."""
         block = self._block
-        assert block is not None
-        rows += block.pairs(self._row, self._row + count)
+        if block is not None:
+            rows += block.pairs(self._row, self._row + count)
+        else:
+            assert self._rows is not None
+            rows += self._rows[self._row : self._row + count]
         self._row += count - 1
         self._left -= count - 1
         return self.advance()
@@ -147,7 +149,7 @@ class SourceCursor:
 
         Hot: it gallops. If a memtable has one key among a table's hundred, it compares ten.
         """
-        if self._reverse or not self.is_plain():
+        if self._reverse or not self._is_plain:
             return 1
         known, ahead, high = 1, 1, min(most, self._left)
         while known < high:  # double the step until it overshoots, then bisect
@@ -164,10 +166,6 @@ class SourceCursor:
             else:
                 high = at
         return known
-
-    def is_plain(self) -> bool:
-        """Whether the row is known to be a string without a deadline."""
-        return self._block is not None and self._block.is_plain
 
     def copy_to(self, copies: FrozenRowsBuilder) -> bool:
         """Copy the row if it is known to be a string and there is room; return whether it was."""
@@ -186,9 +184,11 @@ class SourceCursor:
         return self._block.version(self._row)
 
     def _precedes(self, row: int, other: SourceCursor) -> bool:
-        """Whether a row of the block comes before another cursor's row."""
+        """Whether a row of the part comes before another cursor's row."""
         block = self._block
-        assert block is not None
+        if block is None:
+            key = self._key_at(row)
+            return order(view(key, 0, len(key)), len(key), other.key, other.size) < 0
         start = block.key_ends[row - 1] if row else 0
         stop = block.key_ends[row]
         return order(view(block.keys, start, stop), stop - start, other.key, other.size) < 0
@@ -200,9 +200,21 @@ class SourceCursor:
             stop = block.key_ends[self._row]
             self.key, self.size = view(block.keys, start, stop), stop - start
         else:
-            assert self._keys is not None
-            key = self._keys[self._row]
+            key = self._key_at(self._row)
             self.key, self.size = view(key, 0, len(key)), len(key)
+
+    def _key_at(self, row: int) -> bytes:
+        assert self._rows is not None
+        found = self._rows[row]
+        return found[0]
+
+
+def _are_plain(rows: Rows) -> bool:
+    """Whether all rows are strings without a deadline."""
+    for row in rows:  # noqa: SIM110 - compiled, a generator would take longer than the rows
+        if type(row[1]) is not bytes:
+            return False
+    return True
 
 
 class Chain:

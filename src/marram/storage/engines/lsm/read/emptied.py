@@ -22,9 +22,9 @@ from __future__ import annotations
 
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable
 from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges, plain_range, stored_range
+from marram.storage.engines.memory.space import Space
 
 LONG_RUN = knob("lsm.emptied.long_run", 64)
 """A run of this many tombstones is remembered. Passing fewer costs less than jumping over them."""
@@ -70,9 +70,7 @@ class TombstoneRuns:
         self._count = 0
 
 
-def remember(
-    memtable: Memtable, physical: int, space: MemtableSpace, start: bytes, stop: bytes
-) -> None:
+def remember(memtable: Memtable, physical: int, space: Space, start: bytes, stop: bytes) -> None:
     """Record that a scan found no key in [start, stop). space: what it has read of the memtable.
 
     The scan may have read a snapshot. Keys that were written since are in `space`, and stay out.
@@ -84,11 +82,11 @@ def remember(
     emptied = limited(known.with_range(low, high))
     for first, end, is_known in known.pieces(low, high, False):
         at, until = plain_range(first, end)
-        while not is_known and (keys := space.order.chunk(at, until, SLICE_KEYS)):
-            for key in keys:
-                if space.map.get(key, DELETED) is not DELETED:
+        while not is_known and (rows := space.rows(at, until, SLICE_KEYS, False)):
+            for key, entry in rows:
+                if entry is not DELETED:
                     emptied = limited(emptied.without(physical, key))
-            at = keys[-1] + b"\0"
+            at = rows[-1][0] + b"\0"
     memtable.emptied = emptied
 
 

@@ -4,8 +4,8 @@ cimport cython
 
 from marram.storage.engines.lsm.read.emptied cimport TombstoneRuns
 from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges, plain_range, stored_range
-from marram.storage.engines.lsm.memtable.memtable cimport Memtable, RangeSet, SpaceColumns, Tree
-from marram.storage.engines.lsm.memtable.keyspace cimport MemtableSpace
+from marram.storage.engines.lsm.memtable.memtable cimport Memtable, RangeSet, SpaceRows, Tree
+from marram.storage.engines.memory.space cimport Space
 from marram.storage.engines.lsm.read.tables cimport Tables
 from marram.storage.engines.lsm.versions.version cimport Version
 
@@ -28,7 +28,7 @@ cdef class LsmPin:
 cdef _end_run(TombstoneRuns runs, Tables tables, memtable, physical, space, lock)
 @cython.locals(
     physical=Py_ssize_t, start=bytes, stop=bytes, is_short=bint, memtable=Memtable, memtables=list,
-    space=MemtableSpace, ranges=RangeSet, hidden=KeyRanges, largest=Py_ssize_t, share=Py_ssize_t,
+    space=Space, ranges=RangeSet, hidden=KeyRanges, largest=Py_ssize_t, share=Py_ssize_t,
     sources=list
 )
 cdef list _sources(

@@ -23,12 +23,12 @@ from marram.foundation.coding.entry import Entry, Stored
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.blob import POINTER
-from marram.storage.engines.lsm.memtable.keyspace import MemtableSpace
 from marram.storage.engines.lsm.memtable.memtable import (
     DELETED,
+    NEWEST,
     Memtable,
     RangeSet,
-    SpaceColumns,
+    SpaceRows,
     Tree,
 )
 from marram.storage.engines.lsm.read.chain import Chain, Part
@@ -36,6 +36,7 @@ from marram.storage.engines.lsm.read.emptied import LONG_RUN, TombstoneRuns, rem
 from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges, plain_range, stored_range
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.version import Version
+from marram.storage.engines.memory.space import Space
 
 _NO_LOCK = contextlib.nullcontext()
 _RELEASED = Tree(Memtable(0), (), Version())  # what a released pin refers to
@@ -78,7 +79,7 @@ class LsmPin:
         self.ranges: RangeSet = active.ranges
         self.emptied: KeyRanges = active.emptied
         self.memtable: Memtable = active
-        self.spaces: tuple[MemtableSpace, ...] = tuple(active.spaces)
+        self.spaces: tuple[Space, ...] = tuple(active.spaces)
         self.numbers: tuple[int, ...] = numbers
         self.position: int = position
 
@@ -203,8 +204,8 @@ class LsmPin:
                 return
             if memtable.ranges.cover_since(physical, start, stop, -1):
                 yield None
-            order, at = memtable.spaces[physical].order, start
-            while keys := order.chunk(at, stop, SLICE_KEYS):
+            space, at = memtable.spaces[physical], start
+            while keys := space.keys(at, stop, SLICE_KEYS, False):
                 yield from keys
                 at = keys[-1] + b"\0"
         low, high = stored_range(physical, start, stop)
@@ -332,7 +333,7 @@ def scan_rows(
 
 
 def _end_run(
-    runs: TombstoneRuns, tables: Tables, memtable: Memtable, physical: int, space: MemtableSpace,
+    runs: TombstoneRuns, tables: Tables, memtable: Memtable, physical: int, space: Space,
     lock: Lock,
 ) -> None:  # fmt: skip
     """End a scan's current run of tombstones, and have the memtable remember the long ones."""
@@ -351,9 +352,8 @@ def _sources(
     """Return the sources of a scan of stored keys [low, high), newest first."""
     physical = low[0]
     start, stop = plain_range(low, high)
-    position: int | None
     if pin is None:
-        space, ranges, position = tree.active.spaces[physical], tree.active.ranges, None
+        space, ranges, position = tree.active.spaces[physical], tree.active.ranges, NEWEST
     else:
         space, ranges, position = pin.spaces[physical], pin.ranges, pin.position
     memtables, largest = [(space, ranges)], max(1, tree.version.rows, len(space))
@@ -368,23 +368,23 @@ def _sources(
         # of all sources, because they often have the same keys.
         share = max(_SHARE_MIN, wanted * len(space) // largest) if is_short else SLICE_KEYS
         if hidden.bounds:
-            read = partial(_columns_within, space, lock, reverse, share)
+            read = partial(_rows_within, space, lock, reverse, share)
             sources.append(hidden.read_around(read, low, high, reverse))
-        elif space.order:
-            sources.append(SpaceColumns(space, start, stop, position, lock, reverse, share))
+        elif space.map.count or space.ghosts:
+            sources.append(SpaceRows(space, start, stop, position, lock, reverse, share))
         if ranges.deletions:
             hidden = hidden.with_deletions(ranges.within(physical, start, stop), low, high)
-        position = None  # the frozen memtables don't change
+        position = NEWEST  # the frozen memtables don't change
     sources += tables.parts(tree.version, low, high, reverse, wanted if is_short else 0, hidden)
     return sources
 
 
-def _columns_within(
-    space: MemtableSpace, lock: Lock, reverse: bool, first: int, low: bytes, high: bytes
-) -> SpaceColumns:
+def _rows_within(
+    space: Space, lock: Lock, reverse: bool, first: int, low: bytes, high: bytes
+) -> SpaceRows:
     """Return the rows of a frozen memtable that have stored keys in [low, high)."""
     start, stop = plain_range(low, high)
-    return SpaceColumns(space, start, stop, None, lock, reverse, first)
+    return SpaceRows(space, start, stop, NEWEST, lock, reverse, first)
 
 
 def count_rows(

@@ -10,8 +10,8 @@ disk would have no room for it, and only this flush can make room.
 
 The store's lock is held for one slice of keys at a time, and other threads run in between, as they
 do between the slices of a large collection.
-Compiled, rows that are not compressed are found and written without the lock, because the dicts of
-a frozen memtable don't change.
+Compiled, short strings are copied from the map as a checkpoint copies them, and go into blocks
+without the GIL (sstable/frozen.py).
 
 Not here: when to flush (flush_steps.py), and merging tables (merge.py).
 
@@ -25,16 +25,18 @@ from collections.abc import Callable, Sequence, Set
 from marram.compiled import state
 from marram.foundation.coding.entry import Stored, is_large
 from marram.foundation.knobs import knob
-from marram.storage.engines.contract import SLICE_KEYS, Lock
+from marram.foundation.native.packed import INLINE_BYTES
+from marram.storage.engines.contract import SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.blob import is_pointer
-from marram.storage.engines.lsm.memtable.memtable import Memtable, window_of
+from marram.storage.engines.lsm.memtable.memtable import NEWEST, Memtable, window_of
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.write.new_files import NewTable
-from marram.storage.engines.sstable.frozen import FrozenRows
+from marram.storage.engines.memory.space import Space
+from marram.storage.engines.sstable.frozen import frozen_copies
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
-# So many consecutive plain rows are worth copying straight into blocks; fewer go through windows.
-_LONG_STRETCH = knob("lsm.flush.long_stretch", 4 * SLICE_KEYS)
+# The most rows that are copied while the lock is held.
+_COPIES = knob("lsm.flush.copies", 32 * SLICE_KEYS)
 
 
 def flush(
@@ -62,26 +64,22 @@ def flush(
             deletion._replace(sequence=memtable.last) for deletion in memtable.ranges.deletions
         ]
 
-    def take(keyspace: int, keys: list[bytes], entries: list[Stored]) -> None:
-        window = window_of(keyspace, keys, entries, memtable.last, pause)
+    def take(keyspace: int, rows: Rows) -> None:
+        window = window_of(keyspace, rows, memtable.last, pause)
         on_rows(len(window))
         kept = window.without_tombstones() if bottom else window
         if kept is not None:
             kept = table.add(kept)
             for key, pointer, type_ in zip(kept.keys, kept.values, kept.types or (), strict=False):
-                entry = memtable.spaces[keyspace].map[key] if is_pointer(type_) else b""
-                if is_large(entry):
+                entry = memtable.spaces[keyspace].get(key) if is_pointer(type_) else b""
+                if entry is not None and is_large(entry):
                     on_large(keyspace, key, entry, pointer)
         pause()
 
     try:
-        if state() == "compiled":
-            _add_frozen(table, memtable, hidden, check, on_rows, take)
-        else:
-            for keyspace, keys, entries in memtable.columns(lock):
-                check()
-                if keyspace not in hidden:
-                    take(keyspace, keys, entries)
+        for keyspace, space in enumerate(memtable.spaces):
+            if len(space) and keyspace not in hidden:
+                _add_keyspace(table, keyspace, space, memtable.last, lock, check, on_rows, take)
         meta = table.finish(ranges)
         if meta is not None:
             table.sync()
@@ -91,31 +89,34 @@ def flush(
         table.close()
 
 
-def _add_frozen(
+def _add_keyspace(
     table: NewTable,
-    memtable: Memtable,
-    hidden: Set[int],
+    keyspace: int,
+    space: Space,
+    sequence: int,
+    lock: Lock,
     check: Callable[[], None],
     on_rows: Callable[[int], None],
-    take: Callable[[int, list[bytes], list[Stored]], None],
+    take: Callable[[int, Rows], None],
 ) -> None:
-    """Add the rows of a frozen memtable. Long stretches of plain rows are copied from its dicts.
+    """Add the rows of one keyspace.
 
-    take: adds some of the other rows, and reports the progress.
+    take: adds some of the rows that are not copied, and reports the progress.
     """
-    for keyspace, space in enumerate(memtable.spaces):
-        if not space.map or keyspace in hidden:
+    copies = state() == "compiled" and not 0 < table.blob_bytes < INLINE_BYTES
+    start: bytes | None = b""
+    while start is not None:
+        check()
+        with lock:
+            found = space.stream_copies(start, _COPIES, NEWEST, False) if copies else None
+            if found is None:
+                rows, start = space.rows_at(start, None, SLICE_KEYS, NEWEST, 0, False)
+        if found is None:
+            if rows:
+                take(keyspace, rows)
             continue
-        rows = FrozenRows(space.map, table.large_bytes, table.files.env.pause, memtable.last)
-        at = 0
-        while at < rows.count:
-            check()
-            stop = rows.plain_stop(at)
-            if stop - at >= _LONG_STRETCH:
-                while at < stop:
-                    before, at = at, table.writer.add_frozen(keyspace, rows, at, stop)
-                    on_rows(at - before)
-                    check()
-            else:
-                before, at = at, min(at + SLICE_KEYS, rows.count)
-                take(keyspace, *rows.columns(before, at))
+        strings, count, others, start = found
+        frozen, at = frozen_copies(strings, count, others, sequence), 0
+        while at < frozen.count:
+            at = table.writer.add_frozen(keyspace, frozen, at, frozen.count)
+        on_rows(frozen.count)

@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
@@ -88,7 +89,7 @@ class LsmGeneration:
             bottom = memtable is self._memtables[-1] and not len(map_.tree.version)
             file = NewTable(self._files, context.options.blob_bytes)
             table = flush(
-                memtable, file, context.lock, check, on_rows, self._keep_large,
+                memtable, file, context.lock, check, on_rows, partial(self._keep_large, memtable),
                 bottom=bottom, hidden=hidden,
             )  # fmt: skip
             if table is not None:
@@ -126,15 +127,16 @@ class LsmGeneration:
         if not is_kept:
             self._files.remove()
 
-    def _keep_large(self, keyspace: int, key: bytes, entry: Stored, pointer: bytes) -> None:
+    def _keep_large(
+        self, flushed: Memtable, keyspace: int, key: bytes, entry: Stored, pointer: bytes
+    ) -> None:
         """Keep a flushed collection in memory, unless the key has been written again."""
         map_ = self._map
         with self._context.lock:
             for memtable in map_.tree.memtables:
-                newest = memtable.get(keyspace, key)
-                if newest is entry:
+                if memtable is flushed:
                     map_.tables.large.put(pointer, entry_of(entry).value)
-                if newest is not None:
+                if memtable.get(keyspace, key) is not None:
                     return
 
     def _resolve_unsure(self, check: Callable[[], None]) -> None:

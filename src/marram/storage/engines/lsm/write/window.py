@@ -155,7 +155,7 @@ class CopiedWindow:
 
     def versions(self) -> list[VersionRow]:
         """The rows."""
-        keys, values, deadlines, sequences = self._rows.plain_columns(0, self._rows.count)
+        keys, values, deadlines, sequences = self._rows.columns(0, self._rows.count)
         columns = keys, values, deadlines or repeat(0), repeat(0), sequences
         return list(zip(repeat(self.keyspace), *columns, strict=False))
 
