@@ -134,6 +134,7 @@ MODULES: Final = (
     "marram.storage.engines.memory.engine",
     "marram.storage.engines.memory.old_versions",
     "marram.storage.engines.memory.pins",
+    "marram.storage.engines.memory.rows",
     "marram.storage.engines.memory.space",
     "marram.storage.engines.sstable.block",
     "marram.storage.engines.sstable.filter",

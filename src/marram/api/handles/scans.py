@@ -48,7 +48,8 @@ def checked_scan(
     """Return the arguments of scan_chunks() as a Scan. Raises InvalidType, InvalidArgument."""
     low, high = scan_bounds(prefix, start, stop)
     most, per_chunk = checked_count(limit, "limit"), checked_count(chunk, "chunk") or 1
-    return Scan(to_bytes(prefix, "prefix"), low, high, reverse, most, per_chunk)
+    fields = (to_bytes(prefix, "prefix"), low, high, reverse, most, per_chunk, False)
+    return tuple.__new__(Scan, fields)  # Scan() is interpreted: a twentieth of a short scan
 
 
 Rows = Iterator[Pair]

@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 
 from marram.foundation.coding.entry import Entry, Stored, entry_of
 from marram.storage.engines.contract import Rows
-from marram.storage.engines.lsm.memtable.memtable import DELETED, NEWEST, SpaceRows
+from marram.storage.engines.lsm.memtable.memtable import DELETED, NEWEST
 from marram.storage.engines.lsm.read.chain import Chain, Part, Stretch
 from marram.storage.engines.lsm.read.emptied import TombstoneRuns
+from marram.storage.engines.memory.rows import SpaceRows
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import DataBlock, encode_rows
 
@@ -35,7 +36,7 @@ def lists(said: Said, sizes: list[int], reverse: bool) -> Iterator[Any]:
         part = keys[at : at + sizes[len(parts) % len(sizes)]]
         parts.append([(key, said[key]) for key in part])
         at += len(part)
-    return iter(parts[::-1] if reverse else parts)
+    return iter([rows[::-1] for rows in reversed(parts)] if reverse else parts)
 
 
 def expected(sources: list[Said], reverse: bool) -> list[tuple[bytes, Stored]]:
@@ -119,8 +120,8 @@ def test_a_memtable_gives_its_rows_as_of_a_position(first: int, reverse: bool) -
 
     def said(position: int) -> Said:
         lock = contextlib.nullcontext()
-        found = list(SpaceRows(space, b"100", b"650", position, lock, reverse=reverse, first=first))
-        assert all(rows == sorted(rows) and rows for rows in found)
+        found = list(SpaceRows(space, b"100", b"650", position, 0, lock, reverse, first, 256))
+        assert all(rows == sorted(rows, reverse=reverse) and rows for rows in found)
         ends = [rows[0][0] for rows in found]
         assert ends == sorted(ends, reverse=reverse)
         return {key: value for rows in found for key, value in rows}

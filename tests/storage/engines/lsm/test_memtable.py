@@ -1,27 +1,20 @@
-"""memtable/memtable.py: what a memtable says of keys, its ranges, its rows."""
+"""memtable/memtable.py: what a memtable says of keys, and its range deletions."""
 
 from __future__ import annotations
-
-from contextlib import nullcontext
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from marram.storage.engines.contract import SLICE_KEYS
 from marram.storage.engines.lsm.compaction.coverage import Coverage
 from marram.storage.engines.lsm.memtable.memtable import (
     DELETED,
     KEY_OVERHEAD,
-    NEWEST,
     Memtable,
     RangeSet,
-    SpaceRows,
 )
-from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
-NO_LOCK = nullcontext()
 KEYS = [b"", b"a", b"a\0", b"b", b"c", b"d"]
 
 deletions = st.builds(
@@ -138,58 +131,3 @@ def test_a_range_overlaps_another_where_they_share_a_key_and_it_came_later() -> 
     assert not ranges.cover_since(0, b"d", b"z", 4), "half-open"
     assert not ranges.cover_since(0, b"a", b"b", 4), "half-open"
     assert not ranges.cover_since(1, b"c", b"z", 4)
-
-
-# -- rows ------------------------------------------------------------------------------------------
-
-
-def test_rows_come_whole_and_once_over_many_slices_in_both_directions() -> None:
-    space = Space()
-    keys = [b"%04d" % n for n in range(3 * SLICE_KEYS)]
-    for key in keys:
-        space.put(key, b"", 1, -1)
-
-    forward = SpaceRows(space, b"0002", b"0700", NEWEST, NO_LOCK, False)
-    backward = SpaceRows(space, b"0002", b"0700", NEWEST, NO_LOCK, True)
-
-    assert [key for rows in forward for key, _ in rows] == keys[2:700]
-    assert [key for rows in backward for key, _ in rows[::-1]] == keys[2:700][::-1]
-
-
-def test_rows_come_whole_over_more_slices_than_a_size_can_double() -> None:
-    memtable = Memtable(0)
-    keys = [b"%05d" % n for n in range(70 * SLICE_KEYS)]
-    for key in keys:
-        memtable.spaces[0].put(key, b"", 1, -1)
-
-    slices = SpaceRows(memtable.spaces[0], b"", None, NEWEST, NO_LOCK, False)
-
-    assert [key for rows in slices for key, _ in rows] == keys
-
-
-def test_the_lock_is_taken_for_each_slice_and_not_held_between() -> None:
-    space, events = Space(), []
-    for n in range(SLICE_KEYS + 1):
-        space.put(b"%04d" % n, b"", 1, -1)
-
-    class Lock:
-        def __enter__(self) -> None:
-            events.append("taken")
-
-        def __exit__(self, *_: object) -> None:
-            events.append("released")
-
-    for _ in SpaceRows(space, b"", None, NEWEST, Lock(), False):
-        events.append("slice")
-
-    assert events == ["taken", "released", "slice"] * 2
-
-
-def test_a_short_scan_looks_at_few_keys_first() -> None:
-    space = Space()
-    for n in range(100):
-        space.put(b"%04d" % n, b"", 1, -1)
-
-    slices = SpaceRows(space, b"", None, NEWEST, NO_LOCK, False, 3)
-
-    assert [len(rows) for rows in slices] == [3, 8, 16, 32, 41]

@@ -17,6 +17,7 @@ from marram.foundation.coding.entry import Stored, entry_of, is_expired
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Lock, Rows
 from marram.storage.engines.memory.old_versions import Keyspace, Link
+from marram.storage.engines.memory.rows import SpaceRows
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
 
@@ -162,13 +163,5 @@ class Snapshot:
 
         chunk: how many keys are read each time the lock is taken, and so the longest list.
         """
-        space: Space = self.spaces[keyspace]
-        position = self.position
-        resume_at: bytes | None = b""
-        while resume_at is not None:
-            with lock:
-                rows, resume_at = space.rows_at(start, stop, chunk, position, now_ms, reverse)
-            if resume_at is not None:
-                start, stop = (start, resume_at) if reverse else (resume_at, stop)
-            if rows:
-                yield rows
+        space = self.spaces[keyspace]
+        return SpaceRows(space, start, stop, self.position, now_ms, lock, reverse, chunk, chunk)

@@ -1,7 +1,6 @@
 # The types of memtable.py.
 
 cimport cython
-from libc.stdint cimport int64_t
 
 from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges
 from marram.storage.engines.lsm.memtable.tally cimport Tally
@@ -31,11 +30,3 @@ cdef class Tree:
 
     @cython.locals(memtable=Memtable, tally=Tally)
     cpdef note_hidden(self, Py_ssize_t keyspace, bytes key)
-
-cdef class SpaceRows:
-    cdef Space _space
-    cdef bytes _start, _stop
-    cdef int64_t _position
-    cdef object _lock
-    cdef bint _reverse
-    cdef Py_ssize_t _limit, _following

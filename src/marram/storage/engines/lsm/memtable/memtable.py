@@ -33,7 +33,7 @@ from marram.foundation.coding.entry import (
     flat_values,
 )
 from marram.foundation.knobs import knob
-from marram.storage.engines.contract import SLICE_KEYS, Lock, Rows
+from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.compaction.coverage import Coverage
 from marram.storage.engines.lsm.memtable.tally import Tally
 from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges
@@ -68,11 +68,6 @@ MAX_RANGES = knob("lsm.memtable.max_ranges", 1024)
 """A memtable with more range deletions than this is flushed, because each one slows lookups."""
 
 _BYTES = {bytes}
-
-# A short scan that needs more keys than it read at first reads this fraction of that number, but at
-# least _MORE_MIN keys. From then on the number doubles.
-_MORE_SHARE = 4
-_MORE_MIN = 8
 
 # Up to this many range deletions are searched linearly.
 _FEW_RANGES = 4
@@ -248,62 +243,6 @@ class Tree:
             keys.update(space.keys(start, stop, len(space), False))
         for key in keys:
             self.note_hidden(keyspace, key)
-
-
-class SpaceRows:
-    """An iterator over [start, stop) of a memtable's keyspace at a position, or NEWEST.
-
-    It yields lists of rows, tombstones included. A list always ascends; in reverse, the lists with
-    the higher keys come first. lock: taken for each list. first: how many keys to read for the
-    first list. A number other than SLICE_KEYS is what the reader probably needs in all, so the
-    second list is shorter.
-    """
-
-    __slots__ = (
-        "_following", "_limit", "_lock", "_position", "_reverse", "_space", "_start", "_stop",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        space: Space,
-        start: bytes,
-        stop: bytes | None,
-        position: int,
-        lock: Lock,
-        reverse: bool,
-        first: int = SLICE_KEYS,
-    ) -> None:
-        self._space = space
-        self._start, self._stop = start, stop
-        self._position = position
-        self._lock = lock
-        self._reverse = reverse
-        self._limit = first  # 0 at the end
-        self._following = first
-        if first != SLICE_KEYS:
-            self._following = max(first // _MORE_SHARE, _MORE_MIN)
-
-    def __iter__(self) -> SpaceRows:
-        return self
-
-    def __next__(self) -> Rows:
-        while self._limit:
-            with self._lock:
-                rows, resume_at = self._space.rows_at(
-                    self._start, self._stop, self._limit, self._position, 0, self._reverse
-                )
-            if resume_at is None:
-                self._limit = 0
-            else:
-                if self._reverse:
-                    self._stop = resume_at
-                else:
-                    self._start = resume_at
-                self._limit = min(self._following, SLICE_KEYS)
-                self._following = 2 * self._limit  # from the capped limit, or it would overflow
-            if rows:
-                return rows[::-1] if self._reverse else rows
-        raise StopIteration
 
 
 def stored_of(row: VersionRow) -> Stored:

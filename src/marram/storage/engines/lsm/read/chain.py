@@ -6,12 +6,12 @@ returns.
 
 A source yields *parts*, none of them empty, in one of two shapes:
 
-    [(key, entry), ...]             rows of a memtable; a deleted key has the entry DELETED
+    [(key, entry), ...]             rows of a memtable, in the scan's order; a tombstone is DELETED
     (block, first row, end)         a stretch of a table's block, whose order was checked
 
 Keys strictly ascend within a part, and from one part to the next. A reverse source yields the later
-parts first, but each still ascends. A memtable's rows don't name their keyspace, so if any source
-yields those, all sources must be of one keyspace.
+parts first, and its stretches still ascend. A memtable's rows don't name their keyspace, so if any
+source yields those, all sources must be of one keyspace.
 
 Hot: compiled, a row of a scan takes 0.1 us from one source, and 0.2 us from four.
 
@@ -82,7 +82,7 @@ class SourceCursor:
             return False
         self._block = self._rows = None
         if isinstance(part, list):
-            self._rows, low, high = part, 0, len(part)
+            self._rows, low, high = part[::-1] if self._reverse else part, 0, len(part)
             self._is_plain = _are_plain(part)
         else:
             self._block, low, high = part

@@ -60,15 +60,25 @@ class KeyRanges:
         _set(bounds, wanted, wanted + b"\0", False)
         return KeyRanges(bounds)
 
+    def first_piece(self, start: bytes, stop: bytes, reverse: bool) -> tuple[bytes, bytes, bool]:
+        """Cut [start, stop) at the bounds; return the first (start, stop, whether in a range)."""
+        bounds = self.bounds
+        if not bounds:
+            return start, stop, False
+        if reverse:
+            at = bisect_left(bounds, stop)
+            return max(start, bounds[at - 1]) if at else start, stop, at % 2 == 1
+        at = bisect_right(bounds, start)
+        return start, min(stop, bounds[at]) if at < len(bounds) else stop, at % 2 == 1
+
     def pieces(
         self, start: bytes, stop: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, bytes, bool]]:
-        """Cut [start, stop) at the bounds; yield (start, stop, whether that is in a range)."""
-        bounds = self.bounds
-        first, last = bisect_right(bounds, start), bisect_left(bounds, stop)
-        for at in range(last, first - 1, -1) if reverse else range(first, last + 1):
-            low = start if at == first else bounds[at - 1]
-            yield low, stop if at == last else bounds[at], at % 2 == 1
+        """Yield first_piece(), and those that follow it."""
+        while start < stop:
+            low, high, is_inside = self.first_piece(start, stop, reverse)
+            yield low, high, is_inside
+            start, stop = (start, low) if reverse else (high, stop)
 
     def read_around(
         self, read: Callable[[bytes, bytes], Iterator[T]], start: bytes, stop: bytes, reverse: bool
@@ -85,7 +95,7 @@ NO_KEYS = KeyRanges([])
 def stored_range(physical: int, start: bytes, stop: bytes | None) -> tuple[bytes, bytes]:
     """Return [start, stop) of a keyspace as stored keys. stop: None for no bound."""
     low = stored_key(physical, start)
-    return low, bytes((physical + 1,)) if stop is None else stored_key(physical, stop)
+    return low, stored_key(physical + 1, b"") if stop is None else stored_key(physical, stop)
 
 
 def plain_range(start: bytes, stop: bytes) -> tuple[bytes, bytes | None]:

@@ -28,7 +28,6 @@ from marram.storage.engines.lsm.memtable.memtable import (
     NEWEST,
     Memtable,
     RangeSet,
-    SpaceRows,
     Tree,
 )
 from marram.storage.engines.lsm.read.chain import Chain, Part
@@ -36,6 +35,7 @@ from marram.storage.engines.lsm.read.emptied import LONG_RUN, TombstoneRuns, rem
 from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges, plain_range, stored_range
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.version import Version
+from marram.storage.engines.memory.rows import SpaceRows
 from marram.storage.engines.memory.space import Space
 
 _NO_LOCK = contextlib.nullcontext()
@@ -152,7 +152,7 @@ class LsmPin:
         """Yield the rows of a range that have not expired at now_ms, in lists of 1 to `chunk`."""
         physical = self.numbers[keyspace]
         tables, tree = self._tables, self._tree
-        found = scan_rows(tables, tree, self, physical, start, stop, now_ms, lock, chunk, reverse)
+        found = ScanRows(tables, tree, self, physical, start, stop, now_ms, lock, chunk, reverse)
         return _with_values(tables, tree.version, found, chunk) if tree.version.blobs else found
 
     def scan_keys(
@@ -160,7 +160,7 @@ class LsmPin:
     ) -> Iterator[Rows]:
         """Like scan(), but don't read blobs: such a row gets an empty value."""
         physical, tree = self.numbers[keyspace], self._tree
-        found = scan_rows(
+        found = ScanRows(
             self._tables, tree, self, physical, start, stop, now_ms, lock, COUNTED_KEYS, False
         )
         return map(_without_pointers, found) if tree.version.blobs else found
@@ -279,7 +279,7 @@ def newest_rows(
         return []
     found: Rows = []
     version = tree.version
-    for rows in scan_rows(tables, tree, None, physical, start, stop, 0, _NO_LOCK, limit, reverse):
+    for rows in ScanRows(tables, tree, None, physical, start, stop, 0, _NO_LOCK, limit, reverse):
         if version.blobs and not keys_only:
             for portion in tables.with_values(version, rows[: limit - len(found)], limit):
                 found += portion
@@ -291,58 +291,81 @@ def newest_rows(
     return found
 
 
-def scan_rows(
-    tables: Tables,
-    tree: Tree,
-    pin: LsmPin | None,
-    physical: int,
-    start: bytes,
-    stop: bytes | None,
-    now_ms: int,
-    lock: Lock,
-    wanted: int,
-    reverse: bool,
-) -> Iterator[Rows]:
-    """Yield the visible rows of [start, stop), in lists of 1 to `wanted`. Blobs are not read.
+class ScanRows:
+    """An iterator over the visible rows of [start, stop), in lists of 1 to `wanted`.
 
     pin: the snapshot that `tree` belongs to, or None to read the newest state.
-    A reader that wants few rows does not pay for many.
+    Blobs are not read. A reader that wants few rows does not pay for many.
+    Hot: it is not a generator, for the reason that memory/rows.py gives.
     """
-    if stop is not None and start >= stop:
-        return
-    memtable: Memtable = tree.active
-    space = memtable.spaces[physical] if pin is None else pin.spaces[physical]
-    emptied: KeyRanges = memtable.emptied if pin is None else pin.emptied
-    runs: TombstoneRuns = TombstoneRuns()
-    rows: Rows = []
-    for low, high, is_emptied in emptied.pieces(*stored_range(physical, start, stop), reverse):
+
+    __slots__ = (
+        "_chain", "_emptied", "_high", "_lock", "_low", "_now_ms", "_physical", "_pin", "_reverse",
+        "_runs", "_space", "_tables", "_tree", "_wanted",
+    )  # fmt: skip
+
+    def __init__(
+        self, tables: Tables, tree: Tree, pin: LsmPin | None, physical: int, start: bytes,
+        stop: bytes | None, now_ms: int, lock: Lock, wanted: int, reverse: bool,
+    ) -> None:  # fmt: skip
+        self._tables, self._tree, self._pin = tables, tree, pin
+        self._physical = physical
+        self._low, self._high = stored_range(physical, start, stop)  # what no chain has had yet
+        self._now_ms, self._lock, self._wanted, self._reverse = now_ms, lock, wanted, reverse
+        self._space = self._tree.active.spaces[physical] if pin is None else pin.spaces[physical]
+        self._emptied = self._tree.active.emptied if pin is None else pin.emptied
+        self._runs = TombstoneRuns()
+        self._chain: Chain | None = None
+
+    def __iter__(self) -> ScanRows:
+        return self
+
+    def __next__(self) -> Rows:
+        rows = self._next()
+        if not rows:
+            self._tree = _RELEASED  # so that its files can be removed
+            raise StopIteration
+        return rows
+
+    def _next(self) -> Rows:
+        rows: Rows = []
+        while len(rows) < self._wanted:
+            if self._chain is not None:
+                self._chain.show(rows, self._now_ms, self._wanted, self._runs)
+                if len(rows) < self._wanted:
+                    self._chain = None
+            elif self._low < self._high:
+                self._begin_piece(len(rows))
+            else:
+                break
+        self._end_run()
+        return rows
+
+    def _begin_piece(self, shown: int) -> None:
+        """Jump over an emptied range, or start a chain that ends at the next one."""
+        low, high, is_emptied = self._emptied.first_piece(self._low, self._high, self._reverse)
         if is_emptied:  # so it is joined with the tombstones beside it, or with the next such range
-            runs.add(low[1:], high[1:], LONG_RUN // 2, len(rows))
-            continue
-        sources = _sources(tables, tree, pin, low, high, lock, wanted, reverse)
-        chain: Chain = Chain(sources, reverse, False)
-        chain.show(rows, now_ms, wanted, runs)
-        while len(rows) == wanted:
-            _end_run(runs, tables, memtable, physical, space, lock)
-            yield rows
-            rows = []
-            chain.show(rows, now_ms, wanted, runs)
-    _end_run(runs, tables, memtable, physical, space, lock)
-    if rows:
-        yield rows
+            self._runs.add(low[1:], high[1:], LONG_RUN // 2, shown)
+        else:
+            sources = _sources(
+                self._tables, self._tree, self._pin, low, high, self._lock, self._wanted,
+                self._reverse,
+            )  # fmt: skip
+            self._chain = Chain(sources, self._reverse, False)
+        if self._reverse:
+            self._high = low
+        else:
+            self._low = high
 
-
-def _end_run(
-    runs: TombstoneRuns, tables: Tables, memtable: Memtable, physical: int, space: Space,
-    lock: Lock,
-) -> None:  # fmt: skip
-    """End a scan's current run of tombstones, and have the memtable remember the long ones."""
-    runs.end()
-    tables.passed_tombstones += runs.passed
-    runs.passed = 0
-    while runs.found:
-        with lock:
-            remember(memtable, physical, space, *runs.found.pop())
+    def _end_run(self) -> None:
+        """End the current run of tombstones, and have the memtable remember the long ones."""
+        runs = self._runs
+        runs.end()
+        self._tables.passed_tombstones += runs.passed
+        runs.passed = 0
+        while runs.found:
+            with self._lock:
+                remember(self._tree.active, self._physical, self._space, *runs.found.pop())
 
 
 def _sources(
@@ -356,7 +379,7 @@ def _sources(
         space, ranges, position = tree.active.spaces[physical], tree.active.ranges, NEWEST
     else:
         space, ranges, position = pin.spaces[physical], pin.ranges, pin.position
-    memtables, largest = [(space, ranges)], max(1, tree.version.rows, len(space))
+    memtables, largest = [(space, ranges)], max(1, tree.version.rows, space.map.count)
     for memtable in tree.frozen:
         memtables.append((memtable.spaces[physical], memtable.ranges))
         largest = max(largest, len(memtable.spaces[physical]))
@@ -366,16 +389,19 @@ def _sources(
     for space, ranges in memtables:
         # A short scan reads from each memtable in proportion to the largest source, not to the sum
         # of all sources, because they often have the same keys.
-        share = max(_SHARE_MIN, wanted * len(space) // largest) if is_short else SLICE_KEYS
+        share = max(_SHARE_MIN, wanted * space.map.count // largest) if is_short else SLICE_KEYS
         if hidden.bounds:
             read = partial(_rows_within, space, lock, reverse, share)
             sources.append(hidden.read_around(read, low, high, reverse))
         elif space.map.count or space.ghosts:
-            sources.append(SpaceRows(space, start, stop, position, lock, reverse, share))
+            sources.append(
+                SpaceRows(space, start, stop, position, 0, lock, reverse, share, SLICE_KEYS)
+            )
         if ranges.deletions:
             hidden = hidden.with_deletions(ranges.within(physical, start, stop), low, high)
         position = NEWEST  # the frozen memtables don't change
-    sources += tables.parts(tree.version, low, high, reverse, wanted if is_short else 0, hidden)
+    if tree.version.occupied:
+        sources += tables.parts(tree.version, low, high, reverse, wanted if is_short else 0, hidden)
     return sources
 
 
@@ -384,7 +410,7 @@ def _rows_within(
 ) -> SpaceRows:
     """Return the rows of a frozen memtable that have stored keys in [low, high)."""
     start, stop = plain_range(low, high)
-    return SpaceRows(space, start, stop, NEWEST, lock, reverse, first)
+    return SpaceRows(space, start, stop, NEWEST, 0, lock, reverse, first, SLICE_KEYS)
 
 
 def count_rows(
@@ -398,10 +424,10 @@ def count_rows(
 ) -> tuple[int, int]:
     """Count (keys, keys with a deadline) by reading all rows. Expired keys count, too.
 
-    pin: as for scan_rows(). pause: called between two lists of rows.
+    pin: as for ScanRows(). pause: called between two lists of rows.
     """
     keys = volatile = 0
-    for rows in scan_rows(tables, tree, pin, physical, b"", None, 0, lock, COUNTED_KEYS, False):
+    for rows in ScanRows(tables, tree, pin, physical, b"", None, 0, lock, COUNTED_KEYS, False):
         keys += len(rows)
         for _, entry in rows:
             if type(entry) is Entry and entry.deadline_ms:

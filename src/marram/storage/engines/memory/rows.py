@@ -1,0 +1,68 @@
+"""Scanning a keyspace in slices, between which the lock is free; for both engines.
+
+Hot: this is a class and not a generator, because most short scans are dropped before their end.
+Closing a generator raises an exception in it, which takes as long as reading ten rows.
+
+Threading: an iterator belongs to one thread.
+"""
+
+from __future__ import annotations
+
+from marram.storage.engines.contract import Lock, Rows
+from marram.storage.engines.memory.space import Space
+
+# A short scan that needs more keys than it read at first reads this fraction of that number, but at
+# least _MORE_MIN keys. From then on the number doubles.
+_MORE_SHARE = 4
+_MORE_MIN = 8
+
+
+class SpaceRows:
+    """An iterator over the rows of [start, stop) at a pinned position, in nonempty lists.
+
+    now_ms: rows that have expired by then are left out. lock: taken for each list.
+    most: how many keys to read for a list. first: how many for the first one. If that is fewer, it
+    is what the reader probably needs in all, so the second list is shorter still.
+    """
+
+    __slots__ = (
+        "_following", "_limit", "_lock", "_most", "_now_ms", "_position", "_reverse", "_space",
+        "_start", "_stop",
+    )  # fmt: skip
+
+    def __init__(
+        self, space: Space, start: bytes, stop: bytes | None, position: int, now_ms: int,
+        lock: Lock, reverse: bool, first: int, most: int,
+    ) -> None:  # fmt: skip
+        self._space = space
+        self._start, self._stop = start, stop
+        self._position = position
+        self._now_ms = now_ms
+        self._lock = lock
+        self._reverse = reverse
+        self._most = most
+        self._limit = first  # 0 at the end
+        self._following = most if first == most else max(first // _MORE_SHARE, _MORE_MIN)
+
+    def __iter__(self) -> SpaceRows:
+        return self
+
+    def __next__(self) -> Rows:
+        while self._limit:
+            with self._lock:
+                rows, resume_at = self._space.rows_at(
+                    self._start, self._stop, self._limit, self._position, self._now_ms,
+                    self._reverse,
+                )  # fmt: skip
+            if resume_at is None:
+                self._limit = 0
+            else:
+                if self._reverse:
+                    self._stop = resume_at
+                else:
+                    self._start = resume_at
+                self._limit = min(self._following, self._most)
+                self._following = 2 * self._limit  # from the capped limit, or it would overflow
+            if rows:
+                return rows
+        raise StopIteration
