@@ -21,9 +21,9 @@ as atomic: it finds the value either before the change or after it. All other ca
 from __future__ import annotations
 
 import struct
-from bisect import bisect_left, insort
-from collections.abc import Callable, Collection, Sequence
-from itertools import pairwise
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import accumulate, islice, pairwise
 from typing import Any, Final
 
 KEY_BYTES: Final = 160
@@ -36,6 +36,7 @@ INLINE_BYTES: Final = 1024
 
 _SIZES = struct.Struct("<II")
 _TYPES = 16
+_BLOCK_KEYS = 1024  # the most keys that the fallback shifts to insert one
 
 
 class Packed:
@@ -59,7 +60,7 @@ class Packed:
         """kind: the tuple class for values that have a deadline or a type."""
         self._kind = kind
         self._stored: dict[bytes, Any] = {}
-        self._order: list[bytes] = []
+        self._order = _SortedKeys()
         self._due: list[tuple[int, bytes]] = []  # (deadline, key), sorted
         self._hidden: set[bytes] = set()
         self._since = 0
@@ -131,7 +132,7 @@ class Packed:
             raise ValueError(f"unknown value type {stored[2]}")
         before = self._stored.get(key)
         if before is None and key not in self._stored:
-            insort(self._order, key)
+            self._order.add(key)
         if type(stored) is bytes and (before is None or type(before) is bytes):  # HOT: no calls
             self._stored[key] = stored
             self.count += before is None
@@ -175,7 +176,8 @@ class Packed:
         """Remove a key, if it exists."""
         self._count(key, -1)
         if key in self._stored:
-            del self._stored[key], self._order[bisect_left(self._order, key)]
+            del self._stored[key]
+            self._order.remove(key)
             self._hidden.discard(key)
 
     def grow(self, key: bytes, size: int) -> None:
@@ -199,9 +201,9 @@ class Packed:
         if len(values) != len(keys):
             raise ValueError(f"{len(values)} values of {len(keys)} keys")
         for key, value in zip(keys, values, strict=True):
-            if self._order and key <= self._order[-1]:
+            if self._order.lasts and key <= self._order.lasts[-1]:
                 raise ValueError("keys do not ascend")
-            self._order.append(key)
+            self._order.add(key)
             self._stored[key] = value
             self._count(key, 1)
 
@@ -246,15 +248,10 @@ class Packed:
 
         gone: include tombstones.
         """
-        first = bisect_left(self._order, start)
-        last = len(self._order) if stop is None else bisect_left(self._order, stop)
-        found: list[bytes] = []
-        for at in range(last - 1, first - 1, -1) if reverse else range(first, last):
-            if len(found) >= limit:
-                break
-            if gone or self._stored[self._order[at]] is not None:
-                found.append(self._order[at])
-        return found
+        keys = self._order.between(start, stop, reverse)
+        if not gone and self.count != len(self._stored):
+            keys = (key for key in keys if self._stored[key] is not None)
+        return list(islice(keys, max(0, limit)))
 
     def rows(
         self, start: bytes, stop: bytes | None, limit: int, reverse: bool
@@ -297,7 +294,7 @@ class Packed:
         """
         made: list[tuple[bytes, int]] = []
         rows, places, keys = 0, list[int](), list[bytes]()
-        for key in self._order[bisect_left(self._order, start) :]:
+        for key in self._order.between(start, None, False):
             stored = self._stored[key]
             value, deadline_ms, type_ = (
                 stored if type(stored) is self._kind else (b"" if stored is None else stored, 0, 0)
@@ -321,10 +318,8 @@ class Packed:
 
         Raises IndexError if there is no key.
         """
-        at = int(part * len(self._order))
-        while at < len(self._order) and self._stored[self._order[at]] is None:
-            at += 1
-        found = self._order[at : at + 1] or self.keys(b"", None, 1, True)
+        start = self._order.at(int(part * len(self._stored)))
+        found = self.keys(start, None, 1, False) or self.keys(b"", None, 1, True)
         return found[0]
 
     def random_key(self, random_below: Callable[[int], int]) -> bytes:
@@ -427,3 +422,56 @@ class Packed:
             insort(self._due, (deadline_ms, key))
         elif deadline_ms:
             del self._due[bisect_left(self._due, (deadline_ms, key))]
+
+
+class _SortedKeys:
+    """The fallback's keys in order, in blocks, none of them empty. lasts: each block's last key."""
+
+    __slots__ = ("_blocks", "lasts")
+
+    def __init__(self) -> None:
+        self._blocks: list[list[bytes]] = []
+        self.lasts: list[bytes] = []
+
+    def add(self, key: bytes) -> None:
+        """Add a key that is not there."""
+        blocks, lasts = self._blocks, self.lasts
+        if not blocks:
+            blocks.append([])
+            lasts.append(key)
+        at = bisect_left(lasts, key, 0, len(lasts) - 1)
+        block = blocks[at]
+        insort(block, key)
+        lasts[at] = block[-1]
+        if len(block) > _BLOCK_KEYS:
+            half = len(block) // 2
+            blocks[at : at + 1] = block[:half], block[half:]
+            lasts.insert(at, block[half - 1])
+
+    def remove(self, key: bytes) -> None:
+        """Remove a key that is there."""
+        at = bisect_left(self.lasts, key)
+        block = self._blocks[at]
+        del block[bisect_left(block, key)]
+        if block:
+            self.lasts[at] = block[-1]
+        else:
+            del self._blocks[at], self.lasts[at]
+
+    def between(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[bytes]:
+        """Yield the keys of [start, stop). There must be no change meanwhile."""
+        end = len(self.lasts)
+        if stop is not None:
+            end = min(end, bisect_left(self.lasts, stop) + 1)
+        numbers = range(bisect_left(self.lasts, start), end)
+        for at in reversed(numbers) if reverse else numbers:
+            block = self._blocks[at]
+            last = len(block) if stop is None else bisect_left(block, stop)
+            places = range(bisect_left(block, start), last)
+            yield from map(block.__getitem__, reversed(places) if reverse else places)
+
+    def at(self, index: int) -> bytes:
+        """Return the key with that rank. Raises IndexError."""
+        ends = list(accumulate(map(len, self._blocks)))
+        at = bisect_right(ends, index)
+        return self._blocks[at][index - ends[at]]
