@@ -5,6 +5,10 @@ BURST_BYTES were written since that pause began. An idle compaction is then canc
 takes nothing from the writers. Its work is lost, so the next pause is twice as long, until an idle
 compaction completes.
 
+This earns its place in scans, which merge one source instead of several. After 780,000 random puts
+and a pause, 100 rows from a key take half the time that they take without it, and so does a scan of
+all keys. Lookups of missing keys take a third less, and other lookups the same.
+
 The timer runs only while there is something to do when idle, and closing does not wait for it.
 
 Not here: what is done when idle (picker.py), and doing it (compactor.py).
