@@ -154,6 +154,8 @@ def varied() -> Memtable:
                     (DELETED, Entry(b"x", 10**13, 0), Entry(b"y", 0, 1), bytes(70_000))
                 )
             memtable.spaces[keyspace].put(b"key:%06d" % n, held, n + 1, -1)
+    for n in range(1500):
+        memtable.spaces[6].put(b"%06d" % n, bytes(1000 + n), 9001, -1)
     memtable.spaces[0].put(b"long" * 800, b"1", 9001, -1)
     memtable.last = 9001
     return memtable

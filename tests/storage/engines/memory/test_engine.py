@@ -147,7 +147,7 @@ class EngineMachine(RuleBasedStateMachine):
                 copied = pin.stream_copies(keyspace, start, limit) if copies else None
                 rows, start = copied or pin.stream_columns(keyspace, start, limit, 0)
                 if isinstance(rows, FrozenRows):
-                    rows = (*rows.plain_columns(0, rows.count)[:3], None)
+                    rows = (*rows.columns(0, rows.count)[:3], None)
                 keys, values, deadlines, _ = rows
                 held = zip(values, deadlines or [0] * len(keys), strict=True)
                 found[-1] |= dict(zip(keys, held, strict=True))

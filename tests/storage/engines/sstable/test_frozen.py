@@ -9,7 +9,7 @@ import pytest
 
 from marram.foundation.coding.entry import Entry, Stored, stored
 from marram.foundation.native.packed import Packed
-from marram.storage.engines.sstable.frozen import frozen_copies
+from marram.storage.engines.sstable.frozen import frozen_copies, frozen_strings
 
 
 def some_value(rng: random.Random) -> Stored:
@@ -44,6 +44,17 @@ def test_copies_of_rows_are_frozen_where_the_map_goes_on(seed: int) -> None:
     found, values, deadlines, sequences = rows.columns(0, rows.count)
     assert (found, sequences) == (expected, [7] * len(expected))
     assert list(map(stored, values, deadlines or repeat(0), repeat(0))) == [then[k] for k in found]
+
+
+def test_rows_are_frozen_only_if_all_are_strings_below_a_size() -> None:
+    plain: list[tuple[bytes, Stored]] = [(b"a", b"123"), (b"b", Entry(b"", 9))]
+
+    rows = frozen_strings(plain, 4, 7)
+
+    assert rows is not None
+    assert rows.columns(0, 2) == ([b"a", b"b"], [b"123", b""], [0, 9], [7, 7])
+    for other in (b"1234", Entry(b"1234", 9), Entry(b"", 0, 1)):
+        assert frozen_strings([*plain, (b"c", other)], 4, 7) is None
 
 
 def test_no_rows() -> None:

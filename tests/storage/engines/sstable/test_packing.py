@@ -7,9 +7,8 @@ import random
 import pytest
 
 from marram.errors import InvalidArgument
-from marram.foundation.coding.entry import Entry, Stored, stored
-from marram.foundation.native.packed import Packed
-from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
+from marram.foundation.coding.entry import Stored, stored
+from marram.storage.engines.sstable.frozen import FrozenRows, frozen_strings
 from marram.storage.engines.sstable.writer import TableInfo, TableOptions, TableWriter
 from tests.simulated.disk import MemoryEnv
 
@@ -20,14 +19,9 @@ Bounds = list[tuple[int, bool]]
 
 
 def frozen(held: Held, sequence: int) -> FrozenRows:
-    """The rows in key order. Their values come as others, which may be of any size."""
-    keys = Packed(Entry)
-    for key in held:
-        keys.put(key, b"")
-    strings, count, *_ = keys.copies(b"", len(held), 0, {})
-    assert count == len(held)
-    values: dict[int, Stored | None] = {row: held[key] for row, key in enumerate(sorted(held))}
-    return frozen_copies(strings, count, values, sequence)
+    rows = frozen_strings(sorted(held.items()), 1 << 20, sequence)
+    assert rows is not None
+    return rows
 
 
 def begun(options: TableOptions, env: MemoryEnv) -> TableWriter:

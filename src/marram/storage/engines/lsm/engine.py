@@ -69,7 +69,7 @@ class LsmEngine(BatchEngine):
     compactor: Compactor | None
 
     name = "lsm"
-    replay_bytes = 2**26  # a replay sorts once for each portion, so large ones are faster
+    replay_bytes = 2**26  # a large portion has more adjacent keys, which enter the map together
 
     def __init__(
         self, env: Env, directory: str, generation: int, options: Options, loaded: LoadedManifest
@@ -245,9 +245,7 @@ class LsmEngine(BatchEngine):
     def _take_over(self, listing: Listing) -> None:
         """Replace all data with the tables of a listing. For the editor, under the store's lock."""
         version = listing.version
-        if (
-            listing.origin.store_id != self.map.store_id
-        ):  # this store was empty, so it has no tables
+        if listing.origin.store_id != self.map.store_id:  # it was empty, so it has no tables
             tables, self.map.tables = self.map.tables, self._no_tables(listing.origin.store_id)
             self.map.store_id = listing.origin.store_id
             tables.close()

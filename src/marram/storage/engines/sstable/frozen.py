@@ -5,9 +5,10 @@ Whatever a flush or a checkpoint does while it holds the GIL delays the store's 
 of keys and values would need the GIL. Instead the rows are copied into one piece of memory.
 Measuring them and putting them into blocks (packing.py) then reads their addresses.
 
-Only *plain* rows take this path: short strings, with or without a deadline. They come from:
+Only *plain* rows take this path: strings that are not large, with or without a deadline.
 
     frozen_copies()    copies of a few thousand rows of a map
+    frozen_strings()   rows of a memtable whose values are objects already, as longer ones are
     FrozenRowsBuilder  copies of a merge's rows, which are in order, but in short-lived blocks
 
 Interpreted, this module is slow, and only the tests use it.
@@ -21,7 +22,7 @@ from __future__ import annotations
 from array import array
 from typing import Any
 
-from marram.foundation.coding.entry import Stored, entry_of
+from marram.foundation.coding.entry import TYPE_STRING, Stored, entry_of
 from marram.foundation.knobs import knob
 from marram.storage.engines.sstable.block import NUMBERED_SIZE
 
@@ -69,6 +70,7 @@ class FrozenRows:
     def __init__(self, count: int, has_sequences: bool) -> None:
         """Make room for `count` rows."""
         self.count: int = count
+        self._copies: tuple[object, ...] = ()  # what the addresses point into
         self.has_sequences: bool = has_sequences
         self.sequences: memoryview = _zeros("Q", count if has_sequences else 1)
         self.has_deadlines: bool = False
@@ -225,6 +227,28 @@ def frozen_copies(
     made = FrozenRows(count, False)
     made.sequences[0] = sequence
     made._take(strings, count, others)
+    return made
+
+
+def frozen_strings(
+    rows: list[tuple[bytes, Stored]], least_bytes: int, sequence: int
+) -> FrozenRows | None:
+    """Freeze rows that are in key order, without copying them. The list must not change.
+
+    Returns None unless all values are strings of less than least_bytes.
+    """
+    made = FrozenRows(len(rows), False)
+    made._copies = (rows,)
+    made.sequences[0] = sequence
+    for row in range(len(rows)):
+        key, entry = rows[row]
+        value, deadline_ms, type_ = entry_of(entry)
+        if type_ != TYPE_STRING or len(value) >= least_bytes:
+            return None
+        made.keys[row], made.values[row] = address(key), address(value)
+        if deadline_ms:
+            made.deadlines[row] = deadline_ms
+            made.has_deadlines = True
     return made
 
 

@@ -19,6 +19,7 @@ from marram.storage.engines.lsm.blobs import BlobReferences, separated
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.write.table_meta import finish_table
 from marram.storage.engines.lsm.write.window import RowWindow
+from marram.storage.engines.sstable.frozen import LARGE_BYTES
 from marram.storage.engines.sstable.output import TableOutput
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.writer import TableOptions
@@ -85,7 +86,7 @@ class NewFiles:
 class NewTable(TableOutput):
     """A table and its blob, being written from sorted rows.
 
-    blob_bytes: unless it is 0, only smaller values may be given to `writer` instead of add().
+    large_bytes: only smaller values may be given to `writer` directly; others go through add().
     """
 
     def __init__(
@@ -97,8 +98,9 @@ class NewTable(TableOutput):
         """blob_bytes: values of this size and more go to the blob; 0 for none. Raises OSError."""
         self.files = files
         self.number = files.next_number()
+        self.large_bytes = min(LARGE_BYTES, blob_bytes or LARGE_BYTES)
         env, directory, store_id = files.env, files.directory, files.store_id
-        self.blob_bytes = blob_bytes
+        self._blob_bytes = blob_bytes
         self._blob = BlobWriter(env, directory, files.next_number, store_id, files.options)
         self._references = BlobReferences()
         path = layout.table_path(directory, self.number)
@@ -113,8 +115,8 @@ class NewTable(TableOutput):
 
         Raises InvalidArgument: they are out of order; OSError.
         """
-        if 0 < self.blob_bytes <= max(map(len, window.values)):
-            rows = separated(window.versions(), self._blob, self.blob_bytes)
+        if 0 < self._blob_bytes <= max(map(len, window.values)):
+            rows = separated(window.versions(), self._blob, self._blob_bytes)
             self._references.count(rows)
             window = RowWindow.of(rows)
         self.writer.add_columns(
