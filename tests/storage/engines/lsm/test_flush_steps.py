@@ -128,6 +128,20 @@ def test_writes_are_taken_again_as_soon_as_the_disk_has_room_for_the_flush() -> 
     assert db.stats()["checkpoint"]["last_error"] == ""
 
 
+def test_a_full_memtable_is_flushed_although_the_free_space_cannot_be_read() -> None:
+    inner = MemoryEnv()
+    env = FaultyEnv(inner)
+    with open_lsm(env, memtable_bytes=50_000) as db:
+        unreadable = env.add(Fault("free_bytes", times=None))
+        for number in range(300):
+            db.put(b"%d" % number, bytes(1000))
+            inner.run_background()
+
+        assert unreadable.fired
+        assert engine_of(db).tree.active.filled_bytes() < 150_000
+        assert db.stats()["checkpoint"]["failures"] == 0
+
+
 def test_what_was_cleared_before_its_flush_is_not_written() -> None:
     inner, env, db = faulty()
     env.add(Fault("write", "*/tables/2.sst", error=ENOSPC))

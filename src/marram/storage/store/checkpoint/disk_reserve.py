@@ -87,8 +87,11 @@ class DiskReserve:
     # -- figures ---------------------------------------------------------------------------------
 
     def is_low(self) -> bool:
-        """Whether the disk has room for less than two of the log's largest steps."""
-        return self._env.free_bytes(self._directory) < _LOW_BYTES
+        """Whether the disk has room for less than two of the log's largest steps, if known."""
+        try:
+            return self._env.free_bytes(self._directory) < _LOW_BYTES
+        except OSError:
+            return False
 
     def spare_bytes(self) -> int:
         """Return the room for new data: what is free once the reserve has its full size."""
@@ -118,13 +121,17 @@ class DiskReserve:
         """Adjust the file and the log's steps; on a nearly full disk, make the log ask to grow.
 
         Not always: the log grows in the middle of a write, and a signal handler that runs during
-        the question finds the store busy.
+        the question finds the store busy. While the free space cannot be read, nothing changes.
         """
+        try:
+            room_bytes = self._env.free_bytes(self._directory) + self._size_bytes
+        except OSError:
+            return
         if not self._has_fitted:
-            room_bytes = self._env.free_bytes(self._directory) + self._size_bytes - _LEFT_FREE_BYTES
-            self._has_fitted = room_bytes >= _full_size(self.engine.reserve_bytes())
-        full_bytes, spare_bytes = self._full_bytes(), self.spare_bytes()
-        self._watched_bytes = spare_bytes
+            needed_bytes = _full_size(self.engine.reserve_bytes())
+            self._has_fitted = room_bytes - _LEFT_FREE_BYTES >= needed_bytes
+        full_bytes = self._full_bytes()
+        self._watched_bytes = spare_bytes = room_bytes - full_bytes
         is_near = spare_bytes < full_bytes + 2 * _LOW_BYTES
         self.is_short = self.is_short and is_near
         log.check_growth = self._check_growth if is_near else None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import sys
 import threading
 
 from marram.foundation.env import layout
@@ -38,7 +39,7 @@ class Retention:
         try:
             for path in others:
                 env.remove(path)
-            free_bytes = env.free_bytes(directory)
+            free_bytes = self._free_bytes()
             with self._lock:
                 numbers = self._history.release(first_live, self._clock.now_ms(), free_bytes)
                 for number in numbers:
@@ -49,6 +50,12 @@ class Retention:
             if error.errno not in SPACE_ERRORS:
                 raise
             _logger.warning("unneeded files stay on disk until the next opening: %s", error)
+
+    def _free_bytes(self) -> int:
+        try:
+            return self._env.free_bytes(self._directory)
+        except OSError:  # keep what readers need: a full disk leads to remove_for_space()
+            return sys.maxsize
 
     def remove_for_space(self) -> bool:
         """Remove logs that are kept for replicas, on a full disk; return whether there were any."""
