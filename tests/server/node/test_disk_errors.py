@@ -260,3 +260,23 @@ def test_a_leader_counts_new_voters_although_it_could_not_read_its_slots(
     assert leader.store.committed < leader.store.last
     for world in net.worlds.values():
         world.store.close()
+
+
+def test_a_read_error_in_a_round_of_gossip_is_reported_and_ends_no_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    net = Net()
+    net.world("a", cluster="new")
+    membership = net.world("b", cluster="new", beside="a").node.replication.membership
+    net.advance(1500)
+    peers = list(membership.mesh.peers)
+
+    def fail(shard_id: bytes, text: bytes) -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr(membership.shard, "_merge_gossip", fail)
+    net.advance(2500)
+    assert "Too many open files" in membership.shard.trouble
+    assert peers and all(peer.is_open for peer in peers)
+    for world in net.worlds.values():
+        world.store.close()

@@ -123,7 +123,7 @@ class Shard(OwnSlots):
             if isinstance(reply, bytes) and role_changes == self.role_changes:
                 try:
                     self._merge_gossip(shard_id, reply)
-                except (Error, ValueError) as error:  # such as a full disk; gossip repeats
+                except (Error, OSError, ValueError) as error:  # such as a full disk; it is repeated
                     self.trouble = str(error)
 
         args = [b"CLUSTER", b"HEAR", self.shard_id.hex().encode(), self._gossip_text()]
