@@ -126,7 +126,11 @@ def definition(module: str, name: str) -> ast.ClassDef | Function:
     assert spec is not None and spec.origin is not None
     path = Path(spec.origin)
     source = path.with_name(f"{path.name.partition('.')[0]}.py").read_text()
-    nodes = [each for each in ast.parse(source).body if isinstance(each, ast.ClassDef | Function)]
+    body = ast.parse(source).body
+    for each in body:  # for its pickles, a class may name a module that only imports it
+        if isinstance(each, ast.ImportFrom) and any(name == alias.asname for alias in each.names):
+            return definition(str(each.module), name)
+    nodes = [each for each in body if isinstance(each, ast.ClassDef | Function)]
     return [each for each in nodes if each.name == name][-1]
 
 

@@ -22,3 +22,6 @@ class Codec(Generic[T]):
 
     encode: Callable[[T], bytes]
     decode: Callable[[bytes], T]
+
+
+Codec.__module__ = "marram.api.recipes.codecs"  # where 0.3 finds the class of a pickled codec
