@@ -521,3 +521,11 @@ def test_clearing_a_set_fetches_no_members(tmp_path: Any) -> None:
         elements.Set(run, KEY).clear()
         assert replies == [0]
         assert KEY not in db
+
+
+def test_a_set_is_cleared_although_its_key_is_longer_than_a_value_may_be(tmp_path: Any) -> None:
+    key = b"k" * 40
+    with marram.open(tmp_path, durability="none", max_value_bytes=32) as db:
+        db.set(key).add(b"m")
+        db.set(key).clear()
+        assert key not in db

@@ -12,7 +12,7 @@ from typing import Any
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.api.handles.keyed import AsyncRun, Keyed
-from marram.errors import ServerError, StoreFull
+from marram.errors import InvalidArgument, ServerError, StoreFull
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
@@ -189,7 +189,8 @@ class AsyncSetMethods(Keyed[AsyncRun]):
         """Remove all members."""
         try:
             await self._run(calls.set_clear(self.key))
-        except (StoreFull, ServerError):  # a full server, or an ACL, refuses to store a set
+        except (StoreFull, ServerError, InvalidArgument):
+            # A full store or an ACL refuses to store a set; or the key is over max_value_bytes.
             await self._run(calls.set_pop_all(self.key))
 
     async def copy(self) -> set[bytes]:

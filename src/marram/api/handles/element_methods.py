@@ -13,7 +13,7 @@ from typing import Any
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.api.handles.keyed import Keyed, Run
-from marram.errors import ServerError, StoreFull
+from marram.errors import InvalidArgument, ServerError, StoreFull
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
@@ -190,7 +190,8 @@ class SetMethods(Keyed[Run]):
         """Remove all members."""
         try:
             self._run(calls.set_clear(self.key))
-        except (StoreFull, ServerError):  # a full server, or an ACL, refuses to store a set
+        except (StoreFull, ServerError, InvalidArgument):
+            # A full store or an ACL refuses to store a set; or the key is over max_value_bytes.
             self._run(calls.set_pop_all(self.key))
 
     def copy(self) -> set[bytes]:
