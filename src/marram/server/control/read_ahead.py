@@ -5,7 +5,8 @@ finds it. If the whole store fits there, it also copies the keys on either side,
 that has a copy. So reading n keys in any order takes about n / 150 messages, for all processes.
 
 A write ends the copy of its key. The next GETAHEAD copies all such keys again, so one message
-serves the readers of many writes, and a key that is only written is copied no more.
+serves the readers of many writes. Reads of a copy are not seen here, so a key that nobody reads any
+more is renewed, too, but at most once for each write.
 
 Only committed strings without a deadline are copied, and none if the store evicts keys by their
 use, which it would no longer see.
