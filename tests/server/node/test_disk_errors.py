@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.server.replication.record import read_record
 from marram.server.shard.shard import Shard
 from tests.depth import some
 from tests.server.node import harness
@@ -153,7 +154,10 @@ def test_a_failed_promotion_is_answered_and_can_be_repeated() -> None:
         client = replica.client()
         client("REPLICAOF", "NO", "ONE")
         net.settle()
-        assert client.result() == OK or isinstance(client.result(), ErrorReply)
+        if client.result() != OK:
+            assert isinstance(client.result(), ErrorReply)
+            record = read_record(replica.env, replica.store.directory)
+            assert record.upstream, "a restart would make it a primary"
         replica = heal(net, "b")
         replica.client()("REPLICAOF", "NO", "ONE")
         net.settle()

@@ -268,18 +268,29 @@ class ServerRole(ReplicationState):
             )
 
         def raised(outcome: Exception | None) -> None:
-            if isinstance(outcome, Exception):
-                if upstream:
-                    self._follow_upstream(upstream, known)
-                self._changed(deferred, ErrorReply(self.node.refusal(outcome)))
+            if outcome is not None:
+                undo(outcome)
                 return
             try:
                 self.lead()
             except Error as error:
-                self.step_down(partial(raised, error))
+                self.step_down(partial(undo, error))
                 return
             _logger.warning("promoted: epoch %d from position %d on", store.epoch, store.last)
             self._changed(deferred, OK)
+
+        def undo(error: Exception) -> None:
+            # The file may already say "primary", which a restart would believe.
+            record = Record(upstream, self.deposed_by)
+            self._work.do(
+                partial(write_record, env, store.directory, record), partial(undone, error)
+            )
+
+        def undone(error: Exception, outcome: Exception | None) -> None:
+            self._recorded(outcome)
+            if upstream:
+                self._follow_upstream(upstream, known)
+            self._changed(deferred, ErrorReply(self.node.refusal(error)))
 
         self._is_changing = True
         self.step_down(stopped)
