@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from typing import Any
 
 import pytest
 
@@ -109,7 +110,9 @@ def test_without_room_the_memtable_is_read_on_and_flushed_by_the_next_generation
         assert len(again) == 3
 
 
-def test_writes_are_taken_again_as_soon_as_the_disk_has_room_for_the_flush() -> None:
+def test_writes_are_taken_again_as_soon_as_the_disk_has_room_for_the_flush(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     inner = MemoryEnv()
     env = FaultyEnv(inner)
     db = open_lsm(env, memtable_bytes=50_000)
@@ -122,10 +125,20 @@ def test_writes_are_taken_again_as_soon_as_the_disk_has_room_for_the_flush() -> 
 
     env.clear()
     inner.free = 1 << 31
+    store, refusals = db._store, set()
+    write_next = store.generations.write_next
+
+    def using_up_the_room(*arguments: Any) -> None:
+        inner.free = 1 << 30
+        refusals.add(store.checkpointer.refusal())
+        write_next(*arguments)
+
+    monkeypatch.setattr(store.generations, "write_next", using_up_the_room)
     for number in range(1000):  # the clock stands still, so the pause after the failure goes on
         db.put(b"%d" % number, bytes(1000))
         inner.run_background()
     assert db.stats()["checkpoint"]["last_error"] == ""
+    assert refusals == {""}
 
 
 def test_a_full_memtable_is_flushed_although_the_free_space_cannot_be_read() -> None:

@@ -97,6 +97,7 @@ class Checkpointer:
         self._pause_s = 0
         self._retry_at_ns = 0
         self._room_bytes = 0  # the least that was free on the disk, at its start or its end
+        self._is_retry_hopeful = False  # the next one began with more room, which it is using up
 
     def open(self, delete_expired: Callable[[], None]) -> None:
         """Allow checkpoints. Each first calls `delete_expired`.
@@ -210,6 +211,7 @@ class Checkpointer:
                 raise ReadOnly(f"{self.context.directory} was opened for reading")
             started_ns = self._env.monotonic_ns()
             self._delete_expired()
+            self._is_retry_hopeful = bool(self._last_error) and self._has_gained_room()
             self._tried_bytes, room_bytes = self.engine.generation_bytes(), self._free_bytes()
             try:
                 with self._logs.disk.lent(self._tried_bytes):
@@ -267,6 +269,7 @@ class Checkpointer:
 
     def _note_failure(self, error: Exception, room_bytes: int) -> None:
         self._failures += 1
+        self._is_retry_hopeful = False
         self._room_bytes = min(room_bytes, self._free_bytes())
         self._last_error = str(error) or type(error).__name__
         self._pause_s = min(2 * self._pause_s or _FIRST_PAUSE_S, _LONGEST_PAUSE_S)
@@ -301,9 +304,11 @@ class Checkpointer:
     def refusal(self) -> str:
         """Return why the engine can take no more data, however long a writer waits; else ""."""
         error = self._last_error
-        if error and self.engine.throttle() >= 1.0 and not self._has_gained_room():
-            return f"no room in memory, because the last flush has failed: {error}"
-        return ""
+        if not error or self.engine.throttle() < 1.0:
+            return ""
+        if self._has_gained_room() or self._is_retry_hopeful:
+            return ""
+        return f"no room in memory, because the last flush has failed: {error}"
 
     def hold_back(self) -> bool:
         """Slow a writer down, or block it until the engine can take more; without the store's lock.
