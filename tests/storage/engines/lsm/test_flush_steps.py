@@ -155,7 +155,7 @@ def test_a_full_memtable_is_flushed_although_the_free_space_cannot_be_read() -> 
         assert db.stats()["checkpoint"]["failures"] == 0
 
 
-def test_what_was_cleared_before_its_flush_is_not_written() -> None:
+def test_a_memtable_cleared_before_its_flush_is_not_written() -> None:
     inner, env, db = faulty()
     env.add(Fault("write", "*/tables/2.sst", error=ENOSPC))
     with pytest.raises(StoreFull):
@@ -216,7 +216,7 @@ def test_nothing_is_edited_between_the_manifest_and_the_switch() -> None:
     assert all(held)
 
 
-def test_counts_are_written_down_exactly_where_few_keys_are_unsure() -> None:
+def test_counts_are_persisted_exactly_where_few_keys_are_unsure() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1", b=b"1", c=b"1")
@@ -246,7 +246,7 @@ def test_counts_are_left_open_where_many_keys_are_unsure_and_nobody_asked(
         assert engine_of(again).map.table_counts[0] == (2, 0)
 
 
-def test_it_tells_its_progress_in_keys() -> None:
+def test_a_flush_reports_its_progress_in_keys() -> None:
     db = open_lsm()
     db.put_many([(b"%04d" % n, b"") for n in range(1000)])
     told: list[tuple[int, int]] = []

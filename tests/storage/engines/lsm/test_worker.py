@@ -40,7 +40,7 @@ from tests.storage.engines.lsm.test_merge import (
     task_of,
     write_table,
 )
-from tests.system import is_alive, linux_only, state_of
+from tests.system import counts_imports, is_alive, linux_only, state_of
 
 WAIT_S = 20.0
 
@@ -612,6 +612,7 @@ def test_the_parents_death_ends_a_merge(tmp_path: Path, way: signal.Signals) -> 
 
 
 @linux_only("the simulation of macOS imports these")
+@counts_imports
 def test_the_helper_imports_few_modules() -> None:
     code = "import sys, marram.storage.engines.lsm.compaction.worker; print(*sys.modules)"
     out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
