@@ -151,7 +151,7 @@ def test_a_full_memtable_is_flushed_although_the_free_space_cannot_be_read() -> 
             inner.run_background()
 
         assert unreadable.fired
-        assert engine_of(db).tree.active.filled_bytes() < 150_000
+        assert engine_of(db).map.tree.active.filled_bytes() < 150_000
         assert db.stats()["checkpoint"]["failures"] == 0
 
 
