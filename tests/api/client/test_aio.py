@@ -46,6 +46,19 @@ async def fake(script: Script) -> AsyncIterator[str]:
         yield url_at(server)
 
 
+def test_a_call_that_is_connecting_during_close_raises_closed(tmp_path):
+    async def main(running: Running) -> None:
+        db = await marram.connect_async(url_of(running))
+        call = asyncio.ensure_future(db.keyspace(1).get(b"k"))  # on a connection of its own
+        await asyncio.sleep(0)
+        await db.close()
+        with pytest.raises(marram.Closed):
+            await call
+
+    with serving(tmp_path) as running:
+        run(lambda: main(running))
+
+
 def test_tasks_share_one_connection(tmp_path):
     async def main(running: Running) -> None:
         async with marram.connect_async(url_of(running)) as db:

@@ -90,8 +90,12 @@ class SharedConnection:
         if self._connecting is None:
             self._connecting = asyncio.create_task(Stream.connect(self.target, self.timeout_s))
             self._connecting.add_done_callback(self._connected)
-        # Shielded: cancelling one caller must not cancel the connect that others wait for.
-        return await asyncio.shield(self._connecting)
+        # wait(), because neither may cancel the other: a caller the connect that others wait for,
+        # or close(), which cancels the connect, its callers.
+        connecting = self._connecting
+        await asyncio.wait([connecting])
+        self.check()
+        return connecting.result()
 
     async def _stream_for_snapshot(self) -> Stream:
         """Return a stream with room for one more snapshot, and count that. Raises as stream()."""
