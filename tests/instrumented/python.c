@@ -4,6 +4,7 @@
  * own, and it would reach Redis and PostgreSQL. Each process writes what it finds to REPORTS.PID.
  */
 #include <Python.h>
+#include <dlfcn.h>
 
 const char *__asan_default_options(void) {
     /* Python frees little when it exits. Tests ask for more memory than there is, on purpose. */
@@ -11,10 +12,13 @@ const char *__asan_default_options(void) {
 }
 
 const char *__ubsan_default_options(void) {
-    return "log_path=" REPORTS ":print_stacktrace=1";
+    return "print_stacktrace=1";
 }
 
 int main(int count, char **arguments) {
     setenv("PYTHONMALLOC", "malloc", 1); /* its own allocator would hide the ends of objects */
+    /* Beside AddressSanitizer, GCC's UBSan ignores log_path, and would write to stderr. */
+    void *ubsan = dlopen("libubsan.so.1", RTLD_NOW | RTLD_NOLOAD);
+    if (ubsan) ((void (*)(const char *))dlsym(ubsan, "__sanitizer_set_report_path"))(REPORTS "-undefined");
     return Py_BytesMain(count, arguments);
 }

@@ -15,9 +15,9 @@ cdef extern from *:
     #endif
     typedef unsigned int __attribute__((aligned(1), may_alias)) marram_u32;
     typedef unsigned long long __attribute__((aligned(1), may_alias)) marram_u64;
-    #define marram_object(place) ((PyObject*)(size_t)(place))
-    #define marram_bytes(place) ((const unsigned char*)PyBytes_AS_STRING(marram_object(place)))
-    #define marram_size(place) (Py_SIZE(marram_object(place)))
+    /* Not Python's macros: without NDEBUG they check the object's type, and a copy has none. */
+    #define marram_bytes(place) ((const unsigned char*)(size_t)(place) + offsetof(PyBytesObject, ob_sval))
+    #define marram_size(place) (*(const Py_ssize_t*)((size_t)(place) + offsetof(PyVarObject, ob_size)))
     #define marram_copied(data) ((size_t)(data) - offsetof(PyVarObject, ob_size))
     _Static_assert(
         offsetof(PyBytesObject, ob_sval) == offsetof(PyVarObject, ob_size) + 16, "copy_out()");

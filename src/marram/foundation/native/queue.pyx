@@ -64,8 +64,9 @@ cdef int _move(Piece* piece, uint32_t at, uint32_t gap) except -1:
     cdef uint32_t room = max(needs, min(needs + needs // 4 + 8, _PIECE_BYTES))
     cdef uint32_t start = 0 if before else room - needs
     cdef byte* memory = resized_block(NULL, room)
-    memcpy(memory + start, piece.memory + piece.start, before)
-    memcpy(memory + start + before + gap, piece.memory + at, piece.stop - at)
+    if piece.memory is not NULL:
+        memcpy(memory + start, piece.memory + piece.start, before)
+        memcpy(memory + start + before + gap, piece.memory + at, piece.stop - at)
     release_block(piece.memory, piece.room)
     piece.memory, piece.room, piece.start, piece.stop = memory, room, start, start + needs
     return 0
