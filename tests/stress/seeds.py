@@ -1,7 +1,9 @@
 """The seeds that CI runs: `make stress SEEDS=ci`."""
 
 OF_FAULTS = (
+    14,  # a task that was connecting during close() got CancelledError
     28,  # after an outage, a scan asked only a shard without slots, and a feed followed that shard
+    187,  # lsm refused writes although the disk had room again
     265,  # with replica_log_bytes=0, a restart removed the log that the bucket lacked
 )
 """Those that have found a fault."""
