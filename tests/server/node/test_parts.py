@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+import marram
 from marram.errors import InvalidArgument
 from marram.foundation.env.posix import posix_env
 from marram.foundation.protocol.replies import OK
@@ -257,6 +258,24 @@ def test_a_tick_on_a_full_disk_warns_once(caplog: pytest.LogCaptureFixture) -> N
     assert len(complaints) == 1
     assert client("DBSIZE") > 0
     world.store.close()
+
+
+@pytest.mark.parametrize("error", [marram.Corruption("a table"), OSError(5, "a table")])
+def test_expiry_goes_on_after_an_error(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(count: int) -> int:
+        raise error
+
+    world = World()
+    client = world.client()
+    client("SET", "k", "v", "PX", "10")
+    with monkeypatch.context() as patch:
+        patch.setattr(world.store, "expire_due", fail)
+        world.advance(1000)
+        world.node.tick()
+    assert client("DBSIZE") == 1
+    world.node.tick()
+    assert client("DBSIZE") == 0
+    world.close()
 
 
 def test_a_tick_starts_a_checkpoint_that_is_due() -> None:

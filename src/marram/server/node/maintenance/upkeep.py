@@ -64,7 +64,7 @@ class Upkeep:
         self._started_s = env.wall_ms() // 1000
         self._checkpoints = Work(env, loop, "marram-checkpoint")
         self._syncs = Work(env, loop, "marram-sync")
-        self._no_room = False
+        self._is_expiry_failing = False
         self._expiring = False  # the next slice is scheduled
         self._evicting = False  # likewise
         self._logs_looked_at_ns = env.monotonic_ns()
@@ -141,15 +141,12 @@ class Upkeep:
                     self._expiring = True
                     self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._expire)
                     break
-        except StoreFull as error:
-            if not self._no_room:
+        except (Error, OSError) as error:  # such as a full disk; the next tick tries again
+            if not self._is_expiry_failing:
                 _logger.warning("expired keys cannot be deleted now: %s", error)
-            self._no_room = True
-        except Error as error:
-            _logger.warning("expired keys cannot be deleted: %s", error)
-            self.active_expiry = False
+            self._is_expiry_failing = True
         else:
-            self._no_room = False
+            self._is_expiry_failing = False
 
     def _evict(self) -> None:
         """Evict for one slice, after the limit was lowered or EXEC or a script exceeded it."""
@@ -163,7 +160,7 @@ class Upkeep:
                     self._evicting = True
                     self._loop.call_later(2 * EXPIRY_SLICE_MS / 1000, self._evict)
                     break
-        except Error as error:  # writes are refused meanwhile, and say why
+        except (Error, OSError) as error:  # writes are refused meanwhile, and say why
             _logger.debug("nothing can be evicted now: %s", error)
 
     # -- checkpoints and syncs ---------------------------------------------------------------------
