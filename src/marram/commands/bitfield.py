@@ -16,15 +16,10 @@ from typing import Final, NamedTuple
 
 from marram.commands.bitmaps import BAD_OFFSET, check_offset
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    CommandError,
-    Reply,
-    integer,
-)
+from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import check_size, string_entry
 from marram.foundation.coding.batch import Batch, Change, patch, put
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.read.view import View
 
 _BAD_TYPE: Final = (
@@ -73,7 +68,7 @@ class _Overlay:
         self._written.update(enumerate(data, start))
 
 
-def bitfield(view: View, args: Args) -> Reply:
+def bitfield(view: View, args: Args) -> Reply | Batch:
     """BITFIELD key [GET ... | SET ... | INCRBY ... | OVERFLOW ...] ..."""
     operations = _parse(args, read_only=False)
     key = args[1]

@@ -15,16 +15,11 @@ from operator import and_, or_, xor
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    CommandError,
-    Reply,
-    integer,
-)
+from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, put
 from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.read.view import View
 
 BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
@@ -41,7 +36,7 @@ def check_offset(bit: int) -> int:
     return bit
 
 
-def setbit(view: View, args: Args) -> Reply:
+def setbit(view: View, args: Args) -> Reply | Batch:
     """SETBIT key offset 0|1: returns the previous bit."""
     offset = check_offset(integer(args[2], BAD_OFFSET))
     bit = integer(args[3], _BAD_BIT)
@@ -108,7 +103,7 @@ def bitpos(view: View, args: Args) -> Reply:
     return position
 
 
-def bitop(view: View, args: Args) -> Reply:
+def bitop(view: View, args: Args) -> Reply | Batch:
     """BITOP AND|OR|XOR|NOT destination source ...: returns the length of the result."""
     name = args[1].upper()
     operation = _OPERATIONS.get(name)

@@ -16,7 +16,6 @@ from marram.commands.spec import (
     SYNTAX,
     Args,
     CommandError,
-    Reply,
     Support,
     counted,
     integer,
@@ -26,6 +25,7 @@ from marram.commands.values import MAX_STRING_BYTES, write
 from marram.foundation.arguments import LOCK_WAIT_MAX_MS
 from marram.foundation.coding.batch import Batch, Change, delete, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.clock import store_time
 from marram.storage.store.read.view import View
 
@@ -49,7 +49,7 @@ class _Parsed:
         self.timeout_ms: int | None = None
 
 
-def commitif(view: View, args: Args) -> Reply:
+def commitif(view: View, args: Args) -> Reply | Batch:
     """COMMITIF checks [key IFEQ value | key IFNE value | key IFXX | key IFNX ...]
     writes [PUT key value deadline-ms | DEL key | ADD key increment ...] [WITHVALUES] [TIMEOUT ms]:
     1, or 0 and no change.
@@ -67,7 +67,7 @@ def commitif(view: View, args: Args) -> Reply:
         if not _holds(view, args, name, at):
             return _present(view, args, parsed) if parsed.with_values else 0
     changes: list[Change] = []
-    reply: list[Any] = [1]
+    reply: list[Reply] = [1]
     total: Any
     for name, at in parsed.writes:
         if name == b"PUT":
@@ -82,7 +82,7 @@ def commitif(view: View, args: Args) -> Reply:
     return Batch(reply if parsed.with_values else 1, changes)
 
 
-def incrat(view: View, args: Args) -> Reply:
+def incrat(view: View, args: Args) -> Reply | Batch:
     """INCRAT key offset increment check-offset check set-offset set [TIMEOUT ms]: the sum; or no
     change, and the key's value or null.
 
@@ -146,7 +146,7 @@ def _holds(view: View, args: Args, name: bytes, at: int) -> bool:
     return (view.string(args[at]) == args[at + 2]) == (name == b"IFEQ")
 
 
-def _present(view: View, args: Args, parsed: _Parsed) -> list[Any]:
+def _present(view: View, args: Args, parsed: _Parsed) -> list[Reply]:
     return [0, *[view.string(args[check[1]]) for check in parsed.checks]]
 
 

@@ -13,9 +13,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
-from marram.commands.spec import Args, Reply
-from marram.foundation.coding.batch import Change
+from marram.commands.spec import Args
+from marram.foundation.coding.batch import Batch, Change
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.read.view import View
+
+Attempt = Callable[[View, Args], Reply | Batch]
+"""Tries some of a blocking command's keys. A null reply means that there is nothing yet."""
 
 
 class Awaited(NamedTuple):
@@ -23,7 +27,7 @@ class Awaited(NamedTuple):
 
     keys: Args
     type: int  # the type that the key's value must have (foundation/coding/entry.py)
-    attempt: Callable[[View, Args], Reply]  # tries some of the keys; a null reply: nothing yet
+    attempt: Attempt
     deleted_error: str = ""  # the error reply if such a key is deleted; "": keep waiting
 
 
@@ -43,8 +47,8 @@ class BlockingContext(Protocol):
         """Write one batch, which the reply waits for. Return its sequence number."""
         ...
 
-    def wait_for(self, awaited: Awaited, timeout: bytes) -> Reply:
-        """Return the attempt's reply, now or as soon as one of its keys has something.
+    def wait_for(self, awaited: Awaited, timeout: bytes) -> object:
+        """Return the attempt's reply, or the server's Deferred for it if no key has something yet.
 
         It never waits in a transaction. timeout: seconds, as sent. Raises CommandError.
         """

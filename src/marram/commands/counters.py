@@ -14,13 +14,7 @@ from typing import Final
 
 from marram.commands import long_double
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    NOT_A_FLOAT,
-    Args,
-    CommandError,
-    Reply,
-    integer,
-)
+from marram.commands.spec import NOT_A_FLOAT, Args, CommandError, integer
 from marram.commands.values import string_entry
 from marram.foundation.coding.batch import Batch, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
@@ -33,22 +27,22 @@ _MAX: Final = 2**63 - 1
 _INFINITE: Final = "ERR increment would produce NaN or Infinity"
 
 
-def incr(view: View, args: Args) -> Reply:
+def incr(view: View, args: Args) -> Batch:
     """INCR key."""
     return _add(view, args[1], 1)
 
 
-def decr(view: View, args: Args) -> Reply:
+def decr(view: View, args: Args) -> Batch:
     """DECR key."""
     return _add(view, args[1], -1)
 
 
-def incrby(view: View, args: Args) -> Reply:
+def incrby(view: View, args: Args) -> Batch:
     """INCRBY key increment."""
     return _add(view, args[1], integer(args[2]))
 
 
-def decrby(view: View, args: Args) -> Reply:
+def decrby(view: View, args: Args) -> Batch:
     """DECRBY key decrement."""
     decrement = integer(args[2])
     if decrement == _MIN:
@@ -56,7 +50,7 @@ def decrby(view: View, args: Args) -> Reply:
     return _add(view, args[1], -decrement)
 
 
-def _add(view: View, key: bytes, increment: int) -> Reply:
+def _add(view: View, key: bytes, increment: int) -> Batch:
     entry = view.stored(key)
     before = at_ms = 0
     if type(entry) is bytes:  # HOT
@@ -70,7 +64,7 @@ def _add(view: View, key: bytes, increment: int) -> Reply:
     return put_of(count, view.keyspace, key, decimal(b"", count, b""), at_ms)
 
 
-def incrbyfloat(view: View, args: Args) -> Reply:
+def incrbyfloat(view: View, args: Args) -> Batch:
     """INCRBYFLOAT key increment."""
     entry = string_entry(view, args[1])
     # Parse both texts before checking for infinity, so that a malformed one is reported first.

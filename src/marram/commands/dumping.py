@@ -17,7 +17,6 @@ from marram.commands.spec import (
     Command,
     CommandError,
     Events,
-    Reply,
     following,
     integer,
     invalid_time,
@@ -26,7 +25,7 @@ from marram.foundation.coding.batch import PUT, delete
 from marram.foundation.coding.collections import HASH, Hash, by_clock, first_due_of, remaining
 from marram.foundation.coding.entry import MAX_MS, Entry, Pause, flat, flat_values
 from marram.foundation.coding.live import decoded
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, Reply
 from marram.storage.interchange.rdb import payload_of
 from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherType, value_of
 from marram.storage.store.clock import store_time

@@ -25,6 +25,7 @@ from marram.foundation.coding.batch import PUT, Batch, Change, delete, delete_of
 from marram.foundation.coding.collections import HASH, LIST, SET
 from marram.foundation.coding.streams import STREAM
 from marram.foundation.native.elements import Table, step
+from marram.foundation.protocol.replies import Reply
 from marram.foundation.thresholds import Thresholds
 from marram.storage.store.read.view import View
 
@@ -50,7 +51,7 @@ def take(
 
 
 def adding(
-    reply: Any,
+    reply: Reply,
     view: View,
     key: bytes,
     type_: int,
@@ -63,7 +64,7 @@ def adding(
 
 
 def taking(
-    reply: Any, view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes], left: int
+    reply: Reply, view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes], left: int
 ) -> Batch:
     """A batch of `reply` and one change, as take() would build it."""
     if not left:

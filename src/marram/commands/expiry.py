@@ -13,15 +13,10 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    Args,
-    CommandError,
-    Reply,
-    integer,
-    invalid_time,
-)
+from marram.commands.spec import Args, CommandError, integer, invalid_time
 from marram.foundation.coding.batch import Batch, delete_of, expire
 from marram.foundation.coding.entry import MAX_MS, deadline_of
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.clock import store_time, wall_time
 from marram.storage.store.read.view import View
 
@@ -30,22 +25,22 @@ _MIN_MS: Final = -MAX_MS - 1
 # -- setting -------------------------------------------------------------------------------------
 
 
-def expire_in_s(view: View, args: Args) -> Reply:
+def expire_in_s(view: View, args: Args) -> Reply | Batch:
     """EXPIRE key seconds [NX | XX | GT | LT]."""
     return _expire(view, args, 1000, True, "expire")
 
 
-def expire_in_ms(view: View, args: Args) -> Reply:
+def expire_in_ms(view: View, args: Args) -> Reply | Batch:
     """PEXPIRE key milliseconds [NX | XX | GT | LT]."""
     return _expire(view, args, 1, True, "pexpire")
 
 
-def expire_at_s(view: View, args: Args) -> Reply:
+def expire_at_s(view: View, args: Args) -> Reply | Batch:
     """EXPIREAT key unix-time-seconds [NX | XX | GT | LT]."""
     return _expire(view, args, 1000, False, "expireat")
 
 
-def expire_at_ms(view: View, args: Args) -> Reply:
+def expire_at_ms(view: View, args: Args) -> Reply | Batch:
     """PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]."""
     return _expire(view, args, 1, False, "pexpireat")
 
@@ -53,7 +48,7 @@ def expire_at_ms(view: View, args: Args) -> Reply:
 _EXPIRE_OPTIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
 
 
-def _expire(view: View, args: Args, unit_ms: int, is_relative: bool, name: str) -> Reply:
+def _expire(view: View, args: Args, unit_ms: int, is_relative: bool, name: str) -> Reply | Batch:
     options = _expire_options(args) if len(args) > 3 else None
     given = integer(args[2])
     count = given * unit_ms
@@ -95,7 +90,7 @@ def _may_expire(options: frozenset[bytes], old_ms: int, at_ms: int) -> bool:
     return True
 
 
-def persist(view: View, args: Args) -> Reply:
+def persist(view: View, args: Args) -> Reply | Batch:
     """PERSIST key: drops its deadline."""
     entry = view.entry(args[1])
     if entry is None or not entry.deadline_ms:

@@ -22,7 +22,6 @@ from marram.commands.spec import (
     UNITS,
     Args,
     CommandError,
-    Reply,
     Support,
     deadline,
     following,
@@ -32,6 +31,7 @@ from marram.commands.values import string_entry, write
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.entry import is_string, string_of
 from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.read.view import View
 
 DEFAULT_LIMIT: Final = 1000
@@ -115,7 +115,7 @@ def _range(args: Args) -> _Range:
 # -- CAS -------------------------------------------------------------------------------------------
 
 
-def cas(view: View, args: Args) -> Reply:
+def cas(view: View, args: Args) -> Reply | Batch:
     """CAS key expected new [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]: 1, or 0 and no change.
 
     Replaces the string at a key if it equals `expected`; a missing key never does. As with SET, the

@@ -29,11 +29,11 @@ from marram.commands.grammar import row
 from marram.commands.long_double import of_float, to_text, whole
 from marram.commands.scores import score_of
 from marram.commands.sorted_sets import items_of, zadd
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Reply, integer
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, SORTED_SET, SortedSet
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText
+from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText, Reply
 from marram.storage.store.read.view import View
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
@@ -41,7 +41,7 @@ _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _SLICE: Final = knob("commands.geo.slice", 1000)
 
 
-def geoadd(view: View, args: Args) -> Reply:
+def geoadd(view: View, args: Args) -> Reply | Batch:
     """GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]."""
     at, options = 2, set[bytes]()
     while at < len(args) and args[at].upper() in (b"NX", b"XX", b"CH"):
@@ -265,7 +265,7 @@ def _read(search: _Search, args: Args, options: dict[bytes, int], stores: str) -
         )
 
 
-def _answer(view: View, search: _Search) -> Reply:
+def _answer(view: View, search: _Search) -> Reply | Batch:
     """Run a parsed search, and store or return the results. Raises CommandError."""
     if search.any and not search.count:
         raise CommandError("ERR the ANY argument requires COUNT argument")
@@ -279,7 +279,9 @@ def _answer(view: View, search: _Search) -> Reply:
     return Batch(len(pairs), store(view, search.target, SORTED_SET, ADD, items_of(pairs)))
 
 
-def _georadius(view: View, args: Args, *, options: dict[bytes, int], by_member: bool) -> Reply:
+def _georadius(
+    view: View, args: Args, *, options: dict[bytes, int], by_member: bool
+) -> Reply | Batch:
     """GEORADIUS key longitude latitude radius unit [options]; GEORADIUSBYMEMBER key member ..."""
     search = _Search(view.collection(args[1], SORTED_SET))
     at = 3 if by_member else 4
@@ -290,7 +292,7 @@ def _georadius(view: View, args: Args, *, options: dict[bytes, int], by_member: 
     return _answer(view, search)
 
 
-def _geosearch(view: View, args: Args, *, stores: bool) -> Reply:
+def _geosearch(view: View, args: Args, *, stores: bool) -> Reply | Batch:
     """GEOSEARCH key from by [options]; GEOSEARCHSTORE destination source from by [options]."""
     at = 2 if stores else 1
     search = _Search(view.collection(args[at], SORTED_SET), target=args[1] if stores else None)

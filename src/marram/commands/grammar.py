@@ -21,11 +21,10 @@ Threading: immutable values.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from marram.commands.spec import Arg, Command, Reply
+from marram.commands.spec import Arg, Command, Handler
 
 EXPIRY: Final = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
 """The four ways to name a deadline in an option."""
@@ -47,7 +46,7 @@ _TYPES: Final = {name: type_ for type_, names in _NAMES.items() for name in name
 def row(
     group: str,
     name: str,
-    run: Callable[..., Reply],
+    run: Handler,
     arity: int,
     words: str,
     usage: str,

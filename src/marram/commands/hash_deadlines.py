@@ -23,7 +23,6 @@ from marram.commands.spec import (
     Command,
     CommandError,
     Events,
-    Reply,
     Unit,
     integer,
     invalid_time,
@@ -32,6 +31,7 @@ from marram.commands.spec import (
 from marram.foundation.coding.batch import Batch, Change, edit
 from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
 from marram.foundation.native.elements import step
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.clock import store_time, wall_time
 from marram.storage.store.read.view import View
 
@@ -89,7 +89,7 @@ def _deadline_changes(
 # -- setting ---------------------------------------------------------------------------------------
 
 
-def _expire(view: View, args: Args, unit: Unit) -> Reply:
+def _expire(view: View, args: Args, unit: Unit) -> Batch:
     """HEXPIRE and its variants: key time [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
     hash_ = _hash_at(view, args[1])
     at_ms = _time(view, args[2], unit, args[0].decode().lower())
@@ -120,7 +120,7 @@ def _may_expire(condition: bytes, before_ms: int, at_ms: int) -> bool:
     return bool(before_ms) and (condition == b"XX" or at_ms > before_ms)
 
 
-def hpersist(view: View, args: Args) -> Reply:
+def hpersist(view: View, args: Args) -> Batch:
     """HPERSIST key FIELDS numfields field [field ...]."""
     hash_ = _hash_at(view, args[1])
     changed: dict[bytes, None] = {}
@@ -156,7 +156,7 @@ def _ttls(view: View, args: Args, unit: Unit) -> Reply:
 # -- with values -----------------------------------------------------------------------------------
 
 
-def hgetdel(view: View, args: Args) -> Reply:
+def hgetdel(view: View, args: Args) -> Reply | Batch:
     """HGETDEL key FIELDS numfields field [field ...]."""
     hash_ = _hash_at(view, args[1])
     fields = _fields(args, 2)
@@ -170,7 +170,7 @@ def hgetdel(view: View, args: Args) -> Reply:
     )
 
 
-def hgetex(view: View, args: Args) -> Reply:
+def hgetex(view: View, args: Args) -> Reply | Batch:
     """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]."""
     hash_ = _hash_at(view, args[1])
     option, at, at_ms = args[2].upper(), 2, 0
@@ -191,7 +191,7 @@ def hgetex(view: View, args: Args) -> Reply:
     return Batch(replies, _deadline_changes(view, args[1], hash_, changed, at_ms))
 
 
-def hsetex(view: View, args: Args) -> Reply:
+def hsetex(view: View, args: Args) -> Reply | Batch:
     """HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
     FIELDS numfields field value [field value ...]: 1, or 0 if the condition does not hold.
     """

@@ -26,16 +26,15 @@ from marram.commands.spec import (
     Args,
     Command,
     CommandError,
-    Reply,
     integer,
     wrong_arity,
 )
-from marram.foundation.coding.batch import edit_of
+from marram.foundation.coding.batch import Batch, edit_of
 from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
 from marram.foundation.native.bulks import ARRAY, MAP
 from marram.foundation.native.digits import decimal
 from marram.foundation.native.elements import NAMES, VALUES, step
-from marram.foundation.protocol.replies import OK, Pairs
+from marram.foundation.protocol.replies import OK, Pairs, Reply
 from marram.storage.store.read.view import View
 
 _LISTED_MAX: Final = 512  # HSCAN returns a hash of up to this many fields in one call
@@ -56,7 +55,7 @@ def _check_pairs(args: Args) -> None:
         raise wrong_arity(args[0].decode().lower())
 
 
-def hset(view: View, args: Args) -> Reply:
+def hset(view: View, args: Args) -> Batch:
     """HSET key field value [field value ...]: how many fields are new."""
     _check_pairs(args)
     hash_ = _hash_at(view, args[1])
@@ -67,14 +66,14 @@ def hset(view: View, args: Args) -> Reply:
     return adding(count, view, args[1], HASH, ADD, args, 2)
 
 
-def hmset(view: View, args: Args) -> Reply:
+def hmset(view: View, args: Args) -> Batch:
     """HMSET key field value [field value ...]."""
     _check_pairs(args)
     _hash_at(view, args[1])  # raises WrongType if the key has another type
     return adding(OK, view, args[1], HASH, ADD, args, 2)
 
 
-def hsetnx(view: View, args: Args) -> Reply:
+def hsetnx(view: View, args: Args) -> Reply | Batch:
     """HSETNX key field value."""
     if _hash_at(view, args[1]).has(args[2]):
         return 0
@@ -121,7 +120,7 @@ def hstrlen(view: View, args: Args) -> Reply:
     return len(_hash_at(view, args[1]).get(args[2]) or b"")
 
 
-def hdel(view: View, args: Args) -> Reply:
+def hdel(view: View, args: Args) -> Reply | Batch:
     """HDEL key field [field ...]: how many fields were deleted."""
     hash_ = _hash_at(view, args[1])
     found = by_presence(hash_, args, True)
@@ -131,7 +130,7 @@ def hdel(view: View, args: Args) -> Reply:
     return taking(len(found), view, args[1], HASH, REMOVE, found, left)
 
 
-def hincrby(view: View, args: Args) -> Reply:
+def hincrby(view: View, args: Args) -> Batch:
     """HINCRBY key field increment."""
     increment = integer(args[3])
     hash_ = _hash_at(view, args[1])
@@ -143,7 +142,7 @@ def hincrby(view: View, args: Args) -> Reply:
     return _replacing(total, view, args, hash_, decimal(b"", total, b""))
 
 
-def hincrbyfloat(view: View, args: Args) -> Reply:
+def hincrbyfloat(view: View, args: Args) -> Batch:
     """HINCRBYFLOAT key field increment."""
     increment = _float(args[3], NOT_A_FLOAT)
     hash_ = _hash_at(view, args[1])
@@ -156,7 +155,7 @@ def hincrbyfloat(view: View, args: Args) -> Reply:
     return _replacing(text, view, args, hash_, text)
 
 
-def _replacing(reply: Reply, view: View, args: Args, hash_: Hash, value: bytes) -> Reply:
+def _replacing(reply: Reply, view: View, args: Args, hash_: Hash, value: bytes) -> Batch:
     """The batch that sets the field args[2] to `value`, and keeps the field's deadline."""
     at_ms = hash_.deadline(args[2])
     if not at_ms:  # HOT

@@ -23,12 +23,12 @@ from marram.commands.hll_registers import (
     is_sketch,
     registers_of,
 )
-from marram.commands.spec import Args, Command, CommandError, Events, Reply
+from marram.commands.spec import Args, Command, CommandError, Events
 from marram.commands.values import string_entry, write
 from marram.foundation.coding.batch import Batch, Change, patch
 from marram.foundation.coding.entry import Entry
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, Reply
 from marram.storage.store.read.view import View
 
 _NO_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
@@ -37,7 +37,7 @@ _DAMAGED: Final = "INVALIDOBJ Corrupted HLL object detected"
 _PATCHES_MAX: Final = knob("commands.hyperloglog.patches_max", 16)
 
 
-def pfadd(view: View, args: Args) -> Reply:
+def pfadd(view: View, args: Args) -> Reply | Batch:
     """PFADD key [element [element ...]]."""
     entry = _sketch_at(view, args[1])
     sketch = Sketch(EMPTY if entry is None else entry.value, view.thresholds.sparse_sketch_bytes)
@@ -54,7 +54,7 @@ def pfadd(view: View, args: Args) -> Reply:
     return Batch(1, _stored(view, args[1], entry, sketch))
 
 
-def pfcount(view: View, args: Args) -> Reply:
+def pfcount(view: View, args: Args) -> Reply | Batch:
     """PFCOUNT key [key ...]. For a single key, the estimate is cached in its value."""
     if len(args) > 2:
         registers, _ = _union(view, args[1:])
@@ -70,7 +70,7 @@ def pfcount(view: View, args: Args) -> Reply:
     return Batch(_signed(found), [kept])
 
 
-def pfmerge(view: View, args: Args) -> Reply:
+def pfmerge(view: View, args: Args) -> Batch:
     """PFMERGE destkey [sourcekey [sourcekey ...]]."""
     registers, is_any_dense = _union(view, args[1:])
     entry = _sketch_at(view, args[1])

@@ -15,16 +15,7 @@ from typing import Final
 from marram.commands.elements import encoding
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    NO_SUCH_KEY,
-    SYNTAX,
-    Args,
-    CommandError,
-    Events,
-    Reply,
-    Support,
-    integer,
-)
+from marram.commands.spec import NO_SUCH_KEY, SYNTAX, Args, CommandError, Events, Support, integer
 from marram.commands.subcommands import container
 from marram.foundation.coding.batch import (
     DATABASES,
@@ -39,7 +30,7 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.coding.entry import Entry, Pause, flat, is_large
 from marram.foundation.coding.live import TYPE_NAMES, live_in
-from marram.foundation.protocol.replies import OK, Simple
+from marram.foundation.protocol.replies import OK, Reply, Simple
 from marram.storage.store.read.view import View
 
 SAME_OBJECT: Final = "ERR source and destination objects are the same"
@@ -56,7 +47,7 @@ def prefix_stop(prefix: bytes) -> bytes | None:
 # -- deleting and looking up -----------------------------------------------------------------------
 
 
-def delete_keys(view: View, args: Args) -> Reply:
+def delete_keys(view: View, args: Args) -> Reply | Batch:
     """DEL and UNLINK key ...: returns how many keys were deleted."""
     keyspace = view.keyspace
     if len(args) == 2:
@@ -101,7 +92,7 @@ def keys(view: View, args: Args) -> Reply:
 # -- moving and copying ----------------------------------------------------------------------------
 
 
-def rename(view: View, args: Args) -> Reply:
+def rename(view: View, args: Args) -> Reply | Batch:
     """RENAME key newkey: overwrites newkey."""
     source, target = args[1], args[2]
     entry = view.entry(source)
@@ -110,7 +101,7 @@ def rename(view: View, args: Args) -> Reply:
     return OK if source == target else _moved(OK, view, source, entry, view.keyspace, target)
 
 
-def renamenx(view: View, args: Args) -> Reply:
+def renamenx(view: View, args: Args) -> Reply | Batch:
     """RENAMENX key newkey: only where newkey does not exist."""
     source, target = args[1], args[2]
     entry = view.entry(source)
@@ -121,7 +112,7 @@ def renamenx(view: View, args: Args) -> Reply:
     return _moved(1, view, source, entry, view.keyspace, target)
 
 
-def move(view: View, args: Args) -> Reply:
+def move(view: View, args: Args) -> Reply | Batch:
     """MOVE key db: only where the key does not exist there."""
     key = args[1]
     keyspace = _keyspace(args[2])
@@ -133,7 +124,7 @@ def move(view: View, args: Args) -> Reply:
     return _moved(1, view, key, entry, keyspace, key)
 
 
-def copy(view: View, args: Args, *, in_cluster: bool = False) -> Reply:
+def copy(view: View, args: Args, *, in_cluster: bool = False) -> Reply | Batch:
     """COPY source destination [DB db] [REPLACE]: the copy has the same deadline."""
     keyspace = view.keyspace
     replace = False
@@ -187,13 +178,13 @@ def _stored(
 # -- whole keyspaces -------------------------------------------------------------------------------
 
 
-def flushdb(view: View, args: Args) -> Reply:
+def flushdb(view: View, args: Args) -> Batch:
     """FLUSHDB [ASYNC | SYNC]: both are immediate."""
     _check_flush(args)
     return Batch(OK, _flushed(view, view.keyspace))
 
 
-def flushall(view: View, args: Args) -> Reply:
+def flushall(view: View, args: Args) -> Batch:
     """FLUSHALL [ASYNC | SYNC]: both are immediate."""
     _check_flush(args)
     return Batch(OK, [change for number in range(DATABASES) for change in _flushed(view, number)])
@@ -215,7 +206,7 @@ def _flushed(view: View, keyspace: int) -> list[Change]:
     return [] if view.at(keyspace).is_empty() else [delete_range(keyspace, b"", None)]
 
 
-def swapdb(view: View, args: Args) -> Reply:
+def swapdb(view: View, args: Args) -> Reply | Batch:
     """SWAPDB db db."""
     numbers = []
     for text, place in ((args[1], "first"), (args[2], "second")):

@@ -21,15 +21,10 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    CommandError,
-    Reply,
-    integer,
-)
+from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import MAX_STRING_BYTES
 from marram.foundation.coding.entry import WrongType
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.read.view import View
 
 _CELL_BYTES: Final = 4

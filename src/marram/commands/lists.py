@@ -23,16 +23,7 @@ from marram.commands.elements import (
     taking,
 )
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    NO_SUCH_KEY,
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    Events,
-    Reply,
-    integer,
-)
+from marram.commands.spec import NO_SUCH_KEY, SYNTAX, Args, Command, CommandError, Events, integer
 from marram.foundation.coding.batch import Batch, Change, changes_of, edit_of
 from marram.foundation.coding.collections import (
     DROP,
@@ -48,7 +39,7 @@ from marram.foundation.coding.collections import (
 )
 from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
-from marram.foundation.protocol.replies import NULL_ARRAY, OK
+from marram.foundation.protocol.replies import NULL_ARRAY, OK, Reply
 from marram.storage.store.read.view import View
 
 _SIDES: Final = (b"LEFT", b"RIGHT")
@@ -65,27 +56,27 @@ def _list_at(view: View, key: bytes) -> List | None:
     return view.collection(key, LIST)  # type: ignore[no-any-return]
 
 
-def lpush(view: View, args: Args) -> Reply:
+def lpush(view: View, args: Args) -> Reply | Batch:
     """LPUSH key element [element ...]: the new length."""
     return _push(view, args, PUSH_HEAD, False)
 
 
-def rpush(view: View, args: Args) -> Reply:
+def rpush(view: View, args: Args) -> Reply | Batch:
     """RPUSH key element [element ...]."""
     return _push(view, args, PUSH_TAIL, False)
 
 
-def lpushx(view: View, args: Args) -> Reply:
+def lpushx(view: View, args: Args) -> Reply | Batch:
     """LPUSHX key element [element ...]."""
     return _push(view, args, PUSH_HEAD, True)
 
 
-def rpushx(view: View, args: Args) -> Reply:
+def rpushx(view: View, args: Args) -> Reply | Batch:
     """RPUSHX key element [element ...]."""
     return _push(view, args, PUSH_TAIL, True)
 
 
-def _push(view: View, args: Args, kind: int, only_if_there: bool) -> Reply:
+def _push(view: View, args: Args, kind: int, only_if_there: bool) -> Reply | Batch:
     list_ = _list_at(view, args[1])
     if list_ is None and only_if_there:
         return 0
@@ -113,7 +104,7 @@ def _outermost(list_: List, count: int, at_head: bool) -> list[bytes]:
     return list_.slice(0, count) if at_head else list_.slice(total - count, total)[::-1]
 
 
-def _popping(reply: Any, view: View, key: bytes, list_: List, count: int, at_head: bool) -> Batch:
+def _popping(reply: Reply, view: View, key: bytes, list_: List, count: int, at_head: bool) -> Batch:
     """The batch that pops `count` elements from one end, and replies with `reply`."""
     if count == 1 < list_.count():  # HOT
         return edit_of(reply, view.keyspace, key, LIST, _FIRST if at_head else _LAST, True)
@@ -121,17 +112,17 @@ def _popping(reply: Any, view: View, key: bytes, list_: List, count: int, at_hea
     return taking(reply, view, key, LIST, kind, [number(count)], list_.count() - count)
 
 
-def lpop(view: View, args: Args) -> Reply:
+def lpop(view: View, args: Args) -> Reply | Batch:
     """LPOP key [count]."""
     return _pop(view, args, True)
 
 
-def rpop(view: View, args: Args) -> Reply:
+def rpop(view: View, args: Args) -> Reply | Batch:
     """RPOP key [count]."""
     return _pop(view, args, False)
 
 
-def _pop(view: View, args: Args, at_head: bool) -> Reply:
+def _pop(view: View, args: Args, at_head: bool) -> Reply | Batch:
     if len(args) > 3:
         name = args[0].decode().lower()
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
@@ -167,7 +158,7 @@ def lindex(view: View, args: Args) -> Reply:
     return list_.get(index + total if index < 0 else index)
 
 
-def lset(view: View, args: Args) -> Reply:
+def lset(view: View, args: Args) -> Batch:
     """LSET key index element."""
     list_ = _list_at(view, args[1])
     if list_ is None:
@@ -190,7 +181,7 @@ def lrange(view: View, args: Args) -> Reply:
     return list_.bulks(start, stop)
 
 
-def ltrim(view: View, args: Args) -> Reply:
+def ltrim(view: View, args: Args) -> Reply | Batch:
     """LTRIM key start stop: removes the elements outside the range."""
     start, stop = integer(args[2]), integer(args[3])
     list_ = _list_at(view, args[1])
@@ -211,7 +202,7 @@ def _trim_nothing(view: View, args: Args) -> Change:
     return take(view, args[1], LIST, POP_HEAD, [number(0)], 1)
 
 
-def lrem(view: View, args: Args) -> Reply:
+def lrem(view: View, args: Args) -> Reply | Batch:
     """LREM key count element: from the tail for a count below 0, all of them for 0."""
     count = integer(args[2])
     list_ = _list_at(view, args[1])
@@ -229,7 +220,7 @@ def lrem(view: View, args: Args) -> Reply:
     return taking(len(found), view, args[1], LIST, DROP, dropped, left)
 
 
-def linsert(view: View, args: Args) -> Reply:
+def linsert(view: View, args: Args) -> Reply | Batch:
     """LINSERT key BEFORE|AFTER pivot element: the new length, or -1 if the pivot is missing."""
     where = args[2].upper()
     if where not in (b"BEFORE", b"AFTER"):
@@ -290,7 +281,9 @@ def _side(text: bytes) -> bool:
     return text.upper() == b"LEFT"
 
 
-def _move(view: View, source: bytes, target: bytes, from_head: bool, to_head: bool) -> Reply:
+def _move(
+    view: View, source: bytes, target: bytes, from_head: bool, to_head: bool
+) -> Reply | Batch:
     list_ = _list_at(view, source)
     if list_ is None:
         return None
@@ -302,12 +295,12 @@ def _move(view: View, source: bytes, target: bytes, from_head: bool, to_head: bo
     return Batch(element, [added, take(view, source, LIST, kind, [number(1)], left)])
 
 
-def lmove(view: View, args: Args) -> Reply:
+def lmove(view: View, args: Args) -> Reply | Batch:
     """LMOVE source destination LEFT|RIGHT LEFT|RIGHT."""
     return _move(view, args[1], args[2], _side(args[3]), _side(args[4]))
 
 
-def rpoplpush(view: View, args: Args) -> Reply:
+def rpoplpush(view: View, args: Args) -> Reply | Batch:
     """RPOPLPUSH source destination."""
     return _move(view, args[1], args[2], False, True)
 
@@ -330,7 +323,7 @@ def mpop_options(args: Args, sides: tuple[bytes, bytes]) -> tuple[Args, bytes, i
     return keys, rest[0].upper(), count
 
 
-def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
+def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply | Batch:
     for key in keys:
         list_ = _list_at(view, key)
         if list_ is not None:
@@ -340,7 +333,7 @@ def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
     return NULL_ARRAY
 
 
-def lmpop(view: View, args: Args) -> Reply:
+def lmpop(view: View, args: Args) -> Reply | Batch:
     """LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
     return _pop_any(view, *mpop_options(args[1:], _SIDES))
 
@@ -348,10 +341,10 @@ def lmpop(view: View, args: Args) -> Reply:
 # -- blocking --------------------------------------------------------------------------------------
 
 
-def _blpop(context: BlockingContext, args: Args, *, side: bytes) -> Reply:
+def _blpop(context: BlockingContext, args: Args, *, side: bytes) -> object:
     """BLPOP, BRPOP key [key ...] timeout."""
 
-    def attempt(view: View, keys: Args) -> Reply:
+    def attempt(view: View, keys: Args) -> Reply | Batch:
         found: Any = _pop_any(view, keys, side, 1)
         if found is NULL_ARRAY:
             return found
@@ -361,21 +354,21 @@ def _blpop(context: BlockingContext, args: Args, *, side: bytes) -> Reply:
     return context.wait_for(Awaited(args[1:-1], LIST, attempt), args[-1])
 
 
-def _blmpop(context: BlockingContext, args: Args) -> Reply:
+def _blmpop(context: BlockingContext, args: Args) -> object:
     """BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
     keys, side, count = mpop_options(args[2:], _SIDES)
     awaited = Awaited(keys, LIST, lambda view, keys: _pop_any(view, keys, side, count))
     return context.wait_for(awaited, args[1])
 
 
-def _blmove(context: BlockingContext, args: Args) -> Reply:
+def _blmove(context: BlockingContext, args: Args) -> object:
     """BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout."""
     target, sides = args[2], (_side(args[3]), _side(args[4]))
     awaited = Awaited(args[1:2], LIST, lambda view, keys: _move(view, keys[0], target, *sides))
     return context.wait_for(awaited, args[5])
 
 
-def _brpoplpush(context: BlockingContext, args: Args) -> Reply:
+def _brpoplpush(context: BlockingContext, args: Args) -> object:
     """BRPOPLPUSH source destination timeout."""
     return _blmove(context, [*args[:3], b"RIGHT", b"LEFT", args[3]])
 

@@ -20,15 +20,9 @@ from typing import Final, NamedTuple, Protocol
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
 from marram.commands.keys import prefix_stop
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    CommandError,
-    Reply,
-    integer,
-    parse_cursor,
-)
+from marram.commands.spec import SYNTAX, Args, CommandError, integer, parse_cursor
 from marram.foundation.coding.live import TYPE_NAMES
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.read.view import View
 
 _CURSOR_MAX: Final = 2**63 - 1

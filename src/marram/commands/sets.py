@@ -25,12 +25,12 @@ from marram.commands.elements import (
     taking,
 )
 from marram.commands.grammar import row
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Reply, integer
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, REMOVE, SET, Set
 from marram.foundation.native.bulks import SET as AS_SET
 from marram.foundation.native.elements import NAMES
-from marram.foundation.protocol.replies import SetReply
+from marram.foundation.protocol.replies import Reply, SetReply
 from marram.storage.store.read.view import View
 
 _LISTED_MAX: Final = 128  # SSCAN returns a set of up to this many members in one call
@@ -45,14 +45,14 @@ def _set_at(view: View, key: bytes) -> Set:
     return _EMPTY if set_ is None else set_
 
 
-def sadd(view: View, args: Args) -> Reply:
+def sadd(view: View, args: Args) -> Reply | Batch:
     """SADD key member [member ...]: how many are new."""
     set_ = _set_at(view, args[1])
     new = by_presence(set_, args, False)
     return adding(len(new), view, args[1], SET, ADD, new) if new else 0
 
 
-def srem(view: View, args: Args) -> Reply:
+def srem(view: View, args: Args) -> Reply | Batch:
     """SREM key member [member ...]: how many were removed."""
     set_ = _set_at(view, args[1])
     found = by_presence(set_, args, True)
@@ -91,7 +91,7 @@ def _in_order(members: list[bytes]) -> list[bytes]:
     return sorted(members, key=int) if are_few_integers(members) else members
 
 
-def smove(view: View, args: Args) -> Reply:
+def smove(view: View, args: Args) -> Reply | Batch:
     """SMOVE source destination member."""
     source, target, member = args[1:]
     if not view.exists(source):
@@ -136,7 +136,7 @@ def _combined(view: View, args: Args, combine: _Combine) -> Reply:
     return SetReply(_in_order(found))
 
 
-def _stored(view: View, args: Args, combine: _Combine) -> Reply:
+def _stored(view: View, args: Args, combine: _Combine) -> Batch:
     found = combine([_set_at(view, key) for key in args[2:]])
     return Batch(len(found), store(view, args[1], SET, ADD, found))
 
@@ -179,7 +179,7 @@ def _some(view: View, set_: Set, count: int) -> list[bytes]:
     return sample(view, set_.count(), set_.names, count) if set_.count() else []
 
 
-def spop(view: View, args: Args) -> Reply:
+def spop(view: View, args: Args) -> Reply | Batch:
     """SPOP key [count]."""
     if len(args) > 3:
         raise CommandError(SYNTAX)

@@ -6,7 +6,7 @@ Threading: pure handlers; those that may block are control handlers (spec.py).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import takewhile
 from math import isnan
@@ -38,21 +38,12 @@ from marram.commands.scores import (
     score_of,
 )
 from marram.commands.sets import limit_of
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    Events,
-    Reply,
-    integer,
-    wrong_arity,
-)
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer, wrong_arity
 from marram.foundation.coding.batch import Batch, changes_of
 from marram.foundation.coding.collections import ADD, FEW, REMOVE, SORTED_SET, Set, SortedSet
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.native.elements import Pair, score_bytes
-from marram.foundation.protocol.replies import NULL_ARRAY, Pairs
+from marram.foundation.protocol.replies import NULL_ARRAY, Pairs, Reply
 from marram.foundation.protocol.resp import format_double
 from marram.storage.store.read.view import View
 
@@ -79,7 +70,7 @@ def items_of(pairs: Iterable[Pair]) -> list[bytes]:
 # -- adding ----------------------------------------------------------------------------------------
 
 
-def zadd(view: View, args: Args) -> Reply:
+def zadd(view: View, args: Args) -> Reply | Batch:
     """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]."""
     if len(args) == 4 and args[2] < b":":  # HOT: one pair; options begin with a letter
         return _add_one(view, args[1], score_of(args[2]), args[3])
@@ -125,7 +116,7 @@ def zadd(view: View, args: Args) -> Reply:
     return adding(reply, view, args[1], SORTED_SET, ADD, items)
 
 
-def _add_one(view: View, key: bytes, score: float, member: bytes) -> Reply:
+def _add_one(view: View, key: bytes, score: float, member: bytes) -> Reply | Batch:
     """ZADD of one member, without options."""
     before = _zset_at(view, key).score(member)
     if before is not None and float(before) == score:
@@ -149,7 +140,7 @@ def _after(before: float | None, score: float, options: set[bytes]) -> float | N
     return score
 
 
-def zincrby(view: View, args: Args) -> Reply:
+def zincrby(view: View, args: Args) -> Reply | Batch:
     """ZINCRBY key increment member."""
     score, member = score_of(args[2]), args[3]
     before = _zset_at(view, args[1]).score(member)
@@ -197,7 +188,7 @@ def zrevrank(view: View, args: Args) -> Reply:
     return None if rank is None else zset.count() - 1 - rank
 
 
-def _with_score(rank_of: Any, view: View, args: Args) -> Reply:
+def _with_score(rank_of: Callable[[View, Args], Reply], view: View, args: Args) -> Reply:
     if len(args) > 4:
         raise wrong_arity(args[0].decode().lower())
     if args[3].upper() != b"WITHSCORE":
@@ -312,7 +303,7 @@ def zrange(view: View, args: Args) -> Reply:
     return zset.ranked_bulks(start, stop)
 
 
-def zrangestore(view: View, args: Args) -> Reply:
+def zrangestore(view: View, args: Args) -> Batch:
     """ZRANGESTORE dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]."""
     options = _range_options(args[5:], _RangeOptions(), (b"BYSCORE", b"BYLEX", b"REV", b"LIMIT"))
     pairs = _selected(view, args[2], args[3], args[4], options)
@@ -322,19 +313,19 @@ def zrangestore(view: View, args: Args) -> Reply:
 # -- removing --------------------------------------------------------------------------------------
 
 
-def _removing(reply: Any, view: View, key: bytes, members: Args, total: int) -> Batch:
+def _removing(reply: Reply, view: View, key: bytes, members: Args, total: int) -> Batch:
     """The batch that removes members, and replies with `reply`. total: the size before."""
     return taking(reply, view, key, SORTED_SET, REMOVE, members, total - len(members))
 
 
-def zrem(view: View, args: Args) -> Reply:
+def zrem(view: View, args: Args) -> Reply | Batch:
     """ZREM key member [member ...]."""
     zset = _zset_at(view, args[1])
     found = by_presence(zset, args, True)
     return _removing(len(found), view, args[1], found, zset.count()) if found else 0
 
 
-def _remove_range(view: View, args: Args, *, by: bytes) -> Reply:
+def _remove_range(view: View, args: Args, *, by: bytes) -> Reply | Batch:
     """ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX key first last."""
     found = [m for _, m in _selected(view, args[1], args[2], args[3], _RangeOptions(by))]
     if not found:
@@ -351,17 +342,17 @@ def _outermost(zset: SortedSet, count: int, *, most: bool) -> list[Pair]:
     return pairs_in(zset, Range(total - count, total) if most else Range(0, count), most)
 
 
-def zpopmin(view: View, args: Args) -> Reply:
+def zpopmin(view: View, args: Args) -> Reply | Batch:
     """ZPOPMIN key [count]."""
     return _pop(view, args, False)
 
 
-def zpopmax(view: View, args: Args) -> Reply:
+def zpopmax(view: View, args: Args) -> Reply | Batch:
     """ZPOPMAX key [count]."""
     return _pop(view, args, True)
 
 
-def _pop(view: View, args: Args, most: bool) -> Reply:
+def _pop(view: View, args: Args, most: bool) -> Reply | Batch:
     if len(args) > 3:
         raise CommandError(SYNTAX)
     count = integer(args[2], NOT_POSITIVE) if len(args) == 3 else 1
@@ -383,7 +374,7 @@ def _pop(view: View, args: Args, most: bool) -> Reply:
     return _removing(reply, view, args[1], [member for _, member in pairs], zset.count())
 
 
-def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
+def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply | Batch:
     for key in keys:
         zset = _zset_at(view, key)
         pairs = _outermost(zset, count, most=side == b"MAX")
@@ -393,15 +384,15 @@ def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
     return NULL_ARRAY
 
 
-def zmpop(view: View, args: Args) -> Reply:
+def zmpop(view: View, args: Args) -> Reply | Batch:
     """ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]."""
     return _pop_any(view, *mpop_options(args[1:], _SIDES))
 
 
-def _bzpop(context: BlockingContext, args: Args, *, side: bytes) -> Reply:
+def _bzpop(context: BlockingContext, args: Args, *, side: bytes) -> object:
     """BZPOPMIN, BZPOPMAX key [key ...] timeout."""
 
-    def attempt(view: View, keys: Args) -> Reply:
+    def attempt(view: View, keys: Args) -> Reply | Batch:
         found = _pop_any(view, keys, side, 1)
         if not isinstance(found, Batch):
             return found
@@ -411,7 +402,7 @@ def _bzpop(context: BlockingContext, args: Args, *, side: bytes) -> Reply:
     return context.wait_for(Awaited(args[1:-1], SORTED_SET, attempt), args[-1])
 
 
-def _bzmpop(context: BlockingContext, args: Args) -> Reply:
+def _bzmpop(context: BlockingContext, args: Args) -> object:
     """BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]."""
     keys, side, count = mpop_options(args[2:], _SIDES)
     awaited = Awaited(keys, SORTED_SET, lambda view, keys: _pop_any(view, keys, side, count))
@@ -503,7 +494,7 @@ def _join_shown(view: View, args: Args) -> Reply:
     return _pairs_reply(*_combined(view, args[1:], args[0].decode().lower(), can_show=True))
 
 
-def _join_stored(view: View, args: Args) -> Reply:
+def _join_stored(view: View, args: Args) -> Batch:
     """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys key [key ...] [options]."""
     pairs, _ = _combined(view, args[2:], args[0].decode().lower(), can_show=False)
     return Batch(len(pairs), store(view, args[1], SORTED_SET, ADD, items_of(pairs)))

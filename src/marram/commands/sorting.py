@@ -20,12 +20,12 @@ from marram.commands.spec import (
     Events,
     KeyRange,
     KeySpec,
-    Reply,
     integer,
 )
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import HASH, LIST, PUSH_TAIL, SET, SORTED_SET
 from marram.foundation.coding.entry import WrongType, is_string, string_of
+from marram.foundation.protocol.replies import Reply
 from marram.storage.store.read.view import View
 
 _NO_NUMBER: Final = "ERR One or more scores can't be converted into double"
@@ -144,7 +144,7 @@ def _is_set(view: View, key: bytes) -> bool:
     return entry is not None and not is_string(entry) and entry[2] == SET
 
 
-def sort(view: View, args: Args) -> Reply:
+def sort(view: View, args: Args) -> Reply | Batch:
     """SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]
     [STORE destination].
     """

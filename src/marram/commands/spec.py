@@ -32,7 +32,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, Final
+from typing import Final
 
 from marram import compiled
 from marram.errors import Error
@@ -43,9 +43,8 @@ from marram.storage.store.read.view import View
 
 Args = Sequence[bytes]
 
-Reply = Any
-"""A reply value, as protocol/replies.py lists them: bytes, int, None, list, dict, Simple, ..."""
-
+Handler = Callable[..., object]
+"""It returns a Reply, a Batch or a Deferred. The last is the server's, and can't be named here."""
 
 KeyRange = tuple[bytes, bytes | None]
 """The keys in [start, stop); a stop of None means no upper bound."""
@@ -149,7 +148,7 @@ class Command:
     """
 
     name: str  # in lower case; a subcommand's is "client|list"
-    run: Callable[..., Reply]  # the handler
+    run: Handler  # the handler
     arity: int  # as in Redis: the number of arguments, the name included; -n means at least n
     flags: frozenset[str]  # Redis's: write, readonly, denyoom, fast, admin, noscript, ...
     group: str  # Redis's (string, hash, generic, server, ...), or marram
@@ -197,7 +196,7 @@ class Command:
     # How the node runs it.
     control: bool = False  # the handler takes a Context, not a View
     # The handler that replaces `run` on the nodes of a cluster.
-    run_in_cluster: Callable[..., Reply] | None = field(default=None)
+    run_in_cluster: Handler | None = field(default=None)
     subcommands: tuple[Command, ...] = ()
     may_replicate: bool = False  # CLIENT PAUSE WRITE holds it, although it lacks the flag write
     runs_script: bool = False  # as EVAL and FCALL do

@@ -7,19 +7,13 @@ Threading: pure handlers, which the rows wrap as control handlers.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from marram.commands import stream_info
 from marram.commands.context import BlockingContext
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    Reply,
-    integer,
-)
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
 from marram.commands.stream_ids import (
     id_of,
 )
@@ -38,7 +32,7 @@ from marram.foundation.coding.streams import (
     Stream,
 )
 from marram.foundation.native.elements import step
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, Reply
 from marram.storage.store.read.view import View
 
 _NO_KEY: Final = (
@@ -50,7 +44,7 @@ _NO_KEY: Final = (
 # -- XGROUP ----------------------------------------------------------------------------------------
 
 
-def _xgroup_create(view: View, args: Args) -> Reply:
+def _xgroup_create(view: View, args: Args) -> Batch:
     """XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]."""
     makes, read = False, -1
     words = iter(args[5:])
@@ -92,7 +86,7 @@ def _known_group(view: View, args: Args) -> tuple[Stream, Group]:
     return stream, group
 
 
-def _xgroup_setid(view: View, args: Args) -> Reply:
+def _xgroup_setid(view: View, args: Args) -> Batch:
     """XGROUP SETID key group id|$ [ENTRIESREAD entries-read]."""
     read = -1
     if len(args) > 5:
@@ -104,7 +98,7 @@ def _xgroup_setid(view: View, args: Args) -> Reply:
     return Batch(OK, [stream_edit(view, args[2], [step(GROUP, [args[3], last, number(read + 1)])])])
 
 
-def _xgroup_destroy(view: View, args: Args) -> Reply:
+def _xgroup_destroy(view: View, args: Args) -> Reply | Batch:
     """XGROUP DESTROY key group."""
     stream = stream_at(view, args[2])
     if stream is None:
@@ -114,7 +108,7 @@ def _xgroup_destroy(view: View, args: Args) -> Reply:
     return Batch(1, [stream_edit(view, args[2], [step(NO_GROUP, [args[3]])], takes_away=True)])
 
 
-def _xgroup_createconsumer(view: View, args: Args) -> Reply:
+def _xgroup_createconsumer(view: View, args: Args) -> Reply | Batch:
     """XGROUP CREATECONSUMER key group consumer."""
     _, group = _known_group(view, args)
     if args[4] in group.consumers:
@@ -123,7 +117,7 @@ def _xgroup_createconsumer(view: View, args: Args) -> Reply:
     return Batch(1, [stream_edit(view, args[2], [step(CONSUMER, items)])])
 
 
-def _xgroup_delconsumer(view: View, args: Args) -> Reply:
+def _xgroup_delconsumer(view: View, args: Args) -> Reply | Batch:
     """XGROUP DELCONSUMER key group consumer: how many entries were pending for it."""
     _, group = _known_group(view, args)
     if args[4] not in group.consumers:
@@ -168,15 +162,18 @@ def _xinfo_consumers(view: View, args: Args) -> Reply:
 # -- rows ------------------------------------------------------------------------------------------
 
 
+_OnView = Callable[[View, Args], Reply | Batch]
+
+
 def _sub(
-    name: str, run: Any, arity: int, words: str, usage: str, summary: str, **facts: Any
+    name: str, run: _OnView, arity: int, words: str, usage: str, summary: str, **facts: Any
 ) -> Command:
     since = "6.2.0" if name.endswith("createconsumer") else "5.0.0"
     return row("stream", name, _on_view(run), arity, words, usage, summary, since=since,
                control=True, **facts)  # fmt: skip
 
 
-def _on_view(run: Any) -> Any:
+def _on_view(run: _OnView) -> Callable[[BlockingContext, Args], Reply]:
     """Wrap a pure handler as a control handler."""
 
     def handler(context: BlockingContext, args: Args) -> Reply:
@@ -184,7 +181,8 @@ def _on_view(run: Any) -> Any:
         if not isinstance(reply, Batch):
             return reply
         context.append(changes_of(reply))
-        return reply.reply
+        written: Reply = reply.reply
+        return written
 
     return handler
 

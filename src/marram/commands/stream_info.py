@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any
 
 from marram.commands.stream_ids import lag_of
 from marram.foundation.coding.streams import LAST_ID, NO_ID, Delivery, Group, Ids, Stream
 from marram.foundation.native.digits import id_text
+from marram.foundation.protocol.replies import Reply
 
-Fields = dict[bytes, Any]
+Fields = dict[bytes, Reply]
 
 
 def summary(stream: Stream) -> Fields:

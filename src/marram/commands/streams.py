@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from marram.commands.context import Awaited, MustWait
+from marram.commands.context import Attempt, Awaited, MustWait
 from marram.commands.elements import adding
 from marram.commands.grammar import row
 from marram.commands.spec import (
@@ -25,7 +25,6 @@ from marram.commands.spec import (
     CommandError,
     Events,
     KeySpec,
-    Reply,
     integer,
     wrong_arity,
 )
@@ -58,7 +57,7 @@ from marram.foundation.coding.streams import (
 )
 from marram.foundation.native.digits import id_text, next_id
 from marram.foundation.native.elements import step
-from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey
+from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey, Reply
 from marram.storage.store.read.view import View
 
 _LONGEST_MS: Final = 2**53
@@ -100,7 +99,7 @@ def wall_ms(view: View) -> int:
 # -- entries ---------------------------------------------------------------------------------------
 
 
-def xadd(view: View, args: Args) -> Reply:
+def xadd(view: View, args: Args) -> Reply | Batch:
     """XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ..."""
     at, makes, trim = 2, True, None
     while at < len(args) and args[at] != b"*":
@@ -142,7 +141,7 @@ def xlen(view: View, args: Args) -> Reply:
     return 0 if stream is None else stream.count()
 
 
-def _entries_reply(stream: Stream, ids: Sequence[bytes]) -> list[Any]:
+def _entries_reply(stream: Stream, ids: Sequence[bytes]) -> list[list[Reply]]:
     """Entries as replies, [id, fields]; the fields of a deleted entry are None."""
     return [[id_text(id_), stream.get(id_)] for id_ in ids]
 
@@ -164,7 +163,7 @@ def _range(view: View, args: Args, *, reverse: bool) -> Reply:
     return stream.bulks(start, stop, count, reverse)
 
 
-def xdel(view: View, args: Args) -> Reply:
+def xdel(view: View, args: Args) -> Reply | Batch:
     """XDEL key id [id ...]."""
     stream = stream_at(view, args[1])
     if stream is None:
@@ -175,7 +174,7 @@ def xdel(view: View, args: Args) -> Reply:
     return Batch(len(found), [stream_edit(view, args[1], [step(REMOVE, found)], takes_away=True)])
 
 
-def xtrim(view: View, args: Args) -> Reply:
+def xtrim(view: View, args: Args) -> Reply | Batch:
     """XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]."""
     if args[2].upper() not in (b"MAXLEN", b"MINID"):
         raise CommandError(SYNTAX)
@@ -191,7 +190,7 @@ def xtrim(view: View, args: Args) -> Reply:
     )
 
 
-def xsetid(view: View, args: Args) -> Reply:
+def xsetid(view: View, args: Args) -> Batch:
     """XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]."""
     last, added, deleted = id_of(args[2]), None, None
     words = iter(args[3:])
@@ -252,7 +251,7 @@ class _Read:  # HOT: a named tuple would be slower to build
 
     def read(self, view: View, keys: Args) -> Reply:
         """XREAD's reply for those of its streams that are in `keys`."""
-        found: list[tuple[bytes, Any]] = []
+        found: list[tuple[bytes, Reply]] = []
         for at in range(len(self.keys)):
             key = self.keys[at]
             stream = stream_at(view, key) if key in keys else None
@@ -311,7 +310,9 @@ def _streams_keys(args: Args) -> list[int]:
     return list(range(at + 1, at + 1 + (len(args) - at - 1) // 2))
 
 
-def _read_or_wait(view: View, wanted: _Read, attempt: Any, if_deleted: str = "") -> Reply:
+def _read_or_wait(
+    view: View, wanted: _Read, attempt: Attempt, if_deleted: str = ""
+) -> Reply | Batch:
     reply = attempt(view, wanted.keys)
     if reply is NULL_ARRAY and wanted.block_ms >= 0:
         firsts: dict[bytes, bytes] = {}  # a stream given twice is waited for once
@@ -323,7 +324,7 @@ def _read_or_wait(view: View, wanted: _Read, attempt: Any, if_deleted: str = "")
     return reply
 
 
-def xread(view: View, args: Args) -> Reply:
+def xread(view: View, args: Args) -> Reply | Batch:
     """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]."""
     wanted = _read_options(args, False)
     keys, ids = [], []
@@ -344,7 +345,7 @@ def xread(view: View, args: Args) -> Reply:
     return _read_or_wait(view, wanted, wanted.read)
 
 
-def xreadgroup(view: View, args: Args) -> Reply:
+def xreadgroup(view: View, args: Args) -> Reply | Batch:
     """XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ..."""
     wanted = _read_options(args, True)
     if not wanted.group:
@@ -358,8 +359,8 @@ def xreadgroup(view: View, args: Args) -> Reply:
         if text != b">":
             id_of(text)
 
-    def attempt(view: View, keys: Args) -> Reply:
-        found: list[tuple[bytes, Any]] = []
+    def attempt(view: View, keys: Args) -> Reply | Batch:
+        found: list[tuple[bytes, Reply]] = []
         changes: list[Change] = []
         reached: dict[bytes, tuple[bytes, int]] = {}  # progress by key; one may be given twice
         for key, text in zip(wanted.keys, wanted.ids, strict=True):
@@ -446,7 +447,7 @@ def _group(view: View, key: bytes, name: bytes, where: str = "") -> tuple[Stream
 # -- pending entries -------------------------------------------------------------------------------
 
 
-def xack(view: View, args: Args) -> Reply:
+def xack(view: View, args: Args) -> Reply | Batch:
     """XACK key group id [id ...]: how many were pending."""
     stream = stream_at(view, args[1])
     group = None if stream is None else stream.groups.get(args[2])
@@ -475,7 +476,7 @@ def xpending(view: View, args: Args) -> Reply:
     start, stop = bound(rest[0], is_end=False), bound(rest[1], is_end=True)
     _, group = _group(view, args[1], args[2])
     now_ms = wall_ms(view)
-    found: list[Any] = []
+    found: list[Reply] = []
     ids = group.consumers.get(rest[3], Ids()) if len(rest) > 3 else group.ids
     for id_ in ids.after(start):
         if id_ > stop or len(found) == count:
@@ -537,7 +538,7 @@ def _is_due(stream: Stream, group: Group, id_: bytes, until_ms: int) -> bool:
     return group.pending[id_].time_ms <= until_ms or stream.get(id_) is None
 
 
-def xclaim(view: View, args: Args) -> Reply:
+def xclaim(view: View, args: Args) -> Batch:
     """XCLAIM key group consumer min-idle-time id [id ...] [options]."""
     stream, group = _group(view, args[1], args[2])
     least_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XCLAIM"))
@@ -581,7 +582,7 @@ def xclaim(view: View, args: Args) -> Reply:
     )
 
 
-def xautoclaim(view: View, args: Args) -> Reply:
+def xautoclaim(view: View, args: Args) -> Batch:
     """XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]."""
     least_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM"))
     start, count, just_id = bound(args[5], is_end=False), 100, False

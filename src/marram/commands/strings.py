@@ -22,7 +22,6 @@ from marram.commands.spec import (
     Args,
     CommandError,
     Events,
-    Reply,
     Support,
     Unit,
     deadline,
@@ -33,7 +32,7 @@ from marram.commands.spec import (
 from marram.commands.values import check_size, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, expire, put_of, puts_of
 from marram.foundation.coding.entry import WrongType
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, Reply
 from marram.storage.store.read.view import View
 
 # Compiled and interpreted code differ in a few places: foundation/interpreted.py explains how.
@@ -87,7 +86,7 @@ def getrange(view: View, args: Args) -> Reply:
 # -- SET -------------------------------------------------------------------------------------------
 
 
-def set_(view: View, args: Args) -> Reply:
+def set_(view: View, args: Args) -> Reply | Batch:
     """SET key value, and its options."""
     if len(args) == 3:
         return put_of(OK, view.keyspace, args[1], args[2])
@@ -150,7 +149,7 @@ def _set_options(args: Args) -> _SetOptions:
     return options
 
 
-def _set_with_options(view: View, args: Args) -> Reply:
+def _set_with_options(view: View, args: Args) -> Reply | Batch:
     options = _set_options(args)
     key, unit = args[1], options.unit
     at_ms = 0
@@ -186,20 +185,20 @@ def _allows(options: _SetOptions, previous: bytes | None) -> bool:
     return True
 
 
-def setnx(view: View, args: Args) -> Reply:
+def setnx(view: View, args: Args) -> Reply | Batch:
     """SETNX key value."""
     if view.exists(args[1]):
         return 0
     return put_of(1, view.keyspace, args[1], args[2])
 
 
-def setex(view: View, args: Args) -> Reply:
+def setex(view: View, args: Args) -> Batch:
     """SETEX key seconds value."""
     at_ms = deadline(args[2], UNITS[b"EX"], view, "setex")
     return put_of(OK, view.keyspace, args[1], args[3], at_ms)
 
 
-def psetex(view: View, args: Args) -> Reply:
+def psetex(view: View, args: Args) -> Batch:
     """PSETEX key milliseconds value."""
     at_ms = deadline(args[2], UNITS[b"PX"], view, "psetex")
     return put_of(OK, view.keyspace, args[1], args[3], at_ms)
@@ -208,12 +207,12 @@ def psetex(view: View, args: Args) -> Reply:
 # -- several keys ----------------------------------------------------------------------------------
 
 
-def mset(view: View, args: Args) -> Reply:
+def mset(view: View, args: Args) -> Batch:
     """MSET key value ...: if a key is named twice, its last value wins."""
     return _puts(OK, view, args, "mset")
 
 
-def msetnx(view: View, args: Args) -> Reply:
+def msetnx(view: View, args: Args) -> Reply | Batch:
     """MSETNX key value ...: sets all keys, or none if any of them exists."""
     batch = _puts(1, view, args, "msetnx")
     return 0 if any(map(view.exists, args[1::2])) else batch
@@ -228,19 +227,19 @@ def _puts(reply: Reply, view: View, args: Args, name: str) -> Batch:
 # -- reading and writing ---------------------------------------------------------------------------
 
 
-def getset(view: View, args: Args) -> Reply:
+def getset(view: View, args: Args) -> Batch:
     """GETSET key value: the new value has no deadline."""
     previous = view.string(args[1])
     return put_of(previous, view.keyspace, args[1], args[2])
 
 
-def getdel(view: View, args: Args) -> Reply:
+def getdel(view: View, args: Args) -> Reply | Batch:
     """GETDEL key."""
     value = view.string(args[1])
     return None if value is None else delete_of(value, view.keyspace, args[1])
 
 
-def getex(view: View, args: Args) -> Reply:
+def getex(view: View, args: Args) -> Reply | Batch:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     expiry = time = b""
     words = iter(args[2:])
@@ -264,7 +263,7 @@ def getex(view: View, args: Args) -> Reply:
     return entry.value
 
 
-def append(view: View, args: Args) -> Reply:
+def append(view: View, args: Args) -> Reply | Batch:
     """APPEND key value."""
     key, data = args[1], args[2]
     entry = string_entry(view, key)
@@ -275,7 +274,7 @@ def append(view: View, args: Args) -> Reply:
     return Batch(size + len(data), overwrite(view, key, entry, size, data))
 
 
-def setrange(view: View, args: Args) -> Reply:
+def setrange(view: View, args: Args) -> Reply | Batch:
     """SETRANGE key offset value: empty data changes nothing and creates nothing."""
     offset = integer(args[2])
     if offset < 0:
@@ -289,7 +288,7 @@ def setrange(view: View, args: Args) -> Reply:
     return Batch(max(size, offset + len(data)), overwrite(view, key, entry, offset, data))
 
 
-def delex(view: View, args: Args) -> Reply:
+def delex(view: View, args: Args) -> Reply | Batch:
     """DELEX key [IFEQ value | IFNE value]: remove it if it exists and the condition holds."""
     if len(args) == 2:
         exists = view.exists(args[1])

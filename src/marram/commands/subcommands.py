@@ -9,15 +9,14 @@ Threading: immutable values after import.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from textwrap import wrap
 from typing import Any, Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import Arg, Args, Command, CommandError, Reply
-from marram.foundation.protocol.replies import Simple
+from marram.commands.spec import Arg, Args, Command, CommandError, Handler
+from marram.foundation.protocol.replies import Reply, Simple
 
 _HELP_COLUMNS: Final = 76
 
@@ -29,7 +28,7 @@ def container(
     rows: tuple[Command, ...],
     *,
     since: str = "1.0.0",
-    bare: Callable[[Any, Args], Reply] | None = None,
+    bare: Handler | None = None,
     words: str = "",
     uses_data: bool = False,
     **facts: Any,
@@ -94,9 +93,9 @@ def _indented(text: str) -> list[str]:
     return ["    " + line for line in wrap(text, _HELP_COLUMNS)]
 
 
-def _help(lines: tuple[Simple, ...], context: Any, args: Args) -> Reply:
+def _help(lines: tuple[Simple, ...], context: object, args: Args) -> Reply:
     return list(lines)
 
 
-def _unreachable(context: Any, args: Args) -> Reply:
+def _unreachable(context: object, args: Args) -> Reply:
     raise AssertionError("a container's arity and dispatch leave nothing to run")

@@ -22,9 +22,9 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply
+from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Reply
 from marram.foundation.protocol.resp import RequestParser, RespLimits, encode
 from marram.server.node.deferred import Deferred
 from marram.testing.env import real_seconds
@@ -94,7 +94,7 @@ class Link:
         elif reply is not NO_REPLY:
             self.replies.append(encode(reply, session.protocol))
 
-    def _unblock(self, reply: Any) -> None:
+    def _unblock(self, reply: Reply) -> None:
         self._push(reply, 0)
         # Later: the command that ended the wait may be part of a running EXEC.
         self._instance.env.call_soon_threadsafe(self._resume)
@@ -119,7 +119,7 @@ class Link:
 
     # -- replies -----------------------------------------------------------------------------------
 
-    def _push(self, reply: Any, position: int) -> None:
+    def _push(self, reply: Reply, position: int) -> None:
         if reply is not NO_REPLY:
             self.replies.append(encode(reply, self._session.protocol))
             self._notify()

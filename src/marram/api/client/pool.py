@@ -19,7 +19,7 @@ from collections import deque
 from contextlib import suppress
 from dataclasses import replace
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from marram.api.client.calls import Call
 from marram.api.client.connection import (
@@ -137,7 +137,7 @@ class Connections:
         self.adopt(connection)
         self.free(permit)
 
-    def free(self, permit: Any) -> None:
+    def free(self, permit: _Permit) -> None:
         """Release a permit. Threads that already wait get it before any newcomer."""
         self.permits.put(permit)
         if self.waiting:

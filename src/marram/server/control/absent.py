@@ -10,8 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import Args, Command, Reply, Support
+from marram.commands.spec import Args, Command, Support
 from marram.commands.subcommands import container
+from marram.foundation.protocol.replies import Reply
 from marram.server.node.context import Context
 
 

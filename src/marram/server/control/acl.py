@@ -11,9 +11,9 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import Args, Command, CommandError, Reply, Support, integer
+from marram.commands.spec import Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, Reply
 from marram.server.node.access.categories import CATEGORIES, categories
 from marram.server.node.access.rights import Denied, Selector
 from marram.server.node.context import Context

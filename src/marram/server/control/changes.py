@@ -18,22 +18,14 @@ from __future__ import annotations
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    KeyRange,
-    Reply,
-    Support,
-    integer,
-)
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, KeyRange, Support, integer
 from marram.foundation.coding.event import Scope, read_feed_position
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import Slots
 from marram.server.control.cluster import slots_in
 from marram.server.control.replication import timeout_of
 from marram.server.node.context import Context
+from marram.server.node.deferred import Answer
 from marram.server.node.features.feeds import ChangesRequest
 
 DEFAULT_COUNT: Final = 1000
@@ -42,7 +34,7 @@ MAX_COUNT: Final = 100_000
 NOW: Final = b"$"
 
 
-def _changes(context: Context, args: Args) -> Reply:
+def _changes(context: Context, args: Args) -> Answer:
     """CHANGES after [PREFIX prefix] [SLOTS slots] [COUNT n] [BLOCK ms] [SNAPSHOT] [MOVES]."""
     prefix, count, may_copy, moves = b"", DEFAULT_COUNT, False, False
     slots: Slots | None = None

@@ -14,17 +14,9 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    Reply,
-    Support,
-    integer,
-)
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
-from marram.foundation.protocol.replies import NO_REPLY, OK, Verbatim
+from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Verbatim
 from marram.server.control import tracking
 from marram.server.node.context import Context
 from marram.server.node.session import Session

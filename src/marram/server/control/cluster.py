@@ -15,19 +15,13 @@ from operator import itemgetter
 from typing import Any, Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    Args,
-    Command,
-    CommandError,
-    Reply,
-    Support,
-    integer,
-)
+from marram.commands.spec import Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container
 from marram.foundation.coding.slots import SLOTS, Slots, slot_of
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import OK, wire_to_text
+from marram.foundation.protocol.replies import OK, Reply, wire_to_text
 from marram.server.node.context import Context
+from marram.server.node.deferred import Answer
 from marram.server.replication import figures
 from marram.server.replication.descriptions import GroupMember, ShardMembers
 from marram.server.shard.membership import Membership
@@ -288,7 +282,7 @@ def _hear(context: Context, args: Args) -> Reply:
     return _cluster(context).shard.hear(_group_in(args[2]), args[3])
 
 
-def _handover(context: Context, args: Args) -> Reply:
+def _handover(context: Context, args: Args) -> Answer:
     if len(args) > 3:
         raise CommandError("ERR wrong number of arguments for 'cluster|handover' command")
     return _cluster(context).hand_over(*map(wire_to_text, args[2:]))

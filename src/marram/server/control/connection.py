@@ -13,18 +13,12 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    Reply,
-    integer,
-)
-from marram.foundation.protocol.replies import OK, PONG, RESET
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
+from marram.foundation.protocol.replies import OK, PONG, RESET, Reply
 from marram.server.control import clients, introspection
 from marram.server.control.clients import valid_name
 from marram.server.node.context import Context
+from marram.server.node.deferred import Answer
 from marram.server.node.settings import COMPATIBLE_VERSION
 
 _HELLO_NOAUTH: Final = (
@@ -38,7 +32,7 @@ _NO_PASSWORD: Final = (
 )
 
 
-def hello(context: Context, args: Args) -> Reply:
+def hello(context: Context, args: Args) -> Answer:
     """HELLO [protover [AUTH user password] [SETNAME name]]: the handshake."""
     protocol = 0
     if len(args) > 1:
@@ -83,7 +77,7 @@ def hello(context: Context, args: Args) -> Reply:
     return greet()
 
 
-def auth(context: Context, args: Args) -> Reply:
+def auth(context: Context, args: Args) -> Answer:
     """AUTH [username] password."""
     if len(args) > 3:
         raise CommandError(SYNTAX)

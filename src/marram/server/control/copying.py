@@ -15,18 +15,10 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    KeySpec,
-    Reply,
-    Support,
-    integer,
-)
-from marram.foundation.protocol.replies import NO_REPLY, OK, Simple
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, KeySpec, Support, integer
+from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Simple
 from marram.server.node.context import Context
+from marram.server.node.deferred import Answer
 from marram.server.node.features.migrate_command import MigrateRequest
 from marram.server.node.features.rdb_sync import EOF_MARK, FUNCTIONS, NO_KEYS
 
@@ -72,7 +64,7 @@ def _replconf(context: Context, args: Args) -> Reply:
     return OK
 
 
-def _sync(context: Context, args: Args) -> Reply:
+def _sync(context: Context, args: Args) -> Answer:
     """SYNC; PSYNC replicationid offset: an RDB file."""
     options = context.session.sync_options
     if _REPLICA in options:
@@ -81,7 +73,7 @@ def _sync(context: Context, args: Args) -> Reply:
     return context.node.copies.send_file(context.session, options, head=head)
 
 
-def _migrate(context: Context, args: Args) -> Reply:
+def _migrate(context: Context, args: Args) -> Answer:
     """MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH password]
     [AUTH2 user password] [KEYS key ...].
     """

@@ -14,16 +14,7 @@ from typing import Final
 
 from marram.commands.elements import encoding
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    NO_SUCH_KEY,
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    Reply,
-    Support,
-    integer,
-)
+from marram.commands.spec import NO_SUCH_KEY, SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.native.packed import KEY_BYTES
@@ -31,6 +22,7 @@ from marram.foundation.protocol.replies import (
     OK,
     ErrorReply,
     Push,
+    Reply,
     SetReply,
     Simple,
     Unframed,
@@ -38,6 +30,7 @@ from marram.foundation.protocol.replies import (
     wire_to_text,
 )
 from marram.server.node.context import Context
+from marram.server.node.deferred import Answer
 from marram.server.node.reports import info
 from marram.server.node.reports.process import usage
 
@@ -231,7 +224,7 @@ def _monitor(context: Context, args: Args) -> Reply:
 _SECONDS: Final = re.compile(rb"[0-9]{1,6}(\.[0-9]{1,9})?")
 
 
-def _debug(context: Context, args: Args) -> Reply:
+def _debug(context: Context, args: Args) -> Answer:
     """DEBUG SLEEP|ERROR|OBJECT|RELOAD|SET-ACTIVE-EXPIRE|PROTOCOL|HELP."""
     name = args[1].upper()
     run = _DEBUGS.get((name, len(args)))
@@ -240,7 +233,7 @@ def _debug(context: Context, args: Args) -> Reply:
     return run(context, args)
 
 
-def _debug_sleep(context: Context, args: Args) -> Reply:
+def _debug_sleep(context: Context, args: Args) -> Answer:
     """Block this connection only. Redis blocks the whole server."""
     if context.in_transaction:
         raise CommandError("ERR DEBUG SLEEP is not allowed inside a transaction")
@@ -266,7 +259,7 @@ def _debug_object(context: Context, args: Args) -> Reply:
     )
 
 
-def _debug_reload(context: Context, args: Args) -> Reply:
+def _debug_reload(context: Context, args: Args) -> Answer:
     """Make a checkpoint, so that the state from which recovery starts is on disk."""
     if context.in_transaction:
         raise CommandError("ERR DEBUG RELOAD is not allowed inside a transaction")

@@ -11,9 +11,9 @@ from typing import Final
 
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
-from marram.commands.spec import Args, Command, CommandError, Reply
+from marram.commands.spec import Args, Command, CommandError
 from marram.commands.subcommands import container, unfitting
-from marram.foundation.protocol.replies import OK, SetReply, Simple
+from marram.foundation.protocol.replies import OK, Reply, SetReply, Simple
 from marram.server.control.scripting import script_row
 from marram.server.node.context import Context
 from marram.server.node.features.scripts import count_keys

@@ -22,12 +22,11 @@ from marram.commands.spec import (
     Command,
     CommandError,
     KeySpec,
-    Reply,
     Support,
     with_access,
 )
 from marram.commands.subcommands import container
-from marram.foundation.protocol.replies import SetReply, Simple
+from marram.foundation.protocol.replies import Reply, SetReply, Simple
 from marram.server.node.access.categories import categories
 from marram.server.node.context import Context
 
@@ -186,6 +185,7 @@ def _derived_key_specs(row: Command) -> list[KeySpec]:
 def _key_spec_reply(spec: KeySpec) -> dict[bytes, Reply]:
     """A key specification as COMMAND INFO shows it."""
     begin: tuple[bytes, dict[bytes, Reply]] = b"index", {b"index": spec.index}
+    keys: tuple[bytes, dict[bytes, Reply]]
     keys = b"range", {b"lastkey": spec.last, b"keystep": spec.step, b"limit": spec.limit}
     if spec.index == 0:
         begin = keys = b"unknown", {}

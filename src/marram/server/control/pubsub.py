@@ -15,9 +15,9 @@ from typing import Final
 
 from marram.commands.glob import Glob
 from marram.commands.grammar import row
-from marram.commands.spec import Args, ChannelArgs, Command, Reply
+from marram.commands.spec import Args, ChannelArgs, Command
 from marram.commands.subcommands import container, unfitting
-from marram.foundation.protocol.replies import NO_REPLY, Push
+from marram.foundation.protocol.replies import NO_REPLY, Push, Reply
 from marram.server.node.context import Context
 from marram.server.node.features.pubsub import Channels
 from marram.server.node.session import Session

@@ -21,9 +21,10 @@ from itertools import islice
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import Args, Reply, Support
+from marram.commands.spec import Args, Support
 from marram.foundation.env.shared_values import RING_BYTES
 from marram.foundation.knobs import knob
+from marram.foundation.protocol.replies import Reply
 from marram.server.node.context import Context
 from marram.storage.engines.contract import Space
 from marram.storage.store.store import Store

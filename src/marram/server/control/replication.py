@@ -15,24 +15,17 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    Reply,
-    Support,
-    integer,
-)
-from marram.foundation.protocol.replies import OK
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
+from marram.foundation.protocol.replies import OK, Reply
 from marram.server.node.context import Context
+from marram.server.node.deferred import Answer
 from marram.server.replication import figures
 
 _POSITION: Final = re.compile(rb"([0-9]{1,19})-([0-9]{1,19})")
 _REPLICAS_MAX: Final = 1000
 
 
-def _replicaof(context: Context, args: Args) -> Reply:
+def _replicaof(context: Context, args: Args) -> Answer:
     """REPLICAOF host port, REPLICAOF NO ONE: answered once the role is durable."""
     if args[1].lower() == b"no" and args[2].lower() == b"one":
         return context.node.replication.promote()
@@ -53,7 +46,7 @@ def _role(context: Context, args: Args) -> Reply:
     return figures.role(context.node.replication)
 
 
-def _wait(context: Context, args: Args) -> Reply:
+def _wait(context: Context, args: Args) -> Answer:
     """WAIT numreplicas timeout: how many replicas have applied this connection's writes."""
     wanted = integer(args[1])
     timeout_ms = timeout_of(args[2])
@@ -67,7 +60,7 @@ def _wait(context: Context, args: Args) -> Reply:
     )
 
 
-def _waitaof(context: Context, args: Args) -> Reply:
+def _waitaof(context: Context, args: Args) -> Answer:
     """WAITAOF numlocal numreplicas timeout: [1 if synced here, replicas that have synced]."""
     num_local = integer(args[1])
     num_replicas = integer(args[2])
@@ -96,7 +89,7 @@ def _position(context: Context, args: Args) -> Reply:
     return context.position(newest)
 
 
-def _waitpos(context: Context, args: Args) -> Reply:
+def _waitpos(context: Context, args: Args) -> Answer:
     """WAITPOS epoch-sequence timeout: 1 once this server has the position, 0 on timeout."""
     match = _POSITION.fullmatch(args[1])
     if match is None:

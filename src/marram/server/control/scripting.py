@@ -11,15 +11,9 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    Args,
-    Command,
-    CommandError,
-    Reply,
-    Support,
-)
+from marram.commands.spec import Args, Command, CommandError, Support
 from marram.commands.subcommands import container
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, Reply
 from marram.server.node.context import Context
 from marram.server.node.features.scripts import count_keys
 

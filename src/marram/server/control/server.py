@@ -14,19 +14,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import (
-    SYNTAX,
-    Args,
-    Command,
-    CommandError,
-    Reply,
-    Support,
-    integer,
-)
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container
-from marram.foundation.protocol.replies import NO_REPLY, OK, Simple, Verbatim
+from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Simple, Verbatim
 from marram.server.control import absent, diagnostics
 from marram.server.node.context import Context
+from marram.server.node.deferred import Answer
 from marram.server.node.reports import info
 from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.storage.store.read.counting import Counted, count_at_once
@@ -49,7 +42,7 @@ def _time(context: Context, args: Args) -> Reply:
     return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
 
 
-def _dbsize(context: Context, args: Args) -> Reply:
+def _dbsize(context: Context, args: Args) -> Answer:
     """DBSIZE. A long count runs in the background, except in a transaction, which can't wait."""
     counted = Counted(context.view.keyspace, with_expired=True)
     if context.in_transaction or count_at_once(context.node.store, counted) is not None:
@@ -96,17 +89,17 @@ def _config_rewrite(context: Context, args: Args) -> Reply:
 # -- durability ------------------------------------------------------------------------------------
 
 
-def _save(context: Context, args: Args) -> Reply:
+def _save(context: Context, args: Args) -> Answer:
     """SAVE."""
     return context.node.upkeep.checkpoint(OK)
 
 
-def _checkpoint(context: Context, args: Args) -> Reply:
+def _checkpoint(context: Context, args: Args) -> Answer:
     """CHECKPOINT."""
     return context.node.upkeep.checkpoint(OK)
 
 
-def _backup(context: Context, args: Args) -> Reply:
+def _backup(context: Context, args: Args) -> Answer:
     """BACKUP name: [epoch, sequence number] of the last batch in the backup."""
     name = args[1].decode("ascii", "replace")
     if not _BACKUP_NAME.fullmatch(name):
@@ -114,7 +107,7 @@ def _backup(context: Context, args: Args) -> Reply:
     return context.node.upkeep.backup(name, list)
 
 
-def _verify(context: Context, args: Args) -> Reply:
+def _verify(context: Context, args: Args) -> Answer:
     """VERIFY."""
     return context.node.upkeep.verify(_report)
 
@@ -131,12 +124,12 @@ def _report(report: Report) -> Reply:
     }
 
 
-def _compact(context: Context, args: Args) -> Reply:
+def _compact(context: Context, args: Args) -> Answer:
     """COMPACT."""
     return context.node.upkeep.compact(None, Simple)
 
 
-def _compact_range(context: Context, args: Args) -> Reply:
+def _compact_range(context: Context, args: Args) -> Answer:
     """COMPACT RANGE start stop: keys of the selected database; "" means unbounded."""
     start, stop = args[2], args[3] or None
     if stop is not None and start >= stop:

@@ -33,7 +33,6 @@ from marram.commands.spec import (
     Command,
     CommandError,
     KeyRange,
-    Reply,
     Support,
     counted,
     integer,
@@ -53,7 +52,7 @@ from marram.foundation.coding.entry import (
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.native.bulks import add_pairs
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, Reply
 from marram.server.node.context import Context
 from marram.server.node.session import OpenSnapshot
 from marram.storage.store.clock import store_time, wall_time

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
-from marram.foundation.protocol.replies import OK, SetReply
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
+from marram.foundation.protocol.replies import OK, Reply, SetReply
 from marram.server.node.context import Context
 from marram.server.node.features.tracking import TrackingOptions
 

@@ -11,9 +11,9 @@ from functools import partial
 from typing import Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import Args, Command, Reply
+from marram.commands.spec import Args, Command
 from marram.foundation.coding.batch import DATABASES
-from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.replies import OK, Reply
 from marram.server.node.context import Context
 
 _KEYSPACES: Final = {b"%d" % number: number for number in range(DATABASES)}

@@ -50,7 +50,7 @@ from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
-from marram.storage.engines.contract import ANY, VOLATILE
+from marram.storage.engines.contract import ANY, VOLATILE, Space
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.removal.expiry import Deleter, Expiry
@@ -431,7 +431,7 @@ class Eviction:
         return size_bytes
 
     def _take(
-        self, space: Any, keyspace: int, key: bytes, chosen: dict[tuple[int, bytes], Change]
+        self, space: Space, keyspace: int, key: bytes, chosen: dict[tuple[int, bytes], Change]
     ) -> int:
         """Choose a key and the others of its item; return the bytes of those others."""
         chosen[keyspace, key] = delete(keyspace, key)
@@ -478,7 +478,7 @@ class Eviction:
             del pool[:-_POOL]
         return is_sample or bool(pool)
 
-    def _score(self, space: Any, key: bytes, deadline_ms: int, items: dict[bytes, int]) -> int:
+    def _score(self, space: Space, key: bytes, deadline_ms: int, items: dict[bytes, int]) -> int:
         """Return a key's score under the policy. The lowest is evicted first.
 
         items: the scores of items of several keys that are known already; this adds to it.
@@ -510,7 +510,7 @@ def _tagged(key: bytes) -> bytes:
     return key[: end + 1] if 0 <= start < end - 1 else b""
 
 
-def _keys_below(space: Any, tagged: bytes) -> list[bytes]:
+def _keys_below(space: Space, tagged: bytes) -> list[bytes]:
     """Return the keys of an item; none for b"", which is no item."""
     keys: list[bytes] = space.keys(tagged, after_prefix(tagged), _ALL_KEYS, False) if tagged else []
     return keys
@@ -540,7 +540,7 @@ def _added(changes: Sequence[Change], engine: Engine) -> int:
         place = keyspace, key
         before = sizes.get(place)
         if before is None:
-            found: Any = engine.spaces[keyspace].weigh(key)
+            found = engine.spaces[keyspace].weigh(key)
             before = 0 if found is None else found[0]
         size = len(value or b"")
         if kind == DELETE:
