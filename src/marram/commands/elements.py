@@ -230,6 +230,6 @@ def are_few_integers(members: Sequence[bytes], most: int = _INTEGERS_MAX) -> boo
 # -- rows ------------------------------------------------------------------------------------------
 
 
-def flat(pairs: Iterable[tuple[bytes, Any]]) -> list[Any]:
+def flat(pairs: Iterable[tuple[bytes, Reply]]) -> list[Reply]:
     """Flatten pairs into one list."""
     return [half for pair in pairs for half in pair]

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from marram.commands.elements import store
 from marram.commands.geohash import (
@@ -214,7 +214,7 @@ class _Search:
 
     def reply(self, found: list[_Found]) -> Reply:
         """Build the reply, with the details that the WITH options ask for."""
-        show: dict[bytes, Callable[[_Found], Any]] = {
+        show: dict[bytes, Callable[[_Found], Reply]] = {
             b"WITHDIST": lambda each: _distance(each.distance / self.unit_m),
             b"WITHHASH": lambda each: whole(each.score),
             b"WITHCOORD": lambda each: _degrees(each.point),

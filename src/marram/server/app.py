@@ -396,7 +396,7 @@ class Server:
         name means a directory beside the store's, as it does for the owner of a shared directory.
         """
 
-        def run(context: Context, args: list[bytes]) -> Any:
+        def run(context: Context, args: list[bytes]) -> object:
             target = os.fsdecode(args[1])
             is_local = any(
                 isinstance(each, LocalConnection) and each.session is context.session

@@ -134,7 +134,7 @@ class Tls:
         """Load the files. Raises InvalidArgument if one is missing or invalid."""
         self._files = files
         self._content: tuple[bytes, ...] = ()
-        self._seen: tuple[Any, ...] = ()
+        self._seen: tuple[object, ...] = ()
         self._current: ssl.SSLContext
         self.link: ssl.SSLContext
         """The current context for connections to other servers."""
@@ -187,8 +187,8 @@ class Tls:
         cert, key, client_ca, _ = self._content
         return ((key, cert),), client_ca or None
 
-    def _stamps(self) -> tuple[Any, ...]:
-        found: list[Any] = []
+    def _stamps(self) -> tuple[object, ...]:
+        found: list[object] = []
         for path in self._files:
             with suppress(OSError):
                 about = os.stat(path) if path else None

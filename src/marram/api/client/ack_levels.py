@@ -8,7 +8,7 @@ Threading: immutable values and pure functions.
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from marram.api.client.calls import Call, read_int
 from marram.api.client.refusals import check_modifier
@@ -61,7 +61,7 @@ def wait_ms_of(timeout_s: float | None) -> int:
     return _WAIT_MS if timeout_s is None else max(1, min(_WAIT_MS, round(timeout_s * 500)))
 
 
-def _checked(position: Any) -> tuple[int, int]:
+def _checked(position: object) -> tuple[int, int]:
     if not isinstance(position, tuple) or len(position) != 2:
         raise InvalidArgument(f"at_least is a Position, not {position!r}")
     for number in position:

@@ -39,7 +39,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Final
+from typing import Final
 
 from marram.cluster.replication.credentials import Handshake
 from marram.cluster.replication.effects import (
@@ -668,7 +668,7 @@ class Follower:
 _SENDS_HEARTBEATS: Final = frozenset(
     {State.PREPARING, State.STREAMING, State.EXPECTING, State.SYNCING, State.FINISHING}
 )
-_HANDLERS: Final[dict[tuple[State, type[Any]], Callable[..., list[Effect]]]] = {
+_HANDLERS: Final[dict[tuple[State, type], Callable[..., list[Effect]]]] = {
     (State.GREETING, Challenge): Follower._challenged,
     (State.LOGIN, Compare): Follower._compares,
     (State.LOGIN, Welcome): Follower._welcomed,

@@ -185,5 +185,5 @@ def _joined(runs: Sequence[tuple[int, Claim]], groups: Mapping[bytes, ShardInfo]
     return SlotMap(tuple(start for start, _ in kept), tuple(claim for _, claim in kept), groups)
 
 
-def _plain(info: ShardInfo) -> list[Any]:
+def _plain(info: ShardInfo) -> list[object]:
     return [info.stamp, info.members, [old.hex() for old in info.before]]

@@ -7,7 +7,7 @@ Threading: immutable values.
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 
 
 class Position(NamedTuple):
@@ -64,5 +64,5 @@ class Positions(Position):
     def __ge__(self, other: object) -> bool:
         return NotImplemented
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         return Positions, (self.text,)

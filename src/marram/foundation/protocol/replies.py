@@ -93,7 +93,7 @@ class SetReply:
 class Pairs:
     """Members with scores, or fields with values. RESP3 array of pairs; RESP2 flat array."""
 
-    items: Sequence[tuple[Any, Any]]
+    items: Sequence[tuple[Reply, Reply]]
 
 
 @final
@@ -101,7 +101,7 @@ class Pairs:
 class ByKey:
     """Streams with their entries; a stream may occur twice. RESP3 map; RESP2 array of pairs."""
 
-    items: Sequence[tuple[bytes, Any]]
+    items: Sequence[tuple[bytes, Reply]]
 
 
 @final

@@ -344,7 +344,7 @@ class ReplicaConnection:
         self._upstream.observe_epoch(effect.epoch)
 
 
-_STEPS: Final[dict[type[Any], Callable[[ReplicaConnection, Any], None]]] = {
+_STEPS: Final[dict[type, Callable[[ReplicaConnection, Any], None]]] = {
     fx.Close: ReplicaConnection._close,
     fx.FindMarks: ReplicaConnection._find_marks,
     fx.Admit: ReplicaConnection._admit,

@@ -492,7 +492,7 @@ class UpstreamConnection:
         self._work.do(abort, lambda _: None)
 
 
-_STEPS: Final[dict[type[Any], Callable[[UpstreamConnection, Any], None]]] = {
+_STEPS: Final[dict[type, Callable[[UpstreamConnection, Any], None]]] = {
     fx.Connect: UpstreamConnection._connect,
     fx.Close: UpstreamConnection._close,
     fx.Derive: UpstreamConnection._derive,

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from marram.foundation.protocol.replies import NULL_ARRAY
+from marram.foundation.protocol.replies import NULL_ARRAY, Reply
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.bodies import Commands, read_commands
@@ -98,7 +98,7 @@ async def _post_command(api: Api, request: Request) -> Response:
     return json_response(members, headers=api.position_header(call.position or api.store.committed))
 
 
-async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Any]:
+async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Reply]:
     """Run the commands as one transaction if all checks pass; return their replies.
 
     Raises Refused.
