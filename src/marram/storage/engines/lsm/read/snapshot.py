@@ -296,6 +296,7 @@ class ScanRows:
 
     pin: the snapshot that `tree` belongs to, or None to read the newest state.
     Blobs are not read. A reader that wants few rows does not pay for many.
+    After an exception the caller must drop it, because a source may have lost rows.
     Hot: it is not a generator, for the reason that memory/rows.py gives.
     """
 
