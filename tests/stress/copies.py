@@ -191,8 +191,9 @@ class Copies:
         check_command("verify", "--dir", url, *self._key)
         check_command("restore", url, "--dir", target, *self._key)
         self._check(target)
-        # On a full disk the store may drop the log that the bucket lacks.
-        for position, states in self._past[:-1] if "full" not in self._plan.events else ():
+        # The log that the bucket lacks may be dropped on a full disk, or by a follower.
+        may_have_gaps = "full" in self._plan.events or self._system.followers_keep_little_log
+        for position, states in () if may_have_gaps else self._past[:-1]:
             target = self._new("past")
             check_command("restore", url, "--dir", target, "--to", position, *self._key)
             _check_directory(target, states)

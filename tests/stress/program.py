@@ -7,9 +7,14 @@ the name of an exception's class and its traceback.
 
 from __future__ import annotations
 
+import faulthandler
+import functools
+import importlib
 import logging
 import os
 import pickle
+import pkgutil
+import signal
 import threading
 import traceback
 import warnings
@@ -20,6 +25,7 @@ from typing import Any
 import marram
 from tests.stress import feeds, wires
 from tests.stress.handles import Awaited, Handle
+from tests.stress.processes import PATIENCE_S
 
 Reply = tuple[str | None, Any]
 
@@ -93,6 +99,7 @@ class Session:
 
     def operate_in_child(self, keyspace: int, name: str, arguments: Any) -> Reply:
         """Fork, and carry out an operation there, on the handle that the child has inherited."""
+        _import_what_calls_import()
         reading, writing = os.pipe()
         if pid := os.fork():
             os.close(writing)
@@ -101,6 +108,8 @@ class Session:
             assert os.waitpid(pid, 0)[1] == 0
             return reply
         try:
+            faulthandler.register(signal.SIGALRM)  # to show where a child hangs
+            signal.alarm(int(PATIENCE_S * 0.8))
             child, (target, is_async, options) = Session(), Application.opened_with
             # An event loop does not survive a fork, so an asynchronous handle is opened again.
             reply: Reply = None, None
@@ -129,6 +138,14 @@ class Session:
                 connection.send(self.answer(*connection.recv()))
         for face in self._faces.values():
             face.close()
+
+
+@functools.cache
+def _import_what_calls_import() -> None:
+    """A child would wait for ever for a module that another thread was importing (hosts.md)."""
+    for name in ("marram.api", "marram.commands"):
+        for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
+            importlib.import_module(module.name)
 
 
 def main() -> None:

@@ -49,6 +49,7 @@ class System:
         self.allowed = {"Locked"} if "exclusive" in plan.operations else set()
         self.is_disk_full = False
         self.keeps_little_log = False  # then a server may drop what an open watch has not read
+        self.followers_keep_little_log = False
         self.exit_stack = ExitStack()
         self.bucket, self.key_file = folder / "bucket", folder / "key"
         self._lives: Counter[str] = Counter()
@@ -152,6 +153,9 @@ class System:
         if plan.system != "embedded" and options.get("replica_log_bytes", is_server):
             is_little = options.get("replica_log_bytes") == 10_000
             self.keeps_little_log |= is_little or options.get("replica_log_age_s") == 1
+        if plan.system == "cluster":
+            keeps_none = options.get("replica_log_bytes") == 0
+            self.followers_keep_little_log |= keeps_none or self.keeps_little_log
         print(f"{name} opens with {options}", flush=True)
         return options | {"engine": engine, "durability": plan.durability}
 

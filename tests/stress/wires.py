@@ -206,7 +206,10 @@ class Multi(Resp):
         _, queued, replies = self._exchange([b"MULTI"], words, [b"EXEC"])
         if isinstance(queued, Exception) and not str(replies).startswith("OUTCOMEUNKNOWN"):
             return queued
-        return replies if isinstance(replies, Exception) else replies[0]
+        if not isinstance(replies, Exception):
+            return replies[0]
+        # As in Redis, this comes before the reason if the store has filled since it was queued.
+        return Exception(str(replies).removeprefix("EXECABORT Transaction discarded because of: "))
 
 
 class Lua(Resp):
