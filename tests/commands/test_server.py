@@ -340,13 +340,28 @@ def test_a_checkpoint_answers_when_it_is_done(world: World, client: Client, name
     assert world.store.generations.number == generation + 1
 
 
-def test_a_save_during_a_checkpoint_gets_a_later_checkpoint(world: World) -> None:
-    one, two, three = (world.client() for _ in range(3))
-    for client in (one, two, three):
+def test_a_save_during_a_checkpoint_gets_a_later_checkpoint(
+    world: World, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    late, checkpoint = [world.client(), world.client()], world.store.checkpoint
+
+    def checkpoint_while_others_save() -> None:
+        while late:
+            world.node.execute(late.pop().session, [b"SAVE"])
+        checkpoint()
+
+    monkeypatch.setattr(world.store, "checkpoint", checkpoint_while_others_save)
+    generation = world.store.generations.number
+    assert client("SAVE") is OK
+    assert world.store.generations.number == generation + 2, "the second and the third share one"
+
+
+def test_saves_share_a_checkpoint_that_has_not_begun(world: World) -> None:
+    for client in [world.client() for _ in range(3)]:
         world.node.execute(client.session, [b"SAVE"])
     generation = world.store.generations.number
     world.settle()
-    assert world.store.generations.number == generation + 2, "the second and the third share one"
+    assert world.store.generations.number == generation + 1
 
 
 def test_a_checkpoint_without_room_is_an_error_and_no_harm(world: World, client: Client) -> None:
