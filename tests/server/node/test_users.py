@@ -256,3 +256,13 @@ def test_an_acl_save_that_fails_keeps_the_file() -> None:
     assert "Input/output error" in world.client().error("ACL", "SAVE")
     assert world.machine.contents("/users.acl") == b"user ann on nopass\n"
     world.close()
+
+
+@pytest.mark.parametrize(("verb", "reply"), [("SETUSER", OK), ("DELUSER", 1)])
+def test_a_change_of_users_waits_for_a_leader(world: World, verb: str, reply: object) -> None:
+    client = world.client()
+    assert client("ACL", "SETUSER", "ann") is OK
+    world.node.clients.await_leader(True)
+    assert client("ACL", verb, "ann") is PENDING
+    world.node.clients.await_leader(False)
+    assert client.result() == reply

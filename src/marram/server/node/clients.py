@@ -39,6 +39,8 @@ _UNPAUSE: Final = "client|unpause"  # is never paused, or CLIENT PAUSE ALL could
 
 _LOCK: Final = "snapshot|lock"
 
+_CHANGE_USERS: Final = ("acl|setuser", "acl|deluser")  # they write, though Redis's flags deny it
+
 _NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
 
 Settle = Callable[[Deferred, Reply], None]
@@ -212,10 +214,10 @@ class Clients:
                 return True
             if row.name == "exec" and any(starmap(self._may_write, session.queue or ())):
                 return True
-        if self._is_leaderless and (
-            row.name == "exec" or (session.queue is None and (row.reveals or row.may_write))
-        ):
-            return True
+        if self._is_leaderless:
+            needs_leader = row.reveals or row.may_write or row.name in _CHANGE_USERS
+            if row.name == "exec" or (session.queue is None and needs_leader):
+                return True
         if self._stalled:
             if row.name == "exec":
                 return any(r.writes for r, _ in session.queue or ())
