@@ -284,6 +284,19 @@ def test_a_unit_may_exceed_the_limit_and_the_excess_is_evicted_after_it() -> Non
     store.close()
 
 
+def test_a_unit_that_was_written_does_not_fail_because_its_eviction_cannot_read() -> None:
+    env = MemoryEnv()
+    store = open_store(env, engine="lsm", max_bytes=5000, eviction="lru")
+    store.write(put_of(None, 0, b"old", b"damaged"))
+    store.checkpoint()
+    (table,) = (f"{DIRECTORY}/tables/{name}" for name in env.list_dir(f"{DIRECTORY}/tables"))
+    env.mutate(table, env.contents(table).index(b"damaged"), b"?")
+    store.writer.begin_unit(6000)
+    store.write(put_of(None, 0, b"new", bytes(6000)))
+    assert store.writer.end_unit() == store.last
+    store.close()
+
+
 # -- uses ------------------------------------------------------------------------------------------
 
 

@@ -113,3 +113,23 @@ def test_keys_that_expired_in_tables_do_not_block_the_expiry_of_fields() -> None
         env.advance(2000)
         assert [db.store.expire_due(2) for _ in range(4)] == [2, 2, 1, 0]
         assert db.store.expiry.field_count == 1
+
+
+@pytest.mark.parametrize("first", ["write", "checkpoint"])
+def test_a_damaged_hash_with_expired_fields_fails_only_its_own_readers(first: str) -> None:
+    env = MemoryEnv()
+    with marram.open("/data", env=env, engine="lsm") as db:
+        run(db, "HSETEX h PX 100 FIELDS 1 a damaged")
+        db.checkpoint()
+        (table,) = (f"/data/tables/{name}" for name in env.list_dir("/data/tables"))
+        env.mutate(table, env.contents(table).index(b"damaged"), b"?")
+        env.advance(200)
+        if first == "checkpoint":
+            db.checkpoint()
+        for number in range(PAID_KEYS):
+            db.put(b"%d" % number, b"", ttl=1)
+        env.advance(2000)
+        db.checkpoint()
+        assert db.store.expiry.count == PAID_KEYS
+        with pytest.raises(marram.Corruption):
+            db.hash(b"h").get(b"a")

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from marram.errors import Corruption
 from marram.foundation.coding.collections import first_due_of
 from marram.foundation.coding.entry import Entry, Stored, is_expired
 from marram.foundation.native.packed import Packed
@@ -64,7 +65,11 @@ class Hashes:
         while True:
             keys, found = self._due.due(now_ms, asked), list[tuple[bytes, Entry]]()
             for key in keys:
-                stored = self._map.get(key)
+                try:
+                    stored = self._map.get(key)
+                except Corruption:
+                    self.expect(key, 0)  # or it would keep all other keys from expiring
+                    raise
                 first_ms = (
                     first_due_of(stored.value, stored.type) if isinstance(stored, Entry) else 0
                 )

@@ -82,7 +82,7 @@ class Expiry:
         """Delete up to `limit` expired keys and fields in one batch; return how many.
 
         now_ms: only those that had expired by then; 0 for now. but: keys to leave alone.
-        Raises StoreFull.
+        Raises StoreFull, Corruption, OSError.
         """
         if writer.group_commit.closed is not None or writer.group_commit.failure is not None:
             return 0

@@ -40,7 +40,7 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from marram.compiled import state
-from marram.errors import Closed, ReadOnly, Reentered, StoreFull
+from marram.errors import Closed, Corruption, ReadOnly, Reentered, StoreFull
 from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.coding.batch import (
     PATCH,
@@ -78,6 +78,10 @@ _RESERVE, _LARGE_BYTES = RESERVE, LARGE_BYTES
 _DEADLINES_PER_SWEEP = PAID_KEYS // 2
 _IS_COMPILED = state() == "compiled"
 _DELETIONS = Batch(None, [])  # stands for any batch that adds no data
+
+# Expiry and eviction need room in the log, and may read tables. If they fail, they are left for
+# later: a batch that is written must not seem to fail, and a checkpoint can do without them.
+_CLEAN_UP_ERRORS: Final = (StoreFull, Corruption, OSError)
 
 CLOSING: Final = "the store is being closed"
 """The reason for refuse() with which writes raise Closed."""
@@ -280,7 +284,7 @@ class Writer:
     def _sweep(self) -> None:
         """Delete two expired keys for each deadline that was set, so that they don't pile up."""
         limit, self._new_deadlines = 2 * self._new_deadlines, 0
-        with suppress(StoreFull):  # the caller's batch is written, and must not seem to fail
+        with suppress(*_CLEAN_UP_ERRORS):
             self.expiry.delete_due(self, limit)
 
     def delete_expired(self) -> None:
@@ -288,7 +292,7 @@ class Writer:
         if not self.may_block:  # an event loop does that all the time, or must not
             return
         now_ms, found = self.expiry.passed_ms(), 1
-        with suppress(StoreFull):
+        with suppress(*_CLEAN_UP_ERRORS):
             while found:
                 with self.lock:
                     found = self.expiry.delete_due(self, SLICE_KEYS, now_ms)
@@ -366,7 +370,10 @@ class Writer:
         try:
             sequence = 0 if unit is None else self.positions.end_unit(unit)
             if sequence and self._is_limited:
-                self.eviction.shrink(self)
+                try:  # noqa: SIM105 - suppress() is interpreted, and every script gets here
+                    self.eviction.shrink(self)
+                except _CLEAN_UP_ERRORS:
+                    pass
             return sequence
         finally:
             self.lock.leave()
