@@ -670,7 +670,8 @@ def adds_data(batch: Batch) -> bool:
     if type(batch) is Delete:
         return False
     for change in batch.changes:
-        if change[0] in (PUT, PATCH) or (change[0] == EDIT and not change[4]):
+        kind, _, _, _, takes_away, _ = change
+        if kind in (PUT, PATCH) or (kind == EDIT and not takes_away):
             return True
     return False
 
