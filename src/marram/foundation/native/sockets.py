@@ -97,7 +97,8 @@ def send(fd: int, pieces: list[bytes]) -> int:
 class SocketBatch:
     """Collects receives, or sends, and makes them in one system call, by io_uring.
 
-    Hot: of 7 us for a recv() and a send() on loopback, that saves 2.4.
+    Hot: of 7 us for a recv() and a send() on loopback, that saves 2.4. With 50 clients, a server
+    takes 4 to 14 % less processor time for GET and durable SET, with and without pipelines.
 
     The batch may decline any call, which the caller then makes itself. It declines all if the
     kernel has no io_uring or forbids it, as Docker's default profile does. So does the fallback.
