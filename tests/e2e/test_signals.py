@@ -5,17 +5,20 @@ Each child is told how many signals to take; it ends with what went wrong, or wi
 
 from __future__ import annotations
 
+import gc
 import subprocess
 import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import pytest
 
 import marram
 from marram.api.recipes.leases import Lease
+from marram.compiled import state
 from tests.depth import deep
 from tests.server.serving import DEADLINE_S
 
@@ -131,6 +134,41 @@ def test_a_signal_handler_may_come_at_any_moment(
         [sys.executable, "-c", CHILD, *words], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr[-2000:]
+
+
+@pytest.mark.skipif(state() != "compiled", reason="interpreted, every write is shielded")
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_batch_is_applied_without_interpreted_code(tmp_path: Path, engine: str) -> None:
+    """There a handler that raises would stop the store, and a thread could read half the batch."""
+
+    def cancel(*_: int) -> None:
+        raise KeyboardInterrupt
+
+    with marram.open(tmp_path / "data", engine=engine) as db:
+        db.hash(b"h").put(b"field", b"")
+        db.hash(b"h").expire(b"field", 1000)
+        with db.batch() as batch:
+            for number in range(10):
+                batch.delete_range(b"%d" % number, b"%dz" % number)
+        with pytest.raises(KeyboardInterrupt):
+            db.checkpoint(cancel)  # lsm keeps a frozen memtable
+        store, last, called = db.store, db.store.last, set()
+
+        def note(frame: FrameType, *_: object) -> None:
+            if store.lock.is_mine() and store.committed == last < store.last:
+                called.add(frame.f_code.co_qualname)
+
+        gc.collect()  # or a finalizer of another test may run
+        sys.settrace(note)
+        try:
+            with db.batch() as batch:
+                batch.put(b"a", b"", ttl=1000)
+                batch.delete(b"h")
+                batch.delete_range(b"a", b"z")
+        finally:
+            sys.settrace(None)
+        assert store.last == last + 1
+        assert not called
 
 
 def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) -> None:

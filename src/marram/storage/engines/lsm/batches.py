@@ -335,7 +335,9 @@ class BatchEngine(Engine):
         is_all = start == b"" and stop is None
         if not is_all:
             self.map.tree.note_hidden_range(physical, start, stop)
-        memtable.ranges = memtable.ranges.with_range(RangeDeletion(physical, start, stop, sequence))
+        # A named tuple's own constructor is interpreted (rule apply-stays-compiled).
+        deletion = tuple.__new__(RangeDeletion, (physical, start, stop, sequence))
+        memtable.ranges = memtable.ranges.with_range(deletion)
         if is_all:
             # Snapshots hold on to the old Space, so clearing copies nothing.
             memtable.spaces[physical] = space = Space()

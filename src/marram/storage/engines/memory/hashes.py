@@ -8,7 +8,7 @@ time comes. So a key that is found here is checked against its current value.
 
 Not here: the fields' deadlines themselves, which are in the hash (coding/collections.py), and
 removing expired fields (store/removal/expiry.py).
-Threading: under the store's lock.
+Threading: under the store's lock. It is compiled for rule apply-stays-compiled.
 """
 
 from __future__ import annotations

@@ -23,6 +23,9 @@ loop must not block, so it holds its writes back by itself (server/node/maintena
 Rule refuse-before-apply: only steps 1 and 2 may refuse a batch, and then none of it is applied.
 Half a batch cannot be undone, so an error in step 3 or 4 stops the store.
 
+Rule apply-stays-compiled: compiled, the engine calls no interpreted code between the changes of a
+batch. A signal handler could raise there, or another thread could read half of the batch.
+
 The batch is not durable when write() returns: the caller waits for its sequence number
 (group_commit.py). As a short cut, a batch that needs no sync is stored in the log's mapped memory
 before step 4, and is committed at once.

@@ -6,7 +6,7 @@ deletions make at most 2 n segments, in O(n log n). RocksDB calls this fragmenti
 
 Not here: their bytes (sstable/ranges.py), and leaving out the hidden rows (survivors.py).
 
-Threading: a Coverage does not change.
+Threading: a Coverage does not change. It is compiled for rule apply-stays-compiled.
 """
 
 from __future__ import annotations
