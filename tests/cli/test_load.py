@@ -71,6 +71,33 @@ def test_a_cell_that_says_the_keys_name_is_not_the_header(cli, header):
     assert languages == {"a": "en", "b": "id", "c": "de"}
 
 
+@pytest.mark.parametrize(("delimiter", "cell"), [("\t", "en,id,de"), (",", "en|id|de")])
+def test_a_list_within_a_cell_is_not_the_header(cli, delimiter, cell):
+    text = f"id languages\n1 en\n2 {cell}\n3 {cell}\n".replace(" ", delimiter)
+    cli.ok("load", "--key", "id", stdin=text.encode())
+    assert [record["languages"] for record in stored().values()] == ["en", cell, cell]
+
+
+@pytest.mark.parametrize("above", ["code,state\nCA,\n", "id,n,\n"])
+def test_a_header_that_may_be_data_is_refused_unless_an_empty_row_precedes_it(cli, above):
+    table = "ID,Idaho,x\nNY,y\n" if "id" in above else "ID,Idaho\nNY,y\n"
+    error = cli("load", "--key", "id", stdin=f"{above}{table}".encode()).error
+    assert ("the header may be line 1" in error, os.listdir()) == (True, [])
+    assert cli("load", "--key", "id", stdin=f"{above},\n{table}".encode()).code == 0
+    assert list(stored()) == ["NY"]
+
+
+def test_a_last_column_without_a_name_is_loaded_but_a_shifted_row_is_not(cli):
+    done = cli("load", "--key", "id", stdin=b"id,n,\n1,a,\n2,b,call\nid,n,\n3,c, Jr.,\n")
+    assert done.err.startswith(b"line 5: the header has 3 cells, and this row 4\nError: 1 record")
+    assert stored() == {"1": {"id": "1", "n": "a"}, "2": {"id": "2", "n": "b", "column 3": "call"}}
+
+
+def test_a_table_without_a_header_gets_no_command_that_would_drop_its_first_row(cli):
+    error = cli("load", stdin=b"1,Ada\n2,Bob\n").error
+    assert ("names of its columns" in error, "Try" in error) == (True, False)
+
+
 @pytest.mark.parametrize("form", ["id,n\n%s,x\n", '"id","n"\n%s,x\n', '{"id": "%s", "n": "x"}\n'])
 def test_files_with_byte_order_marks_may_be_concatenated(cli, form):
     cli.ok("load", "--key", "id", stdin=b"".join((form % key).encode("utf-8-sig") for key in "ab"))
@@ -140,7 +167,7 @@ def test_a_file_that_cannot_be_read_is_refused_with_the_cause_and_leaves_no_stor
         b'{"id": 1, "n": NaN}': "NaN is not JSON", b"// note\n[{}]": "line 1: not JSON",
         b"[" * 200_000: "nested too deeply",
         "id\né".encode() + b"\xe9": "line 2: not UTF-8", b"id,a\n,1": "1 record skipped",
-        b"id\n" + b"k" * 70_000: "too long",
+        b"id\n" + b"k" * 70_000: "too long", b"id,column 3,,x": "named 'column 3'",
     }  # fmt: skip
     for data, cause in causes.items():
         done = cli("load", "--key", "id", stdin=data)

@@ -59,6 +59,7 @@ from marram.storage.store.write.group import BATCH_BYTES_MAX
 _GC_THRESHOLD = 50_000
 _SHOWN_SKIPS = 20
 _DUMP = 'Without --key, load reads a dump: JSON Lines such as {"key": "a", "value": "text"}'
+_TABLE = "A table needs --key, and a first row with the names of its columns"
 
 
 @dataclass(frozen=True, slots=True)
@@ -307,7 +308,8 @@ def _load_dump(stream: BinaryIO, head: str, open_sink: Callable[[], Sink], repor
         first = list(islice(slices, 1))
     except InvalidArgument as error:
         options = json_options(head) if is_json(head) else csv_options(head)
-        raise NeedsOptions(f"{error}; nothing was loaded. {_DUMP}", options) from None
+        forms = _DUMP if options or is_json(head) else f"{_DUMP}. {_TABLE}"
+        raise NeedsOptions(f"{error}; nothing was loaded. {forms}", options) from None
     _write_dump(chain(first, slices), open_sink(), report)
 
 
