@@ -75,6 +75,17 @@ def test_a_file_in_the_working_directory_comes_before_one_beside_the_configurati
     assert load({}, {}, "etc/m.toml").password == "here"
 
 
+def test_a_malformed_line_of_the_users_file_is_refused_without_its_password(tmp_path):
+    file = tmp_path / "users"
+    file.write_text("User ada on >canary")
+    with (
+        pytest.raises(InvalidArgument, match="users:1: line should start") as raised,
+        serving(tmp_path, users_file=str(file)),
+    ):
+        pass
+    assert "canary" not in str(raised.value)
+
+
 def test_a_tls_file_that_is_not_pem_is_named(tmp_path):
     file = tmp_path / "cert.pem"
     file.write_text("-----BEGIN CERTIFICATE-----\n", encoding="utf-16")

@@ -309,7 +309,8 @@ def read_user(line: str, find: Find) -> User:
     """Parse a line of an ACL file: "user NAME rule ...". Raises RuleError."""
     words = line.split()
     if len(words) < 2 or words[0] != "user":
-        raise RuleError(f"line should start with user keyword and have a name: {line[:60]!r}")
+        # The line is not quoted, because it may have a password.
+        raise RuleError("line should start with user keyword and have a name")
     return User(words[1]).set(words[2:], find)
 
 
