@@ -253,6 +253,7 @@ def test_the_password_comes_from_the_environment_the_url_or_a_question(cli, tmp_
         done = cli("get", "--connect", address, "k")
         assert done.code == 1
         assert "NOAUTH" in done.error
+        assert "MARRAM_PASSWORD" in done.error
         assert cli("get", "--connect", f"marram://:secret@{address}", "k").error == "key not found"
         monkeypatch.setenv("MARRAM_PASSWORD", "secret")
         assert cli("get", "--connect", address, "k").error == "key not found"

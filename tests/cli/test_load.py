@@ -194,6 +194,10 @@ def test_records_without_a_key_of_their_own_are_reported_and_the_others_loaded(c
     assert (report["records"], [each["line"] for each in report["examples"]]) == (1, [1, 3])
 
 
+def test_a_dump_that_ends_within_a_string_says_where_that_begins(cli):
+    assert "string starting at character 9;" in cli("load", stdin=b'{"key": "a').error
+
+
 def test_a_late_error_says_how_much_was_loaded(cli):
     lines = b"".join(b'{"id": %d}\n' % number for number in range(2500))
     error = cli("load", "--key", "id", stdin=lines + b"oops").error

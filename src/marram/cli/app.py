@@ -22,7 +22,7 @@ from importlib import import_module
 import click
 
 from marram.cli.commands import COMMANDS, no_such_command, overview, version_line
-from marram.errors import Error, Locked
+from marram.errors import Error, Locked, ServerError
 from marram.version import __version__
 
 EXIT_FAILED = 1
@@ -119,6 +119,8 @@ def describe(error: Exception) -> str:
             return f"{error}; or talk to its owner with redis-cli -s {path}"
         if "resp" in served:
             return f"{error}; talk to its owner with --connect {served['resp']}"
+    if isinstance(error, ServerError) and error.code == "NOAUTH":
+        return "NOAUTH the server needs a password: set MARRAM_PASSWORD, or put it into the URL"
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
     return str(error) or type(error).__name__

@@ -33,7 +33,7 @@ export function useChange() {
 export function Lost({ lost }) {
   if (!lost) return null;
   return html`<${Notice} kind="warning">${lost.now === null
-    ? "It was deleted or has expired meanwhile, and nothing was saved. Saving it now does not restore its expiry."
+    ? "It was deleted or has expired meanwhile, and nothing was saved. Saving it now does not restore its time to live."
     : html`Another client changed it first, and nothing was saved. It is now:
       <pre tabindex="0">${marked(lost.now.base64 ? lost.now : lost.now.double ?? String(lost.now), true)}</pre>`}<//>`;
 }

@@ -98,7 +98,7 @@ def parse_line(line: bytes, number: int) -> Row:
         raise InvalidArgument(f"line {number}: not UTF-8 at byte {error.start}") from error
     except json.JSONDecodeError as error:
         raise InvalidArgument(
-            f"line {number}: not JSON: {error.msg} at character {error.pos + 1}"
+            f"line {number}: not JSON: {error.msg.removesuffix(' at')} at character {error.pos + 1}"
         ) from error
     except ValueError as error:
         raise InvalidArgument(f"line {number}: {error}") from error
