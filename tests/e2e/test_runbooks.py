@@ -49,7 +49,7 @@ class Machine:
         self.process: subprocess.Popen[bytes] | None = None
         folder.mkdir(exist_ok=True)
         (folder / "secret").write_text("old\n")
-        (folder / "new-secret").write_text("new\n")
+        (folder / "new-secret").write_text("new one\n")
         (folder / "marram.toml").write_text(
             f'resp_port = {resp}\nhttp_port = {self._http}\nframe_port = {frame}\n'
             'grpc_port = "off"\npassword_file = "secret"\n'
@@ -173,7 +173,7 @@ def test_changing_the_password(tmp_path: Path) -> None:
     with started(tmp_path) as site:
         allow, reload, check = steps("Change the password")
         site.run("b", *allow[1:], via="b")
-        with site.connect("new", "abc") as db:
+        with site.connect("new%20one", "abc") as db:
             site.connect("old", "abc").close()
             for name in "cab":
                 site.run(name, *reload[1:], via="b")
@@ -183,7 +183,7 @@ def test_changing_the_password(tmp_path: Path) -> None:
             with pytest.raises(marram.ServerError, match="WRONGPASS"):
                 site.connect("old", name)
         site.machines["a"].kill()  # the others must log in to each other
-        with site.connect("new", "bc") as db:
+        with site.connect("new%20one", "bc") as db:
             db[b"k"] += b"!"
             assert db[b"k"] == b"vcab!"
 
