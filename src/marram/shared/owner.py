@@ -15,8 +15,8 @@ or transaction, and a checkpoint or backup in progress.
 An owner is unreachable if a new process might not find it: owner.lock or owner.touches was removed,
 moved or replaced, or a directory above them was moved. Or another owner has written to owner.lock;
 one is only started if this one cannot be reached, for example without owner.sock. An unreachable
-owner exits at once. Its clients continue with the owner that new processes find, and never read
-older data.
+owner exits as soon as it notices that. Until then its clients may still read the old store; then
+they continue with the owner that new processes find.
 
 * If the starter is killed, the owner starts all the same, since other processes may wait for it.
 * Whatever happens, the process exits in the end, which releases the directory.
