@@ -170,6 +170,30 @@ def test_the_empty_key_is_missing(db):
     assert db.commit_if({}, {})
 
 
+@pytest.mark.parametrize("key", [b"a", b"b"])  # of different shards
+def test_the_empty_key_is_missing_in_a_snapshot_or_transaction_and_selects_no_shard(db, key):
+    with db.transaction() as t:
+        assert t.get(b"") is None
+        t.put(key, b"v")
+    with db.snapshot() as snapshot:
+        assert (snapshot.get(b""), snapshot.get_many([])) == (None, [])
+        assert snapshot.get_many([b"", key]) == [None, b"v"]
+    with pytest.raises(marram.InvalidArgument):
+        snapshot.get(b"")
+
+
+@needs("collections")
+def test_a_key_that_is_too_long_is_an_invalid_argument(db):
+    key = b"k" * (marram.Options().max_key_bytes + 1)
+    for call in (
+        lambda: db.hash(key).get(b"field"),
+        lambda: db.set(key).clear(),
+        lambda: db.increment(key, ttl=100),
+    ):
+        with pytest.raises(marram.InvalidArgument):
+            call()
+
+
 def test_a_generator_of_keys_is_read_once(db):
     db.put_many((key, b"v") for key in [b"a", b"b"])
     assert db.get_many(key for key in [b"a", b"x"]) == [b"v", None]
@@ -239,6 +263,7 @@ def test_a_closed_handle_refuses_everything_and_closes_again(face, tmp_path):
         db.close()
         for call in (
             lambda: db.get(b"k"),
+            lambda: db.get(b""),
             lambda: db.put(b"k", b"v"),
             lambda: db.get_many([b"k"]),
             lambda: db.increment(b"n"),

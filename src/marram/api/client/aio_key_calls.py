@@ -42,6 +42,7 @@ class AsyncKeyCalls(AsyncRemoteDB):
     ) -> Any:
         near, key = self._home.near, to_bytes(key, "key")
         if not key:  # a server would refuse it
+            self._check_open()
             return default
         if near is None or at_least is not None:
             return await self._send_read(calls.get(key, default), at_least)

@@ -40,9 +40,11 @@ def in_one_step(call: Call[T]) -> Call[T]:
 def _answers(replies: Sequence[Reply]) -> list[Reply]:
     """Return the replies, or raise the first error among them.
 
-    Plain ERR replies are left in: they are about the arguments, and the call interprets them.
+    Plain ERR replies are left in, for the call to interpret, unless a key or value is too long.
     """
     for reply in replies:
-        if isinstance(reply, ErrorReply) and reply.code != "ERR":
-            raise refusal(reply)
+        if isinstance(reply, ErrorReply):
+            error = refusal(reply)
+            if reply.code != "ERR" or isinstance(error, InvalidArgument):
+                raise error
     return list(replies)

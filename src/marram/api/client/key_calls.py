@@ -41,6 +41,7 @@ class KeyCalls(RemoteDB):
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
         near, key = self._home.near, to_bytes(key, "key")
         if not key:  # a server would refuse it
+            self._check_open()
             return default
         if near is None or at_least is not None:
             return self._send_read(calls.get(key, default), at_least)

@@ -203,6 +203,12 @@ class RemoteView(AsyncView):
         return position if self._snapshots[0].slots == ALL_SLOTS else PartPosition(*position)
 
     async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        if not keys:  # so no shard is selected
+            self._snapshots[0].check()
+            return []
+        if not all(keys):  # a server would refuse the empty key
+            others = iter(await self.get_many([*filter(None, keys)]))
+            return [next(others) if key else None for key in keys]
         snapshot = await self.connection_for(map(slot_of, keys))
         return await self.read(snapshot.run(calls.snapshot_get(snapshot.opened, keys)))
 
@@ -261,7 +267,7 @@ class RemoteTransactionView(RemoteView):
 
     async def commit(self, done: ReadsAndWrites) -> None:
         if done.writes:
-            await self.commit_writes(Writes(done.writes), list(done.keys), done.ranges)
+            await self.commit_writes(Writes(done.writes), [*filter(None, done.keys)], done.ranges)
         elif self._is_exclusive and done.keys:  # the cache has served them: was the lock kept?
             connection = await self.connection_for(())
             await self.read(connection.end(calls.close_snapshot(connection.opened)))
