@@ -33,6 +33,8 @@ def backup_path(directory: str, *given: str | os.PathLike[str] | None) -> str:
 class BackupRefused(InvalidArgument, ServerError):
     """The target cannot take a backup. It is the error of both sides, so either can be caught."""
 
+    __module__ = "marram.shared.handle"  # where the pickles of 0.3 name it
+
 
 @contextmanager
 def refusing_backup() -> Iterator[None]:

@@ -30,6 +30,7 @@ from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT, Change
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
+from marram.shared.backups import BackupRefused  # noqa: F401 - pickles name it here
 from marram.shared.following import After, FollowingSource
 from marram.shared.forwarding import Forwarding
 from marram.shared.key_methods import SharedKeyMethods

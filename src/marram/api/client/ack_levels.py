@@ -12,7 +12,8 @@ from typing import TypeVar
 
 from marram.api.client.calls import Call, read_int
 from marram.api.client.refusals import check_modifier
-from marram.api.handles.acks import Acks, checked_acks
+from marram.api.handles.acks import Acks as Acks  # noqa: PLC0414 - pickles name it here
+from marram.api.handles.acks import checked_acks
 from marram.errors import Behind, InvalidArgument
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply

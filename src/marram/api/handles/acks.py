@@ -55,6 +55,9 @@ class Acks:
         return self.replicas > 0
 
 
+Acks.__module__ = "marram.api.client.ack_levels"  # where 0.3 finds the class of a pickled one
+
+
 def checked_acks(acks: int | Acks) -> Acks:
     """Convert a number to Acks. Raises InvalidArgument."""
     return acks if isinstance(acks, Acks) else Acks(acks)
