@@ -94,7 +94,7 @@ class MarramCache(BaseCache):
         name = self.make_and_validate_key(key, version=version)
         data, ttl, view = self._dumps(value), self.get_backend_timeout(timeout), self._location.view
 
-        def put_if_missing(transaction: Any) -> bool:
+        def put_if_missing(transaction: marram.Transaction) -> bool:
             part = view.on(transaction)
             if part.get(name) is not None:
                 return False

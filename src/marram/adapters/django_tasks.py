@@ -36,6 +36,7 @@ from django.db import close_old_connections
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+import marram
 from marram.adapters.location import Location
 
 _TASKS: Final = "django.tasks" if find_spec("django.tasks") else "django_tasks"
@@ -79,7 +80,7 @@ class MarramBackend(BaseTaskBackend):
         delay = 0.0 if task.run_after is None else (task.run_after - now).total_seconds()
         queue, view = self.queue(task.queue_name), self._location.view
 
-        def put(transaction: Any) -> Any:
+        def put(transaction: marram.Transaction) -> Any:
             found = _base.TaskResult(
                 task=task, id=queue.put(None, max(0.0, delay), on=transaction), args=[*args],
                 kwargs=kwargs, status=_Status.READY, enqueued_at=now, started_at=None,
@@ -99,7 +100,7 @@ class MarramBackend(BaseTaskBackend):
             raise _Missing(result_id)
         return _read(result_id, data)
 
-    def queue(self, name: str) -> Any:
+    def queue(self, name: str) -> marram.Queue[None]:
         """Return the db.queue() behind a task queue. A job's id is the key of its task's record."""
         # work() counts the attempts itself, so that a task that kills its workers gets a result.
         return self._location.db.queue(
@@ -133,7 +134,7 @@ class MarramBackend(BaseTaskBackend):
                 _signals.task_started.send(type(self), task_result=result)
                 _run(result)
 
-            def end(transaction: Any) -> None:
+            def end(transaction: marram.Transaction) -> None:
                 self._location.view.on(transaction).put(job.id, _written(result), self._keep_s)
                 job.done(on=transaction)
 
@@ -141,11 +142,11 @@ class MarramBackend(BaseTaskBackend):
         _signals.task_finished.send(type(self), task_result=result)
         return True
 
-    def _fail(self, job: Any, error: Exception) -> None:
+    def _fail(self, job: marram.Job[None], error: Exception) -> None:
         """Mark a task that cannot be loaded as failed, so that no other worker takes it."""
         _logger.error("task %s cannot be run: %s", job.id, error)
 
-        def end(transaction: Any) -> None:
+        def end(transaction: marram.Transaction) -> None:
             view = self._location.view.on(transaction)
             data = view.get(job.id)
             if data is not None:

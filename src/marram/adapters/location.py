@@ -20,17 +20,13 @@ from __future__ import annotations
 import os
 from asyncio import AbstractEventLoop, get_running_loop, run_coroutine_threadsafe
 from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import marram
 
 Place = str | os.PathLike[str]
 """A directory; or marram://host[:port][/keyspace], or any other URL for marram.connect()."""
-
-if TYPE_CHECKING:
-    Handle = marram.DB | marram.RemoteDB
-    AsyncHandle = marram.AsyncDB | marram.AsyncRemoteDB
 
 
 class Location:
@@ -41,10 +37,10 @@ class Location:
         self._place = os.fspath(place)
         self._prefix = prefix
         self._options = options
-        self._opened: dict[str, Handle] = {}
+        self._opened: dict[str, marram.Handle] = {}
 
     @property
-    def db(self) -> Handle:
+    def db(self) -> marram.Handle:
         """The handle. Raises what marram.open() does."""
         db = self._opened.get(self._place)
         if db is None:
@@ -77,7 +73,7 @@ class Location:
         while self._opened:
             self._opened.popitem()[1].close()
 
-    def _open(self) -> Handle:
+    def _open(self) -> marram.Handle:
         return marram.open(self._place, **{"shared": True, **self._options})
 
 
@@ -87,14 +83,14 @@ class AsyncLocation:
     def __init__(self, place: Place, prefix: str, **options: Any) -> None:
         """As Location."""
         self._made = os.fspath(place), prefix, options
-        self._opened: WeakKeyDictionary[AbstractEventLoop, AsyncHandle] = WeakKeyDictionary()
+        self._opened: WeakKeyDictionary[AbstractEventLoop, marram.AsyncHandle] = WeakKeyDictionary()
 
     @property
     def place(self) -> str:
         """The directory or URL, as it was given."""
         return self._made[0]
 
-    async def db(self) -> AsyncHandle:
+    async def db(self) -> marram.AsyncHandle:
         """The running loop's handle. Raises what marram.open() does."""
         loop = get_running_loop()
         db = self._opened.get(loop)
@@ -148,7 +144,7 @@ class AsyncLocation:
             if loop.is_running():
                 run_coroutine_threadsafe(db.close(), loop)
 
-    async def _open(self) -> AsyncHandle:
+    async def _open(self) -> marram.AsyncHandle:
         place, _, options = self._made
         return await marram.open_async(place, **{"shared": True, **options})
 

@@ -30,6 +30,8 @@ from marram.foundation.coding.prefix import after_prefix
 class AsyncForeignSource:
     """The source of events for a watch on a foreign engine."""
 
+    _feed: Feed | None = None
+
     def __init__(
         self,
         keys: Keys,
@@ -47,7 +49,6 @@ class AsyncForeignSource:
         self._timeouts = Timeouts(timeout_s)
         self._is_open = True
         self._has_begun = False
-        self._feed: Feed | None = None
         self._copy: _Copy | None = None
 
     @property
@@ -100,8 +101,7 @@ class AsyncForeignSource:
             feed.close()
 
     def __del__(self) -> None:
-        if hasattr(self, "_feed"):
-            self._close_feed()
+        self._close_feed()
 
     def _close_feed(self) -> None:
         feed, self._feed = self._feed, None

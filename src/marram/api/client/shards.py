@@ -79,7 +79,7 @@ class Shards:
         slots = self.slots
         if slots is None and not by_slot:
             return [list(range(len(keys)))] if keys else []
-        parts: dict[Any, list[int]] = {}
+        parts: dict[int | Route, list[int]] = {}
         for index, key in enumerate(keys):
             slot = slot_of(key)
             parts.setdefault(slot if slots is None or by_slot else slots[slot], []).append(index)
@@ -130,7 +130,7 @@ class Shards:
             self._by_member.setdefault(view.member, own)
         own = own or route
         found = list(self.slots or [self.home] * SLOTS)
-        shards: dict[Route, Any] = {}
+        shards: dict[Route, list[Member]] = {}
         for first, last, members in view.ranges:
             shard = self._route(members)
             assert shard is not None, "a shard that owns slots has nodes"
@@ -146,7 +146,7 @@ class Shards:
             own.view = view
         self.slots = None if self.routes == [self.home] else found
 
-    def _route(self, members: Sequence[Any]) -> Route | None:
+    def _route(self, members: Sequence[Member]) -> Route | None:
         """Return the route of the shard that has any of these nodes; create it if it is new."""
         if not members:
             return None

@@ -141,7 +141,7 @@ def hash_any(key: bytes) -> Call[bytes | None]:
     return _asks(key, [b"HRANDFIELD", key], lambda r: _or(None, bytes, r))
 
 
-def hash_contains(key: bytes, field: bytes) -> Call[bool]:
+def hash_contains(key: bytes, field: object) -> Call[bool]:
     """See AsyncHash.contains()."""
     return _asks(key, [b"HEXISTS", key, _field(field)], _yes)
 
@@ -265,7 +265,7 @@ def list_occurrences(key: bytes, value: bytes) -> Call[int]:
     return _asks(key, command, lambda reply: len(_list(reply)))
 
 
-def list_contains(key: bytes, value: bytes) -> Call[bool]:
+def list_contains(key: bytes, value: object) -> Call[bool]:
     """See AsyncList.contains()."""
     return _asks(key, [b"LPOS", key, to_bytes(value, "value")], lambda reply: reply is not None)
 
@@ -329,7 +329,7 @@ def set_pop_all(key: bytes) -> Call[None]:
     return _changes(key, [b"SPOP", key, b"%d" % 2**62], _done)
 
 
-def set_contains(key: bytes, member: bytes) -> Call[bool]:
+def set_contains(key: bytes, member: object) -> Call[bool]:
     """See AsyncSet.contains()."""
     return _asks(key, [b"SISMEMBER", key, _member(member)], _yes)
 
@@ -465,7 +465,7 @@ def sorted_clear(key: bytes) -> Call[None]:
     return _changes(key, [b"ZREMRANGEBYRANK", key, b"0", b"-1"], _done)
 
 
-def sorted_contains(key: bytes, member: bytes) -> Call[bool]:
+def sorted_contains(key: bytes, member: object) -> Call[bool]:
     """See AsyncSortedSet.contains()."""
     return _asks(key, [b"ZSCORE", key, _member(member)], lambda reply: reply is not None)
 

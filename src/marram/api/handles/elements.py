@@ -27,10 +27,9 @@ from collections.abc import (
     ValuesView,
 )
 from collections.abc import Set as AbstractSet
-from typing import Any, Final, Self, cast, overload
+from typing import Any, Final, Self, TypeVar, overload
 
 from marram.api.handles import element_calls as calls
-from marram.api.handles.element_calls import MISSING
 from marram.api.handles.element_methods import (
     HashMethods,
     ListMethods,
@@ -39,6 +38,8 @@ from marram.api.handles.element_methods import (
 )
 from marram.errors import NotFound
 from marram.foundation.knobs import knob
+
+T = TypeVar("T")
 
 PIECE: Final = knob("handles.elements.piece", 1000)
 """How many elements are fetched at once when iterating over a list."""
@@ -50,16 +51,16 @@ class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # 
     __slots__ = ()
 
     def __getitem__(self, field: bytes) -> bytes:
-        return cast(bytes, _there(self.get(field, MISSING), field))
+        return _there(self.get(field), field)
 
     def __setitem__(self, field: bytes, value: bytes) -> None:
         self.put(field, value)
 
     def __delitem__(self, field: bytes) -> None:
-        _there(self.delete(field) or MISSING, field)
+        _there(self.delete(field) or None, field)
 
     def __contains__(self, field: object) -> bool:
-        return self._run(calls.hash_contains(self.key, cast(bytes, field)))
+        return self._run(calls.hash_contains(self.key, field))
 
     def __len__(self) -> int:
         return self._run(calls.hash_count(self.key))
@@ -104,7 +105,7 @@ class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() takes
     def __getitem__(self, index: int) -> bytes: ...
     @overload
     def __getitem__(self, index: slice) -> list[bytes]: ...
-    def __getitem__(self, index: int | slice) -> Any:
+    def __getitem__(self, index: int | slice) -> bytes | list[bytes]:
         if not isinstance(index, slice):
             return self._run(calls.list_get(self.key, index))
         if index.step in (None, 1):
@@ -115,7 +116,7 @@ class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() takes
         self._run(calls.list_put(self.key, index, value))
 
     def __contains__(self, value: object) -> bool:
-        return self._run(calls.list_contains(self.key, cast(bytes, value)))
+        return self._run(calls.list_contains(self.key, value))
 
     def __len__(self) -> int:
         return self._run(calls.list_count(self.key))
@@ -145,7 +146,7 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns
         return self.copy().isdisjoint(other)
 
     def __contains__(self, member: object) -> bool:
-        return self._run(calls.set_contains(self.key, cast(bytes, member)))
+        return self._run(calls.set_contains(self.key, member))
 
     def __len__(self) -> int:
         return self._run(calls.set_count(self.key))
@@ -216,16 +217,16 @@ class SortedSet(SortedSetMethods, MutableMapping[bytes, float]):  # type: ignore
     __slots__ = ()
 
     def __getitem__(self, member: bytes) -> float:
-        return cast(float, _there(self.get(member, MISSING), member))
+        return _there(self.get(member), member)
 
     def __setitem__(self, member: bytes, score: float) -> None:
         self.put(member, score)
 
     def __delitem__(self, member: bytes) -> None:
-        _there(self.delete(member) or MISSING, member)
+        _there(self.delete(member) or None, member)
 
     def __contains__(self, member: object) -> bool:
-        return self._run(calls.sorted_contains(self.key, cast(bytes, member)))
+        return self._run(calls.sorted_contains(self.key, member))
 
     def __len__(self) -> int:
         return self._run(calls.sorted_count(self.key))
@@ -243,10 +244,10 @@ class SortedSet(SortedSetMethods, MutableMapping[bytes, float]):  # type: ignore
 
     def popitem(self) -> tuple[bytes, float]:
         """Same as popmin()."""
-        return cast("tuple[bytes, float]", self.popmin())
+        return self.popmin()
 
 
-def _there(found: Any, name: bytes) -> Any:
-    if found is MISSING:
+def _there(found: T | None, name: bytes) -> T:
+    if found is None:
         raise NotFound(repr(name))
     return found

@@ -7,11 +7,16 @@ Threading: as the handle.
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterator, ValuesView
-from typing import Any, TypeVar
+from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from typing import Protocol, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class _Scannable(Protocol[T_co]):
+    def scan(self) -> Iterator[T_co]: ...
 
 
 class ScannedItems(ItemsView[K, V]):
@@ -19,15 +24,14 @@ class ScannedItems(ItemsView[K, V]):
 
     __slots__ = ()
 
-    _mapping: Any
+    _mapping: _Scannable[tuple[K, V]]
 
-    def __init__(self, mapping: Any) -> None:
-        """Use items(). mapping: an object with a scan() method."""
+    def __init__(self, mapping: Mapping[K, V]) -> None:
+        """Use items(). mapping: one with a scan() method."""
         super().__init__(mapping)
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
-        found: Iterator[tuple[K, V]] = self._mapping.scan()
-        return found
+        return self._mapping.scan()
 
 
 class ScannedValues(ValuesView[V]):
@@ -35,10 +39,10 @@ class ScannedValues(ValuesView[V]):
 
     __slots__ = ()
 
-    _mapping: Any
+    _mapping: _Scannable[tuple[object, V]]
 
-    def __init__(self, mapping: Any) -> None:
-        """Use values(). mapping: an object with a scan() method."""
+    def __init__(self, mapping: Mapping[K, V]) -> None:
+        """Use values(). mapping: one with a scan() method."""
         super().__init__(mapping)
 
     def __iter__(self) -> Iterator[V]:

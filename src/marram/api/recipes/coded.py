@@ -20,7 +20,15 @@ from numbers import Number
 from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
 from marram.api.handles.writes import BatchWrites
-from marram.api.recipes.codecs import REFUSALS, Codec, decoded, decoded_many, encoded, value_codec
+from marram.api.recipes.codecs import (
+    REFUSALS,
+    Codec,
+    KindCodec,
+    decoded,
+    decoded_many,
+    encoded,
+    value_codec,
+)
 from marram.api.recipes.columns import column_of
 from marram.api.recipes.keys import KeyCodec, key_codec
 from marram.errors import InvalidArgument, InvalidType, ServerError
@@ -115,11 +123,14 @@ class Coded(Generic[K, V]):
         else:
             self._db.put(self.key(key), self._data(value), ttl, keep_ttl=True)
 
+    def _has_values_of(self, kind: type) -> bool:
+        return isinstance(self._values, KindCodec) and self._values.kind is kind
+
     def _sum(self, key: K, data: bytes | None, by: Any) -> bytes:
         """Return a stored number plus `by`, encoded. Raises InvalidType, WrongType."""
         if isinstance(by, bool) or not isinstance(by, Number):
             raise InvalidType(f"by is of type {type(by).__name__}; give a number")
-        is_decimal = getattr(self._values, "kind", None) is Decimal
+        is_decimal = self._has_values_of(Decimal)
         number = self._value(key, data, Decimal(0) if is_decimal else 0)
         try:
             return self._data(number + by)

@@ -108,7 +108,7 @@ class TypedMethods(Coded[K, V]):
         ttl: the time to live of a key that this call creates. An existing key keeps its own.
         """
         stored_key = self.key(key)
-        if getattr(self._values, "kind", None) is int:  # stored as the handle's increment() does
+        if self._has_values_of(int):  # stored as the handle's increment() does
             return cast(V, self._db.increment(stored_key, cast(int, by), ttl=ttl))  # V is int
         while True:
             data = self._db.get(stored_key)
