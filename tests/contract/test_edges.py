@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import time
 from contextlib import suppress
 
@@ -192,6 +193,11 @@ def test_a_key_that_is_too_long_is_an_invalid_argument(db):
     ):
         with pytest.raises(marram.InvalidArgument):
             call()
+
+
+def test_an_outcome_can_be_pickled(db):
+    outcome = pickle.loads(pickle.dumps(db.commit_if({}, {}, {b"n": 2})))
+    assert (outcome.committed, outcome.values) == (True, {b"n": 2})
 
 
 def test_a_generator_of_keys_is_read_once(db):

@@ -29,6 +29,9 @@ class Outcome:
         self.committed: bool = committed
         self.values: dict[bytes, Any] = values
 
+    def __reduce__(self) -> tuple[type[Outcome], tuple[object, ...]]:
+        return Outcome, (self.committed, self.values)  # compiled, pickle cannot set the attributes
+
     def __bool__(self) -> bool:
         return self.committed
 
