@@ -17,16 +17,16 @@ from marram.commands.spec import (
     Args,
     CommandError,
     Support,
+    batch_deadline,
+    batch_time,
     counted,
     integer,
-    wall_deadline,
 )
 from marram.commands.values import MAX_STRING_BYTES, write
 from marram.foundation.arguments import LOCK_WAIT_MAX_MS
 from marram.foundation.coding.batch import Batch, Change, delete, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.clock import store_time
 from marram.storage.store.read.view import View
 
 _CHECKS: Final = {b"IFEQ": 2, b"IFNE": 2, b"IFXX": 1, b"IFNX": 1}
@@ -56,8 +56,8 @@ def commitif(view: View, args: Args) -> Reply | Batch:
 
     If all checks hold, all writes are made, in order, as one batch. IFEQ: the key has this value.
     IFNE: it has another value or is missing. IFXX: it exists. IFNX: it does not exist.
-    `deadline-ms` is in ms since 1970, or 0 for none. ADD is INCRBY; no earlier write of the batch
-    may have its key.
+    `deadline-ms` is in ms since 1970, +ms from the commit, or 0 for none. ADD is INCRBY; no
+    earlier write of the batch may have its key.
 
     WITHVALUES: the reply is [1, the sum of each ADD ...], or [0, the value of each check ...].
     TIMEOUT: how long to wait while another client holds the write lock (SNAPSHOT LOCK).
@@ -71,8 +71,8 @@ def commitif(view: View, args: Args) -> Reply | Batch:
     total: Any
     for name, at in parsed.writes:
         if name == b"PUT":
-            at_ms = 0 if args[at + 2] == b"0" else wall_deadline(args[at + 2], "commitif")
-            changes += write(view, args[at], args[at + 1], store_time(at_ms, view.ahead_ms))
+            at_ms = 0 if args[at + 2] == b"0" else batch_deadline(args[at + 2], view, "commitif")
+            changes += write(view, args[at], args[at + 1], at_ms)
         elif name == b"DEL":
             changes.append(delete(view.keyspace, args[at]))
         else:
@@ -162,7 +162,7 @@ def _parse(args: Args) -> _Parsed:
     for _ in range(count):
         name = _keyword(args, at, at, _WRITES)
         if name == b"PUT" and args[at + 3] != b"0":
-            wall_deadline(args[at + 3], "commitif")  # it is refused even if a check fails
+            batch_time(args[at + 3], "commitif")  # it is refused even if a check fails
         elif name == b"ADD" and args[at + 1] in written:
             raise CommandError("ERR ADD has a key that the batch has written before")
         written.add(args[at + 1])

@@ -378,9 +378,16 @@ def deadline(text: bytes, unit: Unit, view: View, command: str) -> int:
     return at_ms if unit.relative else store_time(at_ms, view.ahead_ms)
 
 
-def wall_deadline(text: bytes, command: str) -> int:
-    """Parse a deadline in COMMITIF or COMMITAT: Unix time in ms, or 0. Raises CommandError."""
-    at_ms = integer(text)
-    if not 0 <= at_ms <= MAX_MS:
+def batch_time(text: bytes, command: str) -> int:
+    """Parse the number in the expiry of a PUT in COMMITIF or COMMITAT. Raises CommandError."""
+    time_ms = integer(text.removeprefix(b"+"))
+    if time_ms < 0 or text == b"+0":
         raise invalid_time(command)
-    return at_ms
+    return time_ms
+
+
+def batch_deadline(text: bytes, view: View, command: str) -> int:
+    """Parse that expiry into a deadline: Unix time in ms, +ms from now, or 0 for none."""
+    if text.startswith(b"+"):
+        return deadline(text[1:], UNITS[b"PX"], view, command)
+    return store_time(batch_time(text, command), view.ahead_ms)

@@ -15,7 +15,7 @@ Threading: on the loop that opened it; with a Pool as the transport, from any th
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from itertools import chain
@@ -34,6 +34,7 @@ from marram.api.client.views import (
     RemoteTransactionView,
     RemoteView,
     ScannedChunks,
+    send_writes,
     snapshot_of,
     walk_range,
 )
@@ -156,9 +157,12 @@ class AsyncServerDB(AsyncKeyCalls):
             finally:
                 await view.close()
             return
-        now_ms = await self._send(calls.time_ms(encoded.first_key)) if encoded.needs_time else 0
-        call = acked(encoded.commit_if(now_ms), acks)
-        await self._send(call if near is None else near.writing(call, encoded.lasting))
+
+        def commit(now_ms: int | None) -> Awaitable[None]:
+            call = acked(encoded.commit_if(now_ms), acks)
+            return self._send(call if near is None else near.writing(call, encoded.lasting))
+
+        await send_writes(encoded, commit, lambda: self._send(calls.time_ms(encoded.first_key)))
 
     def _chunks(self, wanted: Scan, at_least: Position | None) -> AsyncChunks:
         return Fetched(ScannedChunks(Slices(*wanted[:6]), partial(self._open_snapshots, at_least)))

@@ -28,7 +28,14 @@ from marram.api.client.leader import LOST, Route
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Part, Shards, with_slots
 from marram.api.client.target import Target
-from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument, OutcomeUnknown
+from marram.errors import (
+    Closed,
+    Conflict,
+    ConnectionLost,
+    InvalidArgument,
+    OutcomeUnknown,
+    ServerError,
+)
 from marram.foundation.coding.slots import Slots
 
 T = TypeVar("T")
@@ -282,6 +289,8 @@ class StreamSnapshot:
             await self.run(call)
         except (Conflict, ConnectionLost, OutcomeUnknown):
             self._ended()
+            raise
+        except ServerError:  # the snapshot stays open, for another form of the commit
             raise
         except BaseException:
             self._forget()  # the call was refused, so the snapshot may still be open

@@ -567,17 +567,17 @@ class Writes:
 
     @property
     def needs_time(self) -> bool:
-        """Whether a write has a ttl, whose deadline is computed from the server's clock."""
+        """Whether a write has a ttl, for which a server of release 0.3 needs a deadline."""
         return bool(self._ttls)
 
     def put_until(self, key: bytes, value: bytes, deadline_ms: int) -> None:
         """Add a PUT with an absolute deadline, ms since 1970, or 0 for none."""
         self._add(b"PUT", checked_key(key), checked_value(value), b"%d" % deadline_ms)
 
-    def commit_if(self, now_ms: int) -> Call[None]:
+    def commit_if(self, now_ms: int | None) -> Call[None]:
         """COMMITIF without conditions: one batch, with no range deletes.
 
-        now_ms: the server's time.
+        now_ms: the server's time, to send deadlines; None to send ttls.
         """
         command = [b"COMMITIF", b"0", b"%d" % self._count, *self._timed(now_ms)]
         _check_arguments(len(command))
@@ -588,7 +588,7 @@ class Writes:
         snapshot: Opened,
         keys: Sequence[bytes],
         ranges: Sequence[tuple[bytes, bytes | None]],
-        now_ms: int,
+        now_ms: int | None,
     ) -> Call[None]:
         """COMMITAT: commit if none of these keys and ranges has changed since the snapshot."""
         command = [b"COMMITAT", snapshot.id]
@@ -614,10 +614,10 @@ class Writes:
         self._count += 1
         self._operands += operands
 
-    def _timed(self, now_ms: int) -> list[bytes]:
+    def _timed(self, now_ms: int | None) -> list[bytes]:
         operands = list(self._operands)
         for index, ttl_ms in self._ttls:
-            operands[index] = b"%d" % (now_ms + ttl_ms)
+            operands[index] = b"+%d" % ttl_ms if now_ms is None else b"%d" % (now_ms + ttl_ms)
         return operands
 
 

@@ -39,7 +39,7 @@ from marram.api.handles.acks import Acks
 from marram.api.handles.aio_views import AsyncView
 from marram.api.handles.scans import AsyncChunks, Fetched, Scan
 from marram.api.handles.writes import Range, ReadsAndWrites
-from marram.errors import Conflict, ConnectionLost
+from marram.errors import Conflict, ConnectionLost, ServerError
 from marram.foundation.coding.position import PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, slot_of
 
@@ -87,6 +87,24 @@ async def walk_range(
         with suppress(*LOST):
             return await attempt()
     return await attempt()
+
+
+async def send_writes(
+    writes: Writes,
+    commit: Callable[[int | None], Awaitable[None]],
+    now_ms: Callable[[], Awaitable[int]],
+) -> None:
+    """Commit with ttls, so that they count from the end of a wait for the write lock.
+
+    A server of release 0.3 refuses them and changes nothing. Then it is sent deadlines.
+    commit: sends writes.commit_if() or commit_at(). now_ms: asks the server for its time.
+    """
+    try:
+        return await commit(None)
+    except ServerError as error:
+        if not (writes.needs_time and str(error).startswith("ERR value is not an integer")):
+            raise
+    return await commit(await now_ms())
 
 
 async def _close_all(snapshots: list[SnapshotConnection]) -> None:
@@ -278,12 +296,15 @@ class RemoteTransactionView(RemoteView):
         """Commit if none of these keys and ranges has changed. Raises Conflict, CrossSlot."""
         deleted = [slot_of_range(b"", start, stop) for start, stop in writes.ranges]
         connection = await self.connection_for([*deleted, slot_of(writes.first_key)])
-        now_ms = await self.read(connection.run(calls.time_ms())) if writes.needs_time else 0
-        call = acked(writes.commit_at(connection.opened, keys, ranges, now_ms), self._acks)
-        if self._near is not None:
-            call = self._near.writing(call, writes.lasting)
+
+        def commit(now_ms: int | None) -> Awaitable[None]:
+            call = acked(writes.commit_at(connection.opened, keys, ranges, now_ms), self._acks)
+            if self._near is not None:
+                call = self._near.writing(call, writes.lasting)
+            return connection.end(call)
+
         try:
-            await connection.end(call)
+            await send_writes(writes, commit, lambda: self.read(connection.run(calls.time_ms())))
         except Redirected as error:
             raise Conflict(f"another node serves the transaction's keys now: {error}") from error
         except ConnectionLost as error:  # before the commit was sent

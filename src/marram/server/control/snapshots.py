@@ -34,9 +34,9 @@ from marram.commands.spec import (
     CommandError,
     KeyRange,
     Support,
+    batch_deadline,
     counted,
     integer,
-    wall_deadline,
 )
 from marram.commands.subcommands import container
 from marram.foundation.coding.batch import Change, delete, delete_range, put
@@ -55,8 +55,9 @@ from marram.foundation.native.bulks import add_pairs
 from marram.foundation.protocol.replies import OK, Reply
 from marram.server.node.context import Context
 from marram.server.node.session import OpenSnapshot
-from marram.storage.store.clock import store_time, wall_time
+from marram.storage.store.clock import wall_time
 from marram.storage.store.read.counting import Counted, keys_among, type_number
+from marram.storage.store.read.view import View
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
 CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"
@@ -250,13 +251,12 @@ def commitat(context: Context, args: Args) -> Reply:
     """COMMITAT id [READS n key ...] [RANGES n start stop ...]
     WRITES n [PUT key value deadline-ms | DEL key | DELRANGE start stop ...]: [epoch, sequence].
 
-    `deadline-ms` is a time in ms since 1970, 0 for none, or KEEPTTL for the deadline that the key
-    has in the snapshot. Raises CommandError (CONFLICT).
+    `deadline-ms` is a time in ms since 1970, +ms from the commit, 0 for none, or KEEPTTL for the
+    deadline that the key has in the snapshot. Raises CommandError (CONFLICT).
     """
     snapshot = _find(context, args[1])
     read, writes = _commit_parts(args)
-    ahead_ms = context.view.ahead_ms
-    changes = [_change(snapshot, write, ahead_ms) for write in writes]
+    changes = [_change(snapshot, write, context.view) for write in writes]
     keys = [args[index] for index in read.keys]
     conflict = context.node.snapshots.changed_since(snapshot, keys, read.ranges)
     context.node.snapshots.close(context.session, integer(args[1]))
@@ -267,7 +267,7 @@ def commitat(context: Context, args: Args) -> Reply:
     return context.position(context.append(changes))
 
 
-def _change(snapshot: OpenSnapshot, write: _Write, ahead_ms: int) -> Change:
+def _change(snapshot: OpenSnapshot, write: _Write, view: View) -> Change:
     keyspace, operands = snapshot.keyspace, write.operands
     if write.word == b"PUT" and operands[2].upper() == b"KEEPTTL":
         stored = snapshot.pin.get(keyspace, operands[0])
@@ -276,8 +276,8 @@ def _change(snapshot: OpenSnapshot, write: _Write, ahead_ms: int) -> Change:
         snapshot.until_ms = lasts_until(snapshot.until_ms, stored)
         return put(keyspace, operands[0], operands[1], deadline_of(stored))
     if write.word == b"PUT":
-        deadline_ms = wall_deadline(operands[2], "commitat")
-        return put(keyspace, operands[0], operands[1], store_time(deadline_ms, ahead_ms))
+        deadline_ms = batch_deadline(operands[2], view, "commitat")
+        return put(keyspace, operands[0], operands[1], deadline_ms)
     if write.word == b"DEL":
         return delete(keyspace, operands[0])
     return delete_range(keyspace, operands[0], operands[1] or None)
