@@ -45,7 +45,7 @@ from marram.foundation.coding.event import Event, from_fields
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob
-from marram.foundation.protocol.replies import ErrorReply, Reply, Verbatim
+from marram.foundation.protocol.replies import OK, ErrorReply, Reply, Verbatim
 from marram.storage.tools.verify import Report
 
 T = TypeVar("T")
@@ -103,8 +103,8 @@ def compare_and_set(
     elif expected is not None:
         command = [b"CAS", key, check[1], new, *expiry]
     else:
-        command = [b"SET", key, new, b"NX", b"GET", *expiry]
-        return Call([command], lambda replies: read_value(replies) is None, writes=True, key=key)
+        command = [b"SET", key, new, b"NX", *expiry]
+        return Call([command], _read_was_set, writes=True, key=key)
     return Call([command], read_bool, writes=True, key=key)
 
 
@@ -642,6 +642,12 @@ def read_bool(replies: list[Reply]) -> bool:
 def read_value(replies: list[Reply]) -> bytes | None:
     """Read a string, or None for a null reply."""
     return optional_bytes(replies[0])
+
+
+def _read_was_set(replies: list[Reply]) -> bool:
+    if replies[0] is not None and replies[0] != OK:
+        raise _unexpected(replies[0], "OK")
+    return replies[0] is not None
 
 
 def _read_committed(replies: list[Reply]) -> None:

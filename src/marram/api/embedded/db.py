@@ -351,6 +351,8 @@ class DB(KeyMethods, Handle):
             check_value(new, self._max_value)
 
         def change(entry: Stored | None) -> list[Change] | None:
+            if expected is None and entry is not None:  # of any type, as for SET NX
+                return None
             if (None if entry is None else string_of(entry)) != expected:
                 return None
             if new is None:
