@@ -81,6 +81,7 @@ class _OnStore:
     """The BatchTarget of a WriteBatch."""
 
     __slots__ = ("_commit", "_keyspace", "_limits", "_store")
+    _is_async = False
 
     def __init__(self, store: Store, keyspace: int, commit: Callable[[list[Change]], None]) -> None:
         self._store = store

@@ -17,7 +17,11 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.aio_operators import AsyncSnapshotOperators, AsyncTransactionOperators
+from marram.api.handles.aio_operators import (
+    AsyncHandleOperators,
+    AsyncSnapshotOperators,
+    AsyncTransactionOperators,
+)
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import (
     CHUNK_ROWS,
@@ -25,11 +29,12 @@ from marram.api.handles.scans import (
     AsyncRows,
     Pair,
     Scan,
+    async_closable_rows,
     async_rows,
     checked_scan,
 )
 from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, ReadsAndWrites, Write
-from marram.errors import Conflict, Moved
+from marram.errors import Conflict, InvalidType, Moved
 from marram.foundation.arguments import Duration, ended, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.knobs import knob
@@ -93,6 +98,9 @@ class AsyncBatchTarget(Protocol):
     """What a batch needs of its handle; see aio_operations.py."""
 
     @property
+    def _is_async(self) -> bool: ...
+
+    @property
     def _limits(self) -> Limits: ...
 
     def _check_open(self) -> None: ...
@@ -107,6 +115,8 @@ class AsyncBatch(BatchWrites):
 
     def __init__(self, db: AsyncBatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
+        if db._is_async is not AsyncHandleOperators._is_async:
+            raise InvalidType("AsyncBatch needs a handle for asyncio; use db.batch()")
         BatchWrites.__init__(self, db._limits)
         self._db = db
         self._acks = acks
@@ -155,7 +165,7 @@ class _AsyncReads(ABC):
         reverse: bool = False, limit: int | None = None,
     ) -> AsyncRows:  # fmt: skip
         """Iterate over the pairs with start <= key < stop and the prefix, in key order."""
-        return async_rows(self.scan_chunks(prefix, start, stop, reverse, limit))
+        return self._rows(self.scan_chunks(prefix, start, stop, reverse, limit))
 
     def scan_chunks(
         self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
@@ -167,6 +177,9 @@ class _AsyncReads(ABC):
 
     async def __aenter__(self) -> Self:
         return self
+
+    def _rows(self, chunks: AsyncChunks) -> AsyncRows:
+        return async_rows(chunks)
 
     @abstractmethod
     async def _value(self, key: bytes) -> bytes | None: ...
@@ -270,6 +283,9 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
             await self.commit()
         else:
             await self.rollback()
+
+    def _rows(self, chunks: AsyncChunks) -> AsyncRows:
+        return async_closable_rows(chunks)
 
     def _check_writable(self) -> None:
         if self._has_ended:

@@ -56,6 +56,12 @@ Rows = Iterator[Pair]
 rows: Final = chain.from_iterable  # it runs in C; a generator would cost 0.1 us a pair
 
 
+def closable_rows(chunks: Chunks) -> Rows:
+    """Like rows(), with close(), which programs call on the scan of a transaction."""
+    for chunk in chunks:
+        yield from chunk
+
+
 class AsyncRows:
     """An asynchronous iterator of pairs."""
 
@@ -79,6 +85,7 @@ class AsyncRows:
 
 
 async_rows: Final = AsyncRows
+async_closable_rows: Final = AsyncRows  # no release had aclose()
 
 
 class AsyncKeys:

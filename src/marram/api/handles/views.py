@@ -18,7 +18,11 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.operators import SnapshotOperators, TransactionOperators
+from marram.api.handles.operators import (
+    HandleOperators,
+    SnapshotOperators,
+    TransactionOperators,
+)
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import (
     CHUNK_ROWS,
@@ -27,10 +31,11 @@ from marram.api.handles.scans import (
     Rows,
     Scan,
     checked_scan,
+    closable_rows,
     rows,
 )
 from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, ReadsAndWrites, Write
-from marram.errors import Conflict, Moved
+from marram.errors import Conflict, InvalidType, Moved
 from marram.foundation.arguments import Duration, ended, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.knobs import knob
@@ -94,6 +99,9 @@ class BatchTarget(Protocol):
     """What a batch needs of its handle; see operations.py."""
 
     @property
+    def _is_async(self) -> bool: ...
+
+    @property
     def _limits(self) -> Limits: ...
 
     def _check_open(self) -> None: ...
@@ -108,6 +116,8 @@ class Batch(BatchWrites):
 
     def __init__(self, db: BatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
+        if db._is_async is not HandleOperators._is_async:
+            raise InvalidType("Batch needs a handle for threads; use db.batch()")
         BatchWrites.__init__(self, db._limits)
         self._db = db
         self._acks = acks
@@ -156,7 +166,7 @@ class _Reads(ABC):
         reverse: bool = False, limit: int | None = None,
     ) -> Rows:  # fmt: skip
         """Iterate over the pairs with start <= key < stop and the prefix, in key order."""
-        return rows(self.scan_chunks(prefix, start, stop, reverse, limit))
+        return self._rows(self.scan_chunks(prefix, start, stop, reverse, limit))
 
     def scan_chunks(
         self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
@@ -168,6 +178,9 @@ class _Reads(ABC):
 
     def __enter__(self) -> Self:
         return self
+
+    def _rows(self, chunks: Chunks) -> Rows:
+        return rows(chunks)
 
     @abstractmethod
     def _value(self, key: bytes) -> bytes | None: ...
@@ -271,6 +284,9 @@ class Transaction(_Reads, TransactionOperators):
             self.commit()
         else:
             self.rollback()
+
+    def _rows(self, chunks: Chunks) -> Rows:
+        return closable_rows(chunks)
 
     def _check_writable(self) -> None:
         if self._has_ended:
