@@ -252,3 +252,10 @@ def test_incrat_returns_the_value_if_it_changes_nothing(server: InProcess) -> No
     assert server.ask(*b"INCRAT missing 0 1 0 a 0 X".split()) is None
     for words in (b"-1 1 0 a 0 X", b"3 x 0 a 0 X", b"3 1 -1 a 0 X", b"3 1 0 a 0 X TIMEOUT"):
         assert refused(server.ask(b"INCRAT", b"k", *words.split())).startswith("ERR ")
+
+
+def test_commitif_takes_a_time_to_live_in_place_of_a_deadline(server: InProcess) -> None:
+    assert server.ask(*b"COMMITIF 0 1 PUT a 1 +500".split()) == 1
+    for bad in b"+", b"+0", b"+-1", b"++1", b"+9223372036854775807":
+        assert refused(server.ask(*b"COMMITIF 0 2 DEL a PUT b 1".split(), bad)).startswith("ERR")
+    assert server.ask(b"PTTL", b"a") == 500

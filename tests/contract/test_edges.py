@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import pickle
 import time
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing, suppress
 
 import pytest
 
 import marram
-from tests.api.client.faces import opened
+from marram.api.client.calls import Writes
+from marram.api.handles.aio_views import AsyncBatch
+from tests.api.client.faces import Face, opened
 from tests.contract.backends import BACK_END_OF, ETCD, needs
 from tests.server.serving import DEADLINE_S
 
@@ -100,6 +103,64 @@ def test_an_exclusive_transaction_reads_writes_and_lets_the_next_writer_in(db):
         assert list(t.scan()) == [(b"k", b"12")]
     assert db.increment(b"k") == 13
     assert 90 < db.ttl(b"k") <= 100
+
+
+def put_in_each_kind_of_batch(db, ttl):
+    """Three functions, which set {t}0, {t}1 and {t}2."""
+
+    def put(block, key):
+        with block() as writes:
+            writes.put(key, b"v", ttl)
+
+    return [
+        lambda: db.put_many({b"{t}0": b"v"}, ttl),
+        lambda: put(db.batch, b"{t}1"),
+        lambda: put(db.transaction, b"{t}2"),
+    ]
+
+
+@needs("exclusive")
+def test_a_ttl_counts_from_the_end_of_the_wait_for_an_exclusive_transaction(db):
+    for number, put in enumerate(put_in_each_kind_of_batch(db, 100)):
+        with ThreadPoolExecutor(1) as pool, db.transaction(exclusive=True) as t:
+            waiting = pool.submit(put)
+            assert not wait([waiting], 0.03).done
+            t.put(b"earlier", b"v", 100)
+        waiting.result()
+        assert db.ttl(b"{t}%d" % number) >= db.ttl(b"earlier")
+
+
+def test_a_ttl_is_kept_on_a_server_that_takes_only_deadlines(db, monkeypatch):
+    timed = Writes._timed  # release 0.3 answers "+1" as this one answers "?1"
+    monkeypatch.setattr(Writes, "_timed", lambda *a: [w.replace(b"+", b"?") for w in timed(*a)])
+    for number, put in enumerate(put_in_each_kind_of_batch(db, 100)):
+        put()
+        assert 90 < db.ttl(b"{t}%d" % number) <= 100
+
+
+@needs("collections")
+def test_a_collection_is_not_missing_for_compare_and_set(db):
+    db.set(b"k").add(b"member")
+    for options in {}, {"ttl": 100}, {"keep_ttl": True}:
+        assert db.compare_and_set(b"k", None, b"v", **options) is False
+        with pytest.raises(marram.WrongType):
+            db.compare_and_set(b"k", b"member", b"v", **options)
+    assert db.compare_and_set(b"k", None, None) is False
+    with pytest.raises(marram.WrongType):
+        db.setdefault(b"k", b"v")
+
+
+def test_the_scan_of_a_transaction_can_be_closed(db):
+    db.put_many({b"{t}1": b"v", b"{t}2": b"v"})
+    with db.transaction() as t:
+        with closing(t.scan(b"{t}")) as rows:
+            assert next(rows) == (b"{t}1", b"v")
+        assert list(rows) == []
+
+
+def test_a_batch_for_threads_refuses_a_handle_for_asyncio_and_the_reverse(db):
+    with pytest.raises(marram.InvalidType):
+        AsyncBatch(db._db) if isinstance(db, Face) else marram.Batch(db._thing)
 
 
 # -- arguments -------------------------------------------------------------------------------------
