@@ -15,7 +15,6 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from marram.api.client.direct import DirectCalls
-from marram.api.embedded.key_methods import KeyMethods
 from marram.api.embedded.transaction import HeldLock
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
@@ -69,7 +68,7 @@ class SharedKeyMethods:
 
     __slots__ = ("_direct", "_local")
 
-    _local: KeyMethods | None
+    _local: DB | None
     _direct: DirectCalls | None
 
     @property
@@ -174,10 +173,10 @@ class SharedKeyMethods:
         timeout: Duration | None = LOCK_WAIT_S, acks: int | Acks = 0,
     ) -> Outcome:  # fmt: skip
         """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
-        local: Any = self._local
+        local = self._local
         try:
             if local is not None and not acks:
-                return local.commit_if(expected, writes, add, timeout=timeout)  # type: ignore[no-any-return]
+                return local.commit_if(expected, writes, add, timeout=timeout)
         except Closed:
             pass
         direct, token = self._direct, patience_s.set(lock_wait_ms(timeout) / 1000)

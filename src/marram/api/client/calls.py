@@ -683,19 +683,19 @@ def optional_bytes(reply: Reply) -> bytes | None:
     raise _unexpected(reply, "a string")
 
 
-def _list(reply: Reply) -> list[Any]:
+def _list(reply: Reply) -> list[Reply]:
     if isinstance(reply, list):
         return reply
     raise _unexpected(reply, "a list")
 
 
 def _strings(reply: Reply) -> list[bytes]:
-    items = _list(reply)
+    items: list[Any] = _list(reply)
     # HOT: scans. One pass in C is enough if all are strings.
     return items if {*map(type, items)} <= {bytes} else [_bytes(item) for item in items]
 
 
-def _fields(reply: Reply, count: int) -> list[Any]:
+def _fields(reply: Reply, count: int) -> list[Reply]:
     fields = _list(reply)
     if len(fields) != count:
         raise ProtocolError(f"the server sent {len(fields)} fields where {count} belong")

@@ -6,8 +6,8 @@ Threading: pure functions.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final, TypeVar
 
 from marram.api.client.calls import MAX_ARGUMENTS, Call, LockWait
 from marram.api.client.near_cache import BATCH_KEYS, NearCache
@@ -16,7 +16,9 @@ from marram.api.handles.conditional import Outcome, Values, checked_steps, check
 from marram.api.handles.writes import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from marram.errors import InvalidArgument, ProtocolError
 from marram.foundation.native.digits import decimal
-from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply, Reply
+
+T = TypeVar("T")
 
 _BAD_SUMS: Final = ("ERR value is not an integer", "ERR increment or decrement")
 
@@ -50,7 +52,10 @@ def batch_call(
     return call_of([command], batch.read, True, wait.is_long, key)
 
 
-def call_of(commands: Any, read: Any, writes: bool, patient: bool, key: bytes | None) -> Call[Any]:
+def call_of(
+    commands: list[list[bytes]], read: Callable[[list[Reply]], T], writes: bool, patient: bool,
+    key: bytes | None,
+) -> Call[T]:  # fmt: skip
     """Return a Call. HOT: a named tuple's own constructor is interpreted."""
     return tuple.__new__(Call, (commands, read, writes, patient, key))
 
@@ -82,14 +87,14 @@ class _Batch:
         words.append(b"WITHVALUES")
         return words
 
-    def read(self, replies: list[Any]) -> Outcome:
+    def read(self, replies: list[Reply]) -> Outcome:
         reply = replies[0]
         if type(reply) is ErrorReply:
             if reply.text.startswith(_BAD_SUMS):
                 raise InvalidArgument(f"a key of add: {reply.text.partition(' ')[2]}")
             raise refusal(reply)
         committed = type(reply) is list and len(reply) > 0 and reply[0] == 1
-        keys: Any = self.steps if committed else self.expected
+        keys: Collection[bytes] = self.steps if committed else self.expected
         if type(reply) is not list or len(reply) != 1 + len(keys):
             raise ProtocolError(f"COMMITIF was answered with {reply!r:.60}")
         values: dict[bytes, Any] = {}

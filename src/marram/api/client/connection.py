@@ -15,7 +15,7 @@ import socket
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from marram.api.client.calls import Call
 from marram.api.client.leader import LOST, ClusterView, Route, check_leads, read_cluster_view
@@ -157,7 +157,7 @@ class Connection:
         self.address: str = target.address
         self.timeout_s: float | None = timeout_s
         self.forks: int = forks  # the pool's count of forks when this was opened
-        self.permit: Any = None  # the pool's permit, while a call uses the connection
+        self.permit: object = None  # the pool's permit, while a call uses the connection
         self.versions: tuple[int, int] | None = None  # Pool._versions() when this was opened
         self._socket = target.connected(timeout_s)
         self._timeout_s = self._socket.gettimeout()  # the socket's

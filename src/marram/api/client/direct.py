@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Pair
@@ -40,8 +40,10 @@ from marram.foundation.arguments import (
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob
 from marram.foundation.native.digits import decimal
-from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.foundation.protocol.replies import OK, ErrorReply, Reply
 from marram.foundation.protocol.resp_client import encode_command
+
+T = TypeVar("T")
 
 Rows = dict[bytes, bytes | None]
 
@@ -96,23 +98,20 @@ class DirectCalls:
     ) -> Outcome:  # fmt: skip
         """Write one atomic batch if keys have the expected values."""
         call = commit_if_call(expected, writes, add, self._wait_of(timeout), self._pool.near)
-        outcome: Outcome = self._run(call)
-        return outcome
+        return self._run(call)
 
     def commit_rows(
         self, expected: Rows, writes: Rows, add: dict[bytes, int], timeout: Duration | None
     ) -> Outcome:
         """commit_if() for arguments that need no checks. It caches only the keys of `expected`."""
         wait, near = self._wait_of(timeout), self._pool.near
-        outcome: Outcome = self._run(batch_call(expected, writes, add, wait, near, expected, 0))
-        return outcome
+        return self._run(batch_call(expected, writes, add, wait, near, expected, 0))
 
     def commit_with_ttl(self, expected: Values, writes: Values, ttl_ms: int) -> Outcome:
         """commit_if() with a time to live for `writes`. The owner has this machine's clock."""
         until_ms = ttl_ms and posix_env().wall_ms() + ttl_ms
         call = commit_if_call(expected, writes, None, _USUAL_WAIT, self._pool.near, until_ms)
-        outcome: Outcome = self._run(call)
-        return outcome
+        return self._run(call)
 
     def increment_at(
         self, key: bytes, at: int, by: int, expected_at: int, expected: bytes, new_at: int,
@@ -140,9 +139,7 @@ class DirectCalls:
             return None
         return list(zip(flat[::2], flat[1::2], strict=True))
 
-    def lock(
-        self, timeout: Duration | None, keys: list[bytes]
-    ) -> tuple[OwnerLock, dict[bytes, Any]]:
+    def lock(self, timeout: Duration | None, keys: list[bytes]) -> tuple[OwnerLock, Rows]:
         """Wait for the write lock; return it, and the values of `keys`. Raises Locked."""
         command = [b"SNAPSHOT", b"LOCK", *self._wait_of(timeout).words]
         if keys:
@@ -175,7 +172,7 @@ class DirectCalls:
             last = self._last_wait = timeout, calls.lock_wait(timeout, self._pool.timeout_s)
         return last[1]
 
-    def _run(self, call: Call[Any]) -> Any:
+    def _run(self, call: Call[T]) -> T:
         try:
             return self._pool.run_blocking(call)
         except LOST:  # no write has reached the owner (rule write-sent-once)
@@ -215,7 +212,7 @@ class OwnerLock:
             with suppress(ConnectionLost, Closed):
                 self._release(b"")
 
-    def _release(self, before: bytes) -> list[Any]:
+    def _release(self, before: bytes) -> list[Reply]:
         """Send a command, if there is one, and release the lock; return the replies."""
         connection, self._connection = self._connection, None
         if connection is None:
@@ -238,7 +235,7 @@ class OwnerLock:
             self._connection.close()
 
 
-def _only_reply(replies: list[Any]) -> Any:
+def _only_reply(replies: list[Reply]) -> Any:
     reply = replies[0]
     if type(reply) is ErrorReply:
         raise refusal(reply)

@@ -297,7 +297,7 @@ class Feeds:
         each status also removes the foreign nodes from the routes of the shards that it names.
         """
 
-        def read(replies: list[Any]) -> ShardStatus:
+        def read(replies: list[Reply]) -> ShardStatus:
             status = _STATUS.read(replies)
             if route in [self._shards.meet(nodes) for nodes in status.others.values() if nodes]:
                 raise Redirected("a node of another shard has answered")

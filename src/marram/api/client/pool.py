@@ -93,9 +93,9 @@ class Connections:
     def _set_up(self) -> None:
         """Start with `size` free permits, and without connections."""
         self._made: weakref.WeakValueDictionary[int, Connection] = weakref.WeakValueDictionary()
-        self.permits: SimpleQueue[_Permit] = SimpleQueue()
+        self.permits: SimpleQueue[object] = SimpleQueue()
         # The threads that wait for a permit, oldest first. Each waits on a queue of its own.
-        self.waiting: deque[SimpleQueue[_Permit]] = deque()
+        self.waiting: deque[SimpleQueue[object]] = deque()
         pool = weakref.ref(self)
         for _ in range(self.size):
             self.permits.put(_Permit(pool, self.forks))
@@ -137,7 +137,7 @@ class Connections:
         self.adopt(connection)
         self.free(permit)
 
-    def free(self, permit: _Permit) -> None:
+    def free(self, permit: object) -> None:
         """Release a permit. Threads that already wait get it before any newcomer."""
         self.permits.put(permit)
         if self.waiting:
@@ -259,9 +259,9 @@ class Connections:
         near = self.near
         return None if near is None else near.versions.identity
 
-    def _wait(self) -> _Permit:
+    def _wait(self) -> object:
         """Wait in line for a permit. Raises ConnectionLost after the timeout."""
-        own: SimpleQueue[_Permit] = queue.SimpleQueue()  # rule look-up-late
+        own: SimpleQueue[object] = queue.SimpleQueue()  # rule look-up-late
         self.waiting.append(own)
         try:
             self._hand_out()

@@ -142,7 +142,7 @@ class Transport(Protocol):
     async def wait_for_replies(self, connections: Sequence[Any]) -> Sequence[DedicatedConnection]:
         """Wait until some of these dedicated connections have a reply, and return those.
 
-        The connections may belong to any shard.
+        The connections may belong to any shard, but are of the class that dedicated() returns.
         """
         ...
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from marram.api.client.calls import Call, Pair, Slice, Slices
 from marram.api.client.leader import ClusterView, Member, Route
@@ -26,6 +26,7 @@ from marram.api.client.target import Target
 from marram.errors import ConnectionLost, CrossSlot, Error, ProtocolError, Unsupported
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of, union
+from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")
 
@@ -188,7 +189,7 @@ def with_slots(call: Call[T], *, is_clustered: bool) -> Call[Part[T]]:
     if not is_clustered:
         return Call(call.commands, lambda replies: Part(call.read(replies), ALL_SLOTS))
 
-    def read(replies: list[Any]) -> Part[T]:
+    def read(replies: list[Reply]) -> Part[T]:
         value = call.read(replies[1:-1])
         return Part(value, slots_in(replies[0]) if replies[0] == replies[-1] else NO_SLOTS)
 
@@ -196,7 +197,7 @@ def with_slots(call: Call[T], *, is_clustered: bool) -> Call[Part[T]]:
     return Call([share, *call.commands, share], read, call.writes, call.patient, call.key)
 
 
-def slots_in(share: Any) -> Slots:
+def slots_in(share: Reply) -> Slots:
     """Read a reply to CLUSTER SHARE: "0-5460,7000", or "" from a node that does not lead."""
     if not isinstance(share, bytes):
         raise ProtocolError("the server did not report which slots its shard owns")

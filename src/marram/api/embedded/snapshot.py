@@ -11,7 +11,6 @@ Threading: any thread. Each slice of a scan briefly takes the store's lock.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from marram.api.embedded.key_methods import Wait
 from marram.api.handles.scans import Chunks, Pair, Scan
@@ -35,7 +34,7 @@ _EXAMINED_MIN = 4
 
 
 # A closed snapshot's pin. The real one would keep the map in memory after a hand-over.
-_RELEASED: Any = Absent(InvalidArgument("the snapshot is closed"))
+_RELEASED: Pin = Absent(InvalidArgument("the snapshot is closed"))
 
 
 class SnapshotView(View):

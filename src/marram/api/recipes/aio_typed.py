@@ -17,6 +17,7 @@ from operator import itemgetter
 from typing import Any, Generic, Literal, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
+from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.scans import AsyncRows
 from marram.api.recipes.aio_typed_methods import AsyncTypedMethods
 from marram.api.recipes.coded import (
@@ -150,9 +151,11 @@ class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
     __slots__ = ()
     _db: AsyncOperations
 
-    def on(self, part: Any) -> AsyncTypedPart[K, V]:
+    def on(
+        self, part: AsyncTransaction | AsyncSnapshot | AsyncBatch | AsyncOperations
+    ) -> AsyncTypedPart[K, V]:
         """Return this view on a transaction, snapshot or batch of the same handle."""
-        return AsyncTypedPart(part, self._keys, self._values, self._prefix)
+        return AsyncTypedPart(part, self._keys, self._values, self._prefix)  # type: ignore[arg-type]  # see _Part
 
     async def load(
         self, items: Mapping[K, V] | Iterable[tuple[K, V]] | AsyncIterable[tuple[K, V]],

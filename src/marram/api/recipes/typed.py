@@ -17,6 +17,7 @@ from typing import Any, Literal, Protocol, TypeVar, overload
 from marram.api.handles.operations import Operations
 from marram.api.handles.pairs import ScannedItems, ScannedValues
 from marram.api.handles.scans import Chunks
+from marram.api.handles.views import Batch, Snapshot, Transaction
 from marram.api.recipes.coded import (
     Bound,
     Coded,
@@ -165,6 +166,6 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
 
     __hash__ = object.__hash__
 
-    def on(self, part: Any) -> TypedPart[K, V]:
+    def on(self, part: Transaction | Snapshot | Batch | Operations) -> TypedPart[K, V]:
         """Return this view on a transaction, snapshot or batch of the same handle."""
-        return TypedPart(part, self._keys, self._values, self._prefix)
+        return TypedPart(part, self._keys, self._values, self._prefix)  # type: ignore[arg-type]  # see _Part

@@ -19,9 +19,12 @@ import json
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from io import BufferedRWPair
 from random import Random
 from typing import Any, Final, Protocol
 
+from marram.api.handle import Handle
+from marram.api.handles.views import Transaction
 from marram.errors import Corruption, Error, OutcomeUnknown
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
@@ -62,9 +65,9 @@ def _seen(step: Step, value: bytes | None) -> Step:
 class HandleClient:
     """opened: returns the handle, and is called again if it raises."""
 
-    def __init__(self, opened: Callable[[], Any]) -> None:
+    def __init__(self, opened: Callable[[], Handle]) -> None:
         self._opened = opened
-        self._db: Any = None
+        self._db: Handle | None = None
 
     def run(self, steps: list[Step]) -> Result:
         """See Client."""
@@ -82,7 +85,7 @@ class HandleClient:
             return outcome, steps, f"{type(error).__name__}: {error}"
         return "ok", done, ""
 
-    def _do(self, view: Any, step: Step) -> Step:
+    def _do(self, view: Handle | Transaction, step: Step) -> Step:
         key = step.key.encode()
         if step.value is None:
             return _seen(step, view.get(key))
@@ -184,7 +187,7 @@ class WorkerClient:
 
     def __init__(self, address: tuple[str, int]) -> None:
         self._address = address
-        self._stream: Any = None
+        self._stream: BufferedRWPair | None = None
 
     def run(self, steps: list[Step]) -> Result:
         """See Client."""

@@ -13,7 +13,6 @@ import threading
 import time
 import traceback
 from contextlib import suppress
-from typing import Any
 
 import marram
 from marram.lab.prove.clients import HandleClient
@@ -21,7 +20,7 @@ from marram.lab.prove.history import Step
 from marram.lab.prove.relay import HOST
 
 
-def _serve(connection: socket.socket, db: Any) -> None:
+def _serve(connection: socket.socket, db: marram.Handle) -> None:
     client = HandleClient(lambda: db)
     with suppress(OSError), connection, connection.makefile("rb") as lines:
         for line in lines:
