@@ -130,7 +130,10 @@ def test_a_ttl_counts_from_the_end_of_the_wait_for_an_exclusive_transaction(db):
         assert db.ttl(b"{t}%d" % number) >= db.ttl(b"earlier")
 
 
-def test_a_ttl_is_kept_on_a_server_that_takes_only_deadlines(db, monkeypatch):
+@pytest.mark.parametrize("has_stepped_down", [False, True])
+def test_a_ttl_is_kept_on_a_server_that_takes_only_deadlines(db, monkeypatch, has_stepped_down):
+    if has_stepped_down:
+        monkeypatch.setattr("marram.api.client.calls.refusal", lambda _: marram.ReadOnly("replica"))
     timed = Writes._timed  # release 0.3 answers "+1" as this one answers "?1"
     monkeypatch.setattr(Writes, "_timed", lambda *a: [w.replace(b"+", b"?") for w in timed(*a)])
     for number, put in enumerate(put_in_each_kind_of_batch(db, 100)):

@@ -34,6 +34,7 @@ from marram.errors import (
     ConnectionLost,
     InvalidArgument,
     OutcomeUnknown,
+    ReadOnly,
     ServerError,
 )
 from marram.foundation.coding.slots import Slots
@@ -290,7 +291,7 @@ class StreamSnapshot:
         except (Conflict, ConnectionLost, OutcomeUnknown):
             self._ended()
             raise
-        except ServerError:  # the snapshot stays open, for another form of the commit
+        except (ServerError, ReadOnly):  # the caller may commit again, and closes the snapshot
             raise
         except BaseException:
             self._forget()  # the call was refused, so the snapshot may still be open

@@ -39,7 +39,7 @@ from marram.api.handles.acks import Acks
 from marram.api.handles.aio_views import AsyncView
 from marram.api.handles.scans import AsyncChunks, Fetched, Scan
 from marram.api.handles.writes import Range, ReadsAndWrites
-from marram.errors import Conflict, ConnectionLost, ServerError
+from marram.errors import Conflict, ConnectionLost, ReadOnly, ServerError
 from marram.foundation.coding.position import PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, slot_of
 
@@ -101,8 +101,10 @@ async def send_writes(
     """
     try:
         return await commit(None)
-    except ServerError as error:
-        if not (writes.needs_time and str(error).startswith("ERR value is not an integer")):
+    except (ServerError, ReadOnly) as error:
+        # A follower of 0.3 finds no key in such a COMMITIF, so it says READONLY in place of MOVED.
+        may_be_old = type(error) is ReadOnly or str(error).startswith("ERR value is not an integer")
+        if not (writes.needs_time and may_be_old):
             raise
     return await commit(await now_ms())
 
