@@ -264,15 +264,36 @@ def test_a_server_that_is_busy_with_a_script_refuses_and_changes_nothing(
     reference.check(trial, data, each((*ALL, "Snapshot.close", "Transaction.rollback"), "BUSY"))
 
 
+@contextmanager
+def no_threads() -> Iterator[None]:
+    usual = threading.stack_size(1 << 60)  # for which no thread gets room
+    try:
+        yield
+    finally:
+        threading.stack_size(usual)
+
+
 @pytest.mark.parametrize("kind", [EMBEDDED, ALONE, OWNED])
 def test_no_call_needs_a_new_thread(reference: Reference, data: Path, kind: str) -> None:
     with opened(kind, data) as db:
         trial = Trial(db)
-        usual = threading.stack_size(1 << 60)  # for which no thread gets room
-        try:
+        with no_threads():
             trial.one_by_one()
-        finally:
-            threading.stack_size(usual)
+    reference.check(trial, data, {})
+
+
+def test_a_server_without_threads_serves_keys_and_does_the_rest_later(
+    reference: Reference, data: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    on_keys = [call for call in CALLS if call.effect not in (SCANS, TENDS)]
+    with opened(SERVER, data) as db:
+        trial = Trial(db)
+        trial.ready()
+        with no_threads():
+            trial.go()
+            until(lambda: all(call in trial.outcomes for call in on_keys))
+            until(lambda: "can't start new thread" in caplog.text)
+        trial.join()
     reference.check(trial, data, {})
 
 
