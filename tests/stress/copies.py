@@ -17,7 +17,7 @@ from typing import Any
 import marram
 from marram.cli.app import run as run_command
 from tests.e2e.process import command
-from tests.stress.feeds import LAST_KEY, Follower
+from tests.stress.feeds import LAST_KEY, NOW, Follower
 from tests.stress.handles import content
 from tests.stress.operations import Entry, State
 from tests.stress.processes import PATIENCE_S, Caller, Raised, until
@@ -60,11 +60,15 @@ class Copies:
             return
         has_position = self._plan.system != "shards" and self._random.random() < 0.6
         after = self._position() if has_position else None
+        feeds = {w.keyspace: partial(self._changes, Caller(), w.keyspace) for w in self._writers}
+        if has_position and self._plan.random("feed").random() < 0.6:
+            for changes in feeds.values():
+                changes(NOW, 0)
         for writer in self._writers:
             writer.write_aside(LAST_KEY + writer.shape.prefix, b"")
-        for keyspace in {writer.keyspace for writer in self._writers}:
+        for keyspace, changes in feeds.items():
             last = {LAST_KEY + w.shape.prefix for w in self._writers if w.keyspace == keyspace}
-            changes = partial(self._changes, Caller(), keyspace)
+            changes(after, 0)
             self._followers[keyspace] = follower = Follower(changes, last, after)
             if "late reader" not in self._plan.traits:
                 follower.start()
@@ -246,8 +250,8 @@ class Copies:
         try:
             return system.persistently(lambda: caller.ask(system.program, "changes", *request))
         except Raised as error:
-            has_moved, was_full = "Conflict" in system.allowed, "full" in self._plan.events
-            if error.name == "LogGone" and (has_moved or was_full or system.keeps_little_log):
+            has_ended, was_full = {"Conflict", "Busy"} & system.allowed, "full" in self._plan.events
+            if error.name == "LogGone" and (has_ended or was_full or system.keeps_little_log):
                 return None
             raise
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import shutil
 import signal
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import marram
@@ -70,6 +71,20 @@ class Events:
     @_at_once
     def hot_rdb(self) -> None:
         self._copies.rdb()
+
+    def script(self) -> Event:
+        """A script keeps the server busy, for longer than another one needs to start."""
+        server, threshold = self._system.holder, ("CONFIG", "SET", "busy-reply-threshold")
+        yield
+        # An operation of several calls may be refused after its write.
+        self._system.allowed |= {"Busy", "OutcomeUnknown"}
+        assert server.ask(*threshold, "1") == b"OK"
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(server.ask, "EVAL", "for i = 1, 5e8 do end", "0")
+            until("the script to begin", lambda: running.done() or not server.ask("PING"))
+            yield
+        assert not (error := running.exception()) or "is stopping" in str(error), error
+        until("the usual threshold", lambda: server.ask(*threshold, "5000"))
 
     # -- disks -------------------------------------------------------------------------------------
 

@@ -16,6 +16,9 @@ import marram
 LAST_KEY = b"!end"
 """With a writer's prefix behind it, this key is deleted last: even a full store does that."""
 
+NOW = "now"
+"""In place of a position: the watch is opened without one, and without a copy."""
+
 Changes = Callable[[str | None, int], list[marram.Event] | None]
 """None: the log does not go back to the position."""
 
@@ -24,7 +27,8 @@ class Reader:
     """In the program: an open watch. Without a position it begins with a copy of all keys."""
 
     def __init__(self, db: Any, after: str | None) -> None:
-        self._watch = db.watch(after=after, snapshot=after is None, timeout=0.2)
+        position = None if after == NOW else after
+        self._watch = db.watch(after=position, snapshot=after is None, timeout=0.2)
 
     def read(self, count: int) -> list[marram.Event]:
         return list(islice(self._watch, count))
@@ -45,7 +49,6 @@ class Follower:
         self._has_begun = after is None  # whether it has read where the last keys were put
         self.position = after
         self.done: Future[None] = Future()
-        changes(after, 0)
 
     def start(self) -> None:
         threading.Thread(target=self._follow, daemon=True).start()

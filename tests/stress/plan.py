@@ -39,7 +39,7 @@ EVENTS = {
     "pause": _SERVED, "replica": {"server"}, "failover": {"server"},
     "handover": {"cluster"}, "slots": {"shards"},
     "hot backup": _OWN - {"shards"}, "hot dump": {"shared", "server", "cluster"},
-    "hot rdb": {"server", "cluster"},
+    "hot rdb": {"server", "cluster"}, "script": {"server"},
 }  # fmt: skip
 
 COPIES = {
@@ -210,7 +210,8 @@ def draw(seed: int) -> Plan:
     return Plan(
         seed, system, one("engine", {"memory": 1, "lsm": 1}), durability, bound,
         frozenset(traits), frozenset(faces), frozenset(operations), frozenset(copies),
-        _draw_rounds(Random(f"{seed} rounds"), events),
+        _draw_rounds(Random(f"{seed} rounds"), [name for name in events if name != "script"])
+        + _draw_script(Random(f"{seed} script"), events),
         writers=one("writers", {1: 1, 2: 2, 3: 2, 4: 1}),
         steps=one("steps", {20: 2, 50: 2, 120: 1}),
         is_shrunk=one("shrunk", {True: 4, False: 1}),
@@ -218,9 +219,8 @@ def draw(seed: int) -> Plan:
 
 
 def _draw_rounds(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...]:
-    """Few kinds of events, so that each meets its own effects. A system's own kinds weigh more."""
-    weights = [3 if len(EVENTS[name]) == 1 else 1 for name in events]
-    chosen = random.choices(events, weights, k=random.randint(2, 5))
+    """Few kinds of events, so that each meets its own effects."""
+    chosen = random.choices(events, _weights(events), k=random.randint(2, 5))
     rounds = []
     for _ in range(random.randint(2, 4)):
         name, lasting = random.choice(chosen), random.choice(_LASTING)
@@ -229,3 +229,16 @@ def _draw_rounds(random: Random, events: list[str]) -> tuple[tuple[str, ...], ..
         fits &= lasting != name and (lasting, name) != ("visit", "owner")
         rounds.append((lasting, name) if fits and random.random() < 0.35 else (name,))
     return tuple(rounds)
+
+
+def _draw_script(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...]:
+    """Perhaps a last round, whose event meets a busy server. That would refuse to be copied."""
+    if "script" not in events or random.random() > 0.3:
+        return ()
+    others = [name for name in events if name not in ("script", "hot dump", "hot rdb")]
+    return (("script", *random.choices(others, _weights(others))),)
+
+
+def _weights(events: list[str]) -> list[int]:
+    """A system's own kinds of events weigh more."""
+    return [3 if len(EVENTS[name]) == 1 else 1 for name in events]

@@ -127,6 +127,8 @@ class Session:
         try:
             return None, getattr(self, method)(*arguments)
         except Exception as error:
+            if isinstance(error, marram.ServerError) and error.code == "BUSY":
+                return "Busy", traceback.format_exc()
             names = [each.__name__ for each in type(error).__mro__]
             return next(
                 filter(marram.__all__.__contains__, names), names[0]

@@ -61,6 +61,8 @@ class Address(NamedTuple):
 
 
 def _error(code: str, message: object) -> Exception:
+    if code.upper() == "BUSY":
+        return marram.ServerError(f"BUSY {message}")
     return _ERRORS.get(code, AssertionError)(f"{code}: {message}")
 
 
