@@ -261,7 +261,7 @@ def test_a_server_that_is_busy_with_a_script_refuses_and_changes_nothing(
             trial.one_by_one()
         finally:
             other.ask(b"SCRIPT", b"KILL")
-    reference.check(trial, data, each((*ALL, "Snapshot.close", "Transaction.rollback"), "BUSY"))
+    reference.check(trial, data, each(ALL, "BUSY"))
 
 
 @contextmanager

@@ -427,7 +427,7 @@ ROWS: Final[tuple[Command, ...]] = (
                  "Says whether keys or ranges were written since.",
                  complexity="O(N+M) for N keys and ranges and M keys written since",
                  find_ranges=_changed_ranges, categories="read"),
-            _row("snapshot|close", _close, 3, "no_multi noscript", "id:integer",
+            _row("snapshot|close", _close, 3, "allow_busy no_multi noscript", "id:integer",
                  "Closes a snapshot.", categories="read"),
         ),
         since=_SINCE, support=Support.OWN, uses_data=True,
