@@ -147,7 +147,7 @@ def test_a_full_disk(tmp_path: Path) -> None:
             mount("-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", str(tmp_path / name))
             stack.callback(umount, tmp_path / name)
         site = stack.enter_context(started(tmp_path))
-        for name in "abc":
+        for name in "bca":  # the leader's last, or it may begin to hand over meanwhile
             fill(tmp_path / name / "ballast")
         until(lambda: "Make room" in site.machines["a"].why_not_ready(), "/readyz to say so")
         with site.connect("old", "abc") as db:
