@@ -612,6 +612,15 @@ def test_values_of_a_page_may_be_text(alphabet: Web) -> None:
 # -- batches ---------------------------------------------------------------------------------------
 
 
+def test_a_ttl_in_a_batch_counts_from_the_end_of_a_pause(quick: Web) -> None:
+    with quick.running.connect() as resp:
+        assert resp.ask(b"SET", b"before", b"v", b"EX", b"100") == OK
+        assert resp.ask(b"CLIENT", b"PAUSE", b"300", b"WRITE") == OK
+        put = {"op": "put", "key": "after", "value": "", "ttl": 100}
+        assert quick.ask("POST", "/v1/batch", {"ops": [put]}).status == 200
+        assert resp.ask(b"PEXPIRETIME", b"after") - resp.ask(b"PEXPIRETIME", b"before") > 250
+
+
 def test_a_batch_is_all_or_nothing_and_says_which_check_failed(web: Web) -> None:
     def batch(*ops: dict[str, Any]) -> Answer:
         return web.ask("POST", "/v1/batch", {"ops": list(ops)})

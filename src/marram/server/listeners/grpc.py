@@ -148,7 +148,7 @@ class KeyValues(KVServicer):
             ops = list(self._operations(request))
             reply: Reply = 1
             if ops:
-                (reply,) = await call.execute(operations.commitif(ops, self._store.clock.wall_ms()))
+                (reply,) = await call.execute(operations.commitif(ops))
                 await self._calls.wait_committed(call, reply)
         position = self._position(call.position or self._store.committed)
         return messages.BatchReply(committed=bool(reply), position=position)

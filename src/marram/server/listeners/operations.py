@@ -41,11 +41,8 @@ class Check:
 Operation = Put | Delete | Check
 
 
-def commitif(ops: Sequence[Operation], now_ms: int) -> list[bytes]:
-    """Return the COMMITIF command for a batch: all checks first, then the writes in their order.
-
-    now_ms: the wall clock's time, from which deadlines are computed.
-    """
+def commitif(ops: Sequence[Operation]) -> list[bytes]:
+    """Return the COMMITIF command for a batch: all checks first, then the writes in their order."""
     checks: list[list[bytes]] = []
     writes: list[list[bytes]] = []
     for op in ops:
@@ -55,8 +52,8 @@ def commitif(ops: Sequence[Operation], now_ms: int) -> list[bytes]:
             else:
                 checks.append([op.key, b"IFXX" if op.exists else b"IFNX"])
         elif isinstance(op, Put):
-            deadline_ms = 0 if op.ttl_ms is None else now_ms + op.ttl_ms
-            writes.append([b"PUT", op.key, op.value, b"%d" % deadline_ms])
+            expiry = b"0" if op.ttl_ms is None else b"+%d" % op.ttl_ms
+            writes.append([b"PUT", op.key, op.value, expiry])
         else:
             writes.append([b"DEL", op.key])
     flat = [b"COMMITIF", b"%d" % len(checks)]

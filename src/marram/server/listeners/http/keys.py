@@ -195,13 +195,13 @@ async def _post_batch(api: Api, request: Request) -> Response:
         return json_response({"ok": True}, headers=api.position_header(api.store.committed))
     failed: int | None = None
     with api.open(request) as call:
-        commit = commitif(ops, api.store.clock.wall_ms())
+        commit = commitif(ops)
         (reply,) = await call.execute(commit)
         checks = [(at, op) for at, op in enumerate(ops) if isinstance(op, Check)]
         while reply == 0 and failed is None:
             # Run the checks one by one, to say which one failed. If they had to wait, other
             # clients ran in between, and all checks may pass by now: then retry the batch.
-            verdicts = await call.execute(*[commitif([op], 0) for _, op in checks])
+            verdicts = await call.execute(*[commitif([op]) for _, op in checks])
             if 0 in verdicts:
                 failed = checks[verdicts.index(0)][0]
             else:
