@@ -52,22 +52,22 @@ cdef class Writer:
     @cython.locals(data=bytes, sequence=int64_t)
     cpdef int64_t write(self, Batch batch) except -1
 
-    cdef int _admit(self, Batch batch) except -1
+    cdef inline int _admit(self, Batch batch) except -1
 
-    cdef int _begin_change(self) except -1
+    cdef inline int _begin_change(self) except -1
 
     @cython.locals(data=bytes)
-    cdef bytes _prepare(self, Batch batch)
+    cdef inline bytes _prepare(self, Batch batch)
 
     @cython.locals(end="long long")
-    cdef bint _is_reserved(self, Py_ssize_t size_bytes) except -1
+    cdef inline bint _is_reserved(self, Py_ssize_t size_bytes) except -1
 
-    cdef bint _may_write_through(self, Batch batch) noexcept
+    cdef inline bint _may_write_through(self, Batch batch) noexcept
 
-    cdef int _clean_up(self, Batch batch) except -1
+    cdef inline int _clean_up(self, Batch batch) except -1
 
     @cython.locals(sequence=int64_t)
-    cdef int64_t _number_and_apply(self, Batch batch, bytes data) except -1
+    cdef inline int64_t _number_and_apply(self, Batch batch, bytes data) except -1
 
     cdef _sweep(self)
 
@@ -86,7 +86,7 @@ cdef class Writer:
 
     cpdef set_locked(self, bint is_locked)
 
-    cdef bint _needs_admission(self) noexcept
+    cdef inline bint _needs_admission(self) noexcept
 
     cpdef check_writable(self, Batch batch)
 
