@@ -49,12 +49,18 @@ class UpstreamTests:
 
     def __enter__(self) -> None:
         sys.path.insert(0, self._folder)
-        sys.modules.update(self._modules)
+        self._swap_modules()
 
     def __exit__(self, *exc: object) -> None:
         sys.path.remove(self._folder)
-        for name in [name for name in sys.modules if name.split(".")[0] == "tests"]:
-            self._modules[name] = sys.modules.pop(name)
+        self._swap_modules()
+
+    def _swap_modules(self) -> None:
+        """Exchange the package's tests and marram's own in sys.modules."""
+        names = [name for name in sys.modules if name.split(".")[0] == "tests"]
+        taken = {name: sys.modules.pop(name) for name in names}
+        sys.modules.update(self._modules)
+        self._modules = taken
 
 
 if __name__ == "__main__":
