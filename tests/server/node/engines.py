@@ -25,6 +25,7 @@ MEMORY_ALONE = {
     # Count generations, of which lsm makes one whenever background work runs here.
     "test_a_checkpoint_answers_when_it_is_done",
     "test_a_save_during_a_checkpoint_gets_a_later_checkpoint",
+    "test_saves_share_a_checkpoint_that_has_not_begun",
     "test_bgsave_starts_a_checkpoint",
     "test_debug_describes_and_reloads",
     # Leave a group unsynced, which such a flush would sync.

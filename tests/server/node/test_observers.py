@@ -178,7 +178,7 @@ def test_a_cached_key_is_invalidated_when_it_expires_unread(world: World, client
     reader("CLIENT", "TRACKING", "ON")
     client("SET", "k", "v", "PX", 100)
     reader("GET", "k")
-    world.advance(200)
+    world.machine.advance(200)  # without a flush: lsm does not search its tables for expired keys
     world.node.tick()
     assert invalidated(reader) == [[b"k"]]
 

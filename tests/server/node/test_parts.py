@@ -270,7 +270,7 @@ def test_expiry_goes_on_after_an_error(error: Exception, monkeypatch: pytest.Mon
     client("SET", "k", "v", "PX", "10")
     with monkeypatch.context() as patch:
         patch.setattr(world.store, "expire_due", fail)
-        world.advance(1000)
+        world.machine.advance(1000)  # without a flush, which would drop the key
         world.node.tick()
     assert client("DBSIZE") == 1
     world.node.tick()
