@@ -16,6 +16,8 @@ from typing import Any
 
 import marram
 from marram.cli.app import run as run_command
+from marram.foundation.env import posix_env
+from marram.storage.bucket.archive import Archive
 from tests.e2e.process import command
 from tests.stress.feeds import LAST_KEY, NOW, Follower
 from tests.stress.handles import content
@@ -237,9 +239,27 @@ class Copies:
         servers, replica = self._bucket_replica
         with marram.open(self._system.holder.data, read_only=True) as db:
             position = str(db.position)
-        until("the bucket's replica to catch up", lambda: replica.has_reached(position))
+        until(
+            "the bucket's replica to catch up",
+            lambda: replica.has_reached(position) or self._restart_at_gap(),
+        )
         servers.stop(replica)
         self._check(replica.data)
+
+    def _restart_at_gap(self) -> None:
+        """Do what docs/bucket.md says, if a full disk has left a gap and the replica reports it."""
+        system, (servers, replica) = self._system, self._bucket_replica
+        problems = replica.ask("INFO", "problems") or b""
+        if "full" not in self._plan.events or b"bucket_gap" not in problems:
+            return
+        key_file = str(system.key_file) if self._key else ""
+        series, _ = Archive.open(posix_env(), system.bucket.as_uri(), key_file).series()
+        after_gap = series[-1].copies[0].sequence
+        assert replica.ask("POSITION")[1] < after_gap, "the bucket has what its replica needs"
+        print("the bucket's replica has stopped at a gap", flush=True)
+        servers.stop(replica)
+        shutil.rmtree(replica.data)
+        servers.start(replica)
 
     def _position(self) -> str:
         return self._system.persistently(lambda: self._system.program.ask("position"))
