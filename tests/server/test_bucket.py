@@ -274,6 +274,30 @@ def test_a_shard_without_a_leader_uploads_the_rest_when_it_stops_or_says_that_it
         assert ask(restored, b"GET", b"a") == (b"1" if recovers else None)
 
 
+@pytest.mark.parametrize("kept", [0, 1 << 30])
+def test_a_node_that_took_a_full_copy_can_continue_the_backup(
+    tmp_path: Path, objects: Unreliable, monkeypatch: pytest.MonkeyPatch, kept: int
+) -> None:
+    monkeypatch.undo()  # the intervals must be long
+    monkeypatch.setattr(archive, "open_objects", lambda env, url: objects)
+    options = {"backup_to": URL, "backup_every": "1h", "frame_port": 0, "replica_log_bytes": kept}
+    with serving(tmp_path / "1", cluster="new", **options) as leader:
+        until(lambda: figures(leader)["backup"]["last_ms"])
+        ask(leader, b"SET", b"a", b"1")
+        peer = "{}:{}".format(*leader.address("frame"))
+        with serving(tmp_path / "2", cluster=peer, **options) as follower:
+            store = follower.server.store
+            copied = until(lambda: store.history.oldest)
+            until(lambda: figures(leader)["backup"]["last_sequence"] >= copied)
+            until(lambda: min(store.history.stats()["followers"].values()) >= copied)
+            ask(leader, b"SET", b"a", b"2")
+            until(lambda: store.committed >= leader.server.store.last)
+            ask(follower, b"SAVE")
+        assert not follower.server.has_failed
+        with serving(tmp_path / "restored", restore_from=URL) as restored:
+            assert ask(restored, b"GET", b"a") == b"2"
+
+
 def test_a_cluster_keeps_one_series_and_its_nodes_are_seeded(
     tmp_path: Path, objects: Unreliable
 ) -> None:

@@ -50,9 +50,7 @@ T = TypeVar("T")
 
 
 class Upstream(Protocol):
-    """The server that feeds a replica (role.py). full_syncs: how many it has sent."""
-
-    full_syncs: int
+    """The server that feeds a replica (role.py)."""
 
     def upstream_status(self) -> UpstreamStatus:
         """Its positions and its clock."""
@@ -62,6 +60,9 @@ class Upstream(Protocol):
 
     def admit(self, link: ReplicaConnection) -> None:
         """The replica has logged in."""
+
+    def copy_begun(self, sequence: int) -> None:
+        """The replica gets a full copy, as of this position."""
 
     def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
         """The replica has acknowledged new positions."""
@@ -298,7 +299,7 @@ class ReplicaConnection:
             self._pin, mark = found
             self._rows = store.rows(self._pin, 0)
             self.full_syncs += 1
-            self._upstream.full_syncs += 1
+            self._upstream.copy_begun(mark.sequence)
             about = sum(space.estimate_count() for space in store.engine.spaces)
             return self.feed.pinned(mark, about, self._upstream.upstream_status(), self._now())
 

@@ -500,6 +500,13 @@ class ServerRole(ReplicationState):
                 other.stop(Code.DISPLACED, "the replica has connected once more")
         _logger.info("replica %s logged in", link.name)
 
+    def copy_begun(self, sequence: int) -> None:
+        """Count a full copy that a replica gets as of this position, and back up to there."""
+        self.full_syncs += 1
+        if (backup := self.node.upkeep.backups.continuous) is not None:
+            # The replica's log begins here, so it cannot continue a backup that ends earlier.
+            backup.upload_soon(sequence)
+
     def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
         """A replica has acknowledged new positions."""
         self.levels.acked(link.feed.node_id, received, durable)

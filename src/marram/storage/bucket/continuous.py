@@ -9,8 +9,8 @@ the archive ends, to keep the log from there on. But when it stops, it uploads t
 that the archive lacks, because its shard may have no leader that could.
 
 Not here: what is uploaded, and by which of two writers (uploader.py).
-Threading: start(), close() and figures() from any thread. The second thread hands its outcome over
-in single assignments.
+Threading: the public methods from any thread. The second thread hands its outcome over in single
+assignments.
 """
 
 from __future__ import annotations
@@ -88,6 +88,7 @@ class ContinuousBackup:
         self._errors = {"upload": "", "job": "", "watch": ""}
         self._safe = -1  # the position that the last check found restorable, or a successor has
         self._wanted = 0  # the committed position when closing began
+        self._urgent = 0  # the position of upload_soon()
         self._failures = 0
         self._upload_s = 0.0
 
@@ -103,6 +104,10 @@ class ContinuousBackup:
         if self._refusal is not None:
             self.close()
             raise self._refusal
+
+    def upload_soon(self, sequence: int) -> None:
+        """Upload as soon as this position is committed, without waiting for the interval."""
+        self._urgent = sequence
 
     def begin_close(self) -> bool:
         """Begin the work of close() without waiting for it; return whether it has ended."""
@@ -172,7 +177,7 @@ class ContinuousBackup:
     # -- the thread that uploads the log -----------------------------------------------------------
 
     def _run(self) -> None:
-        due_s, role = self._now_s(), None
+        due_s, role, served = self._now_s(), None, 0
         copy: NewCopy | None = None
         try:
             while not self._closing.is_set() and self._store.closed is None:
@@ -181,6 +186,10 @@ class ContinuousBackup:
                     due_s, self.replaced, self._safe = self._now_s(), "", -1
                 if copy is not self._new_copy and (copy := self._new_copy) is not None:
                     due_s = self._now_s()  # it counts only once it is listed
+                if not role:
+                    self._uploader.hold_log()  # a full copy may have replaced the log
+                elif (urgent := self._urgent) != served and urgent <= self._store.committed:
+                    due_s, served = self._now_s(), urgent
                 if self._now_s() >= due_s:
                     due_s = max(due_s + self._round(bool(role)), self._now_s())
                     self._has_tried.set()

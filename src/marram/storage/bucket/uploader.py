@@ -208,11 +208,16 @@ class Uploader:
         time_ms, committed = store.clock.wall_ms(), store.committed
         self.look()
         self.damage, self._broken_series = "", 0  # repairs are the leader's job
+        self.hold_log()
+        if self.end is not None and self.end.store_id == store.store_id and self._has_copy():
+            is_current = self.end.mark.sequence >= committed
+            self.complete_ms = time_ms if is_current else self.end.wall_ms
+
+    def hold_log(self) -> None:
+        """Keep the log after `end`, as far as the store has it. This makes no request."""
+        store = self._store
         if self.end is not None and self.end.store_id == store.store_id:
             store.history.hold(self._holder, max(self.end.mark.sequence, store.history.oldest))
-            if self._has_copy():
-                is_current = self.end.mark.sequence >= committed
-                self.complete_ms = time_ms if is_current else self.end.wall_ms
 
     def complete_for_leader(self, *, may_upload: bool) -> None:
         """Like complete(), for a node that stops while its shard may have no leader.
