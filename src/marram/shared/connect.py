@@ -45,7 +45,15 @@ from typing import Any, Final
 
 from marram import errors
 from marram.api.client.near_cache import NearCache
-from marram.errors import ConnectionLost, Error, InvalidArgument, Locked, ReadOnly, Unsupported
+from marram.errors import (
+    ConnectionLost,
+    Error,
+    InvalidArgument,
+    Locked,
+    ReadOnly,
+    StoreFull,
+    Unsupported,
+)
 from marram.foundation.env import posix_env
 from marram.foundation.env.key_versions import KeyVersions
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
@@ -120,6 +128,7 @@ _UNNOTICED_BEFORE: Final = (
 _PING: Final = b"*1\r\n$4\r\nPING\r\n"
 _SHUTDOWN: Final = b"*1\r\n$8\r\nSHUTDOWN\r\n"
 _TEXT_MAX: Final = 1 << 16
+_INFO_BYTES: Final = 1024  # owner.lock is padded to this, so that a move never has to grow it
 _NO_SOCKETS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
 
@@ -159,6 +168,11 @@ class OwnerConnector:
                 if failed_starts == START_TRIES:
                     raise
                 continue
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                why = f"no room to share {self.name}: {error}. Free some space, and try again"
+                raise StoreFull(why) from error
             with _closed_on_error(found):
                 if self._is_answered(found):
                     if self._agreed is not None:
@@ -452,7 +466,7 @@ def wait_until_ready(directory: str, status: Descriptor) -> None:
 
 def encode_info(info: dict[str, Any]) -> bytes:
     """Return the text of owner.lock: an owner's options, and this version."""
-    return json.dumps({**info, VERSION: __version__}).encode()
+    return json.dumps({**info, VERSION: __version__}).encode().ljust(_INFO_BYTES)
 
 
 def _options_in(info: dict[str, Any]) -> dict[str, Any]:

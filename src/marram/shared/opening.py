@@ -75,7 +75,8 @@ def open_db(
     restore_from: restore a missing store from this URL. If `backup_to` is the same, this program
     replaces the one that wrote there, and writes raise ReadOnly once it is replaced itself.
     options: these and the other fields of marram.foundation.options.Options, by name.
-    Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError.
+    Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError; with
+    `shared`, also StoreFull.
     """
     if is_url(directory):
         from marram.api.client.sync import connect

@@ -10,7 +10,8 @@ it locked, even if another directory is put at the same path.
 LOCK contains one line of JSON. While the store is open, it names the owner ("pid", "host",
 "started_ms", "address"). After a clean close it is the close note, "closed", which says how far the
 last log was synced. A note without a valid checksum is ignored. A stale note is still true, because
-logs only grow; code that truncates a log removes the note first (forget_note()).
+logs only grow; code that truncates a log removes the note first (forget_note()). A shorter line is
+padded with spaces, so that the next owner finds room for its own on a full disk.
 
 Not here: the locking itself (Env.lock()).
 Threading: the callers serialize.
@@ -122,8 +123,7 @@ class DirectoryLock:
     def _write(self, text: bytes) -> File:
         file = self._locked_directory.file
         assert file is not None, "locked without LOCK"
-        file.write(text, 0)
-        file.truncate(len(text))
+        file.write(text.ljust(file.size()), 0)
         return file
 
 
