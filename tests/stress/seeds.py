@@ -5,6 +5,7 @@ OF_FAULTS = (
     28,  # after an outage, a scan asked only a shard without slots, and a feed followed that shard
     187,  # lsm refused writes although the disk had room again
     265,  # with replica_log_bytes=0, a restart removed the log that the bucket lacked
+    5102,  # an owner could not start on a full disk
     5149,  # a node that had joined with a full copy could not upload the rest when it stopped
     5176,  # the same, with encryption
 )

@@ -39,7 +39,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.current import system
 from marram.foundation.env.file import NO_FD, writes_in_place
 from marram.foundation.env.kernel import mark_thread_end
-from marram.foundation.env.layout import OWNER_TOUCHES
+from marram.foundation.env.layout import OWNER_TOUCHES, size_of
 from marram.foundation.env.ownership import open_file
 from marram.foundation.env.shared_values import SharedValues, SharedValueWriter
 from marram.foundation.knobs import knob
@@ -70,6 +70,9 @@ def invalidate_all(env: Env, directory: str) -> None:
     """
     path = f"{directory}/{OWNER_TOUCHES}"
     if not env.exists(path):
+        return
+    if size_of(env, path) < _BYTES:  # a full disk has cut it short, so no process has mapped it
+        env.remove(path)
         return
     file = env.open(path, write=True)
     try:
@@ -151,8 +154,7 @@ class KeyVersionWriter:
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         self._fd = fd = open_file(f"{directory}/{OWNER_TOUCHES}", flags)
         try:
-            size = os.fstat(fd).st_size
-            if size < _BYTES:
+            while (size := os.fstat(fd).st_size) < _BYTES:  # a nearly full disk takes only a part
                 os.pwrite(fd, bytes(_BYTES - size), size)
             self._place = system.place_of(fd)
             mapped = mmap.mmap(fd, _BYTES)

@@ -31,7 +31,6 @@ from marram.foundation.coding.entry import NEVER_MS, entry_of
 from marram.foundation.env.api import Env
 from marram.foundation.env.forks import fork_count, in_child
 from marram.foundation.env.key_versions import invalidate_all
-from marram.foundation.env.layout import OWNER_TOUCHES, size_of
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
@@ -64,8 +63,6 @@ ARRIVES_KEY: Final = b"arrives"
 _QUICKLY_FREED_BYTES: Final = knob("store.store.quickly_freed_bytes", 4 << 20)
 _FREE_DELAY_S: Final = 0.02
 
-_COUNTERS_BYTES: Final = 8 * (65_536 + 2)  # the format of owner.touches (key_versions.py)
-
 _logger = logging.getLogger("marram.store")
 
 
@@ -91,18 +88,6 @@ class Backup(Protocol):
     def close_with_store(self) -> str:
         """End the store's writes and upload the rest; return what the bucket may lack, or ""."""
         ...
-
-
-def _remove_incomplete_counters(env: Env, directory: str) -> bool:
-    """Remove owner.touches if a full disk has cut it short; return whether it has.
-
-    No process maps such a file, and it holds the room that deletions need. Raises OSError.
-    """
-    path = f"{directory}/{OWNER_TOUCHES}"
-    is_incomplete = env.exists(path) and size_of(env, path) < _COUNTERS_BYTES
-    if is_incomplete:
-        env.remove(path)
-    return is_incomplete
 
 
 class Store(StoreAccess):
@@ -181,7 +166,6 @@ class Store(StoreAccess):
         env = lock.env  # from here on: no other directory at that path is touched
         try:
             if writes:
-                _remove_incomplete_counters(env, directory)
                 invalidate_all(env, directory)
             note = lock.read_note()
             options = with_compression(env, directory, options)
@@ -233,11 +217,7 @@ class Store(StoreAccess):
 
         Only for a store that one thread reads and writes (invalidation.py). Raises OSError.
         """
-        try:
-            self.writer.version_writer = version_writer_for(self.env, self.directory, self.engine)
-        except ValueError:  # from mmap(), if the disk had room for only a part of the file
-            if not _remove_incomplete_counters(self.env, self.directory):
-                raise
+        self.writer.version_writer = version_writer_for(self.env, self.directory, self.engine)
 
     # -- replication -------------------------------------------------------------------------------
 
