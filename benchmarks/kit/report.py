@@ -40,8 +40,9 @@ has the rules. To measure your own machine and workload, see [Measuring](benchma
 
 Each row compares marram with the **best** peer for that work, which is in bold. Both have the
 same durability, and take turns in several rounds. Rates and times are medians. The ratio is
-taken in each round: below 1, marram is slower, and a range that includes 1 shows no clear
-difference. Clients and servers share one machine, so no figure includes a network."""
+taken in each round, so on a noisy machine its median can differ from the ratio of two columns.
+Below 1, marram is slower, and a range that includes 1 shows no clear difference. Clients and
+servers share one machine, so no figure includes a network."""
 
 
 class Row(NamedTuple):

@@ -137,7 +137,7 @@ def _marram(directory: str, settings: Settings, *, engine: str) -> Store:
 def _lmdb(directory: str, settings: Settings, *, writemap: bool) -> Store:
     env = import_module("lmdb").open(
         directory, map_size=16 << 30, sync=settings.is_synced, writemap=writemap,
-        readahead=settings.fits_in_memory,
+        readahead=settings.fits_in_memory, max_spare_txns=1,
     )  # fmt: skip
     begin = env.begin
 
@@ -146,8 +146,7 @@ def _lmdb(directory: str, settings: Settings, *, writemap: bool) -> Store:
             writing.put(key, value)
 
     def get(key: bytes) -> bytes | None:
-        with begin() as reading:
-            value: bytes | None = reading.get(key)
+        value: bytes | None = begin().get(key)  # without `with`, the transaction is used again
         return value
 
     def put_many(rows: list[Pair]) -> None:

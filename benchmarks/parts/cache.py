@@ -23,10 +23,13 @@ from benchmarks.kit.stores import wait_for_owner
 _TEXT = """\
 `marram.diskcache.Cache` and diskcache's own run with their default settings, under which neither
 waits for the disk. Values have 100 bytes. A transaction has one `get()` and two `set()`. The
-first `set()` counts from the `import` on, with cached bytecode and a new directory."""
+first `set()` counts from the `import` on, with cached bytecode and a new directory. Most of
+that time goes into imports: marram loads its engine and its client before any thread starts, so
+that a [fork](hosts.md) cannot inherit a half-made import from them."""
 
 _MODULES = {"marram": "marram.diskcache", "diskcache": "diskcache"}
 _VALUE = bytes(100)
+_REPEATS = 20  # one pass over cached keys is too short to time
 _FIRST_SET = """
 import os, time
 began = time.process_time()
@@ -85,7 +88,7 @@ def _work(module: str, folder: str, count: int, calls: int, number: int, meet: M
         ) -> float:
             meet()
             took, answers = timed(lambda: list(map(call, keys)))
-            check(expected is None or answers == [expected] * calls, f"from {module}")
+            check(expected is None or answers == [expected] * len(keys), f"from {module}")
             return took
 
         meet()
@@ -93,7 +96,7 @@ def _work(module: str, folder: str, count: int, calls: int, number: int, meet: M
         found = {
             "set": seconds(lambda key: cache.set(key, _VALUE, retry=True), own, expected=True),
             "get": seconds(cache.get, others, _VALUE),
-            "get again": seconds(cache.get, others, _VALUE),
+            "get again": seconds(cache.get, others * _REPEATS, _VALUE) / _REPEATS,
             "incr": seconds(partial(cache.incr, retry=True), ["counter"] * calls),
             "transact": seconds(transact, own),
         }

@@ -20,7 +20,8 @@ _TEXT = """\
 A program writes 200,000 rows of 16 + 100 bytes in random order, and reads them at once, without
 waiting for background work. Every call stands alone, so LMDB and SQLite use a transaction for
 each; they are faster where one transaction can hold many calls. Only the last two rows wait for
-the disk."""
+the disk. The rows fit into one memtable, so the LSM trees read no table file here; reads from
+tables are slower."""
 
 _PEERS = ("LMDB", "LMDB writemap", "SQLite", "LevelDB", "RocksDB")
 _ROWS = {

@@ -14,7 +14,8 @@ from marram.lab.bench.workload import Workload
 _TEXT = """\
 This shows what replicas cost, so the peer is marram itself. 50 clients of `marram bench` send
 synced `SET`s of 100 bytes. The three servers share the cores and the disk, which replicas on
-machines of their own would not."""
+machines of their own would not. With the ack level, a write waits for two syncs in a row, because
+a primary sends only what is on its own disk."""
 
 _ALONE = "a primary alone"
 _SET_UPS = {  # the number of replicas, and the ack level
