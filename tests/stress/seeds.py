@@ -8,6 +8,7 @@ OF_FAULTS = (
     5102,  # an owner could not start on a full disk
     5149,  # a node that had joined with a full copy could not upload the rest when it stopped
     5176,  # the same, with encryption
+    5256,  # on a full disk, a forked child waited for its parent's checkpoint
 )
 """Those that have found a fault."""
 

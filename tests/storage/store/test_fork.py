@@ -133,6 +133,35 @@ async def awaited(use):
 check({name: lambda use=use: loop.run_until_complete(awaited(use)) for name, use in uses.items()})
 """
 
+# In the parent a write would now wait, or start a checkpoint.
+HELD_BACK = """
+path, engine = sys.argv[1:]
+db = marram.open(path, engine=engine, durability="none")
+store, transaction = db.store, db.transaction()
+transaction.put(b"b", b"1")
+{}
+check(dict(
+    increment=lambda: db.increment(b"n"), put=lambda: db.put(b"a", b"2"),
+    put_many=lambda: db.put_many([(b"a", b"2")]), delete=lambda: db.delete(b"a"), clear=db.clear,
+    pop=lambda: db.pop(b"a"), hash=lambda: db.hash(b"h").clear(), get=lambda: db.get(b"a"),
+    commit=transaction.commit, exclusive=lambda: db.transaction(exclusive=True, timeout=60),
+    commit_if=lambda: db.commit_if(dict(), dict([(b"a", b"2")]), timeout=60),
+))
+"""
+DISK_FULL = HELD_BACK.format("""
+store.checkpointer.run = threading.Event().wait
+assert store.checkpointer.start()
+store.logs.disk.is_short = True
+store.writer.note_behind()
+""")
+LOCKED = HELD_BACK.format("holder = db.transaction(exclusive=True)")
+CHECKPOINT_DUE = HELD_BACK.format("""
+with store.lock:
+    store.writer.reserve(4 << 20, None)
+store.checkpointer.is_due = lambda: True
+store.checkpointer.start = lambda: sys.exit("a checkpoint in the parent's directory")
+""")
+
 READ_ONLY = """
 import faulthandler, pickle
 path, engine = sys.argv[1:]
@@ -162,7 +191,9 @@ os._exit(0)
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize(
-    "program", [THREADS, ASYNCIO, READ_ONLY], ids=["threads", "asyncio", "read-only"]
+    "program",
+    [THREADS, ASYNCIO, READ_ONLY, DISK_FULL, LOCKED, CHECKPOINT_DUE],
+    ids=["threads", "asyncio", "read-only", "disk-full", "locked", "checkpoint-due"],
 )
 def test_p5_after_fork_every_use_raises_or_only_reads_whatever_other_threads_had(
     tmp_path: pathlib.Path, program: str, engine: str

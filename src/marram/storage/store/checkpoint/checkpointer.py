@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from marram.errors import Closed, Error, ReadOnly, StoreFull
 from marram.foundation.env.api import Env, Task
+from marram.foundation.env.forks import fork_count
 from marram.foundation.options import Options
 from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
 from marram.storage.engines.engine import Engine
@@ -72,6 +73,7 @@ class Checkpointer:
         retention: Retention,
     ) -> None:
         self._env = env
+        self._forks = fork_count()
         self.engine = engine
         self._group_commit = group_commit
         self._generations = generations
@@ -169,6 +171,8 @@ class Checkpointer:
 
     def start_if_due(self) -> None:
         """Start a checkpoint if one is due; else let the engine watch for a pause in the writes."""
+        if self._is_inherited():
+            return
         if self.is_due():
             self.start()
         elif (compactor := self.engine.compactor) is not None:
@@ -299,6 +303,8 @@ class Checkpointer:
 
     def is_behind(self) -> bool:
         """Whether hold_back() may have something to wait for."""
+        if self._is_inherited():
+            return False
         return self.engine.throttle() > 0.0 or self._logs.disk.is_short
 
     def refusal(self) -> str:
@@ -316,6 +322,8 @@ class Checkpointer:
         On a full disk it also waits for a checkpoint that is running. It does not wait out the
         pause after a flush that has failed: refusal() then says so. Returns whether it was behind.
         """
+        if self._is_inherited():
+            return False
         env, engine, group_commit = self._env, self.engine, self._group_commit
         throttle = engine.throttle()
         if self._logs.disk.is_short:
@@ -340,6 +348,10 @@ class Checkpointer:
         group_commit.figures.stall_ns += env.monotonic_ns() - started_ns
         group_commit.figures.stalls += 1
         return True
+
+    def _is_inherited(self) -> bool:
+        """Whether this is a forked child, whose writes get here before they are refused."""
+        return self._forks != fork_count()
 
     def _wait_for_background(self, timeout_s: float) -> bool:
         """Wait for the background checkpoint; return False if none is running."""

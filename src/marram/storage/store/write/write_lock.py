@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from marram.errors import Locked
+from marram.errors import Forked, Locked
 from marram.foundation.arguments import WRITE_LOCKED
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
@@ -90,6 +90,8 @@ class WriteLock:
     def request(self, ticket: Ticket) -> bool:
         """Queue a ticket; return whether it is granted at once. Call give_back() in any case."""
         with self._group_commit.lock:
+            if isinstance(self._group_commit.closed, Forked):  # the holder may be in the parent
+                self._group_commit.check_not_closed()
             self._queue.append(ticket)
             self._grant()
         return ticket.is_granted
