@@ -25,6 +25,7 @@ from marram.server.listeners.connection import (
     Connection,
     ConnectionRegistry,
 )
+from tests.e2e.cluster import until
 from tests.server.serving import Client, GatedEnv, Running, serving, wire
 
 OK = Simple("OK")
@@ -352,6 +353,7 @@ def test_a_client_may_pipeline_behind_a_command_that_it_ends_elsewhere(running: 
         assert client.replies(21) == [0, *[OK] * 20]
 
 
+@pytest.mark.slow
 def test_past_the_limit_a_client_that_does_not_read_is_cut_off(tmp_path: Path) -> None:
     with (
         serving(tmp_path, max_request_bytes=2 * MIB) as running,
@@ -375,6 +377,23 @@ def test_a_client_that_reads_slowly_is_held_back_and_not_cut_off(tmp_path: Path)
         for _ in range(100):
             assert len(client.reply()) == MIB // 4
             assert client.reply() == OK
+        sender.join()
+
+
+def test_a_client_that_begins_to_read_at_the_limit_is_not_cut_off(tmp_path: Path) -> None:
+    pair = wire(b"GET", b"big") + wire(b"SET", b"other", bytes(MIB))
+
+    def is_at_limit(server: Server) -> bool:
+        assert not server.clients.cut_off
+        buffered = the_connection(server, client).session.buffers()
+        return buffered[0] > 4 * MIB
+
+    with serving(tmp_path, max_request_bytes=4 * MIB) as running, running.connect() as client:
+        client.ask(b"SET", b"big", bytes(MIB))
+        sender = threading.Thread(target=client.send, args=(pair * 40,))
+        sender.start()
+        until(lambda: running.call(is_at_limit), "the buffer to fill")
+        assert client.replies(80) == [bytes(MIB), OK] * 40
         sender.join()
 
 

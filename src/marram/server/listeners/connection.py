@@ -35,7 +35,8 @@ both sides would wait for each other, so the connection reads on, up to a hard l
     paused          WRITES or DEFERRED is set, and a logged-in client   past limit
                     has read nothing for DEADLOCK_CHECK_S
     past limit      the stall has ended                                 reading
-    past limit      _unread has over max_request_bytes                  closed
+    past limit      _unread has over max_request_bytes                  paused
+    paused          it still has, and nothing was read for _CUT_OFF_S   closed
 
 3. Closing. Unless it is aborted, a connection sends the replies that it has before it closes.
 
@@ -107,6 +108,7 @@ CLOSE_GRACE_S: Final = 10  # for the client to read its last replies
 DRAIN_IDLE_S: Final = 2  # a client that is silent for this long has sent all of its request
 LAST_REQUEST_S: Final = 0.02  # for a request that was in flight when the server began to stop
 DEADLOCK_CHECK_S: Final = 0.05  # a client that reads no byte for this long counts as not reading
+_CUT_OFF_S: Final = 2.0  # the same before a client is cut off, which a short pause must not cause
 SURE_WAIT_S: Final = 0.002  # the longest that sure replies wait to share a send with later ones
 # How much of _unread is parsed and run in one go.
 _READ_BYTES: Final = knob("listeners.connection.read_bytes", 256 << 10)
@@ -646,20 +648,22 @@ class Connection(PendingReplies):
                 self._slow_s = 0  # a large value may take longer than CLOSE_GRACE_S
             return
         self._unread += data
-        size = len(self._unread)
-        if self._reads_past_limit:
-            if size > max(self._node.settings.max_request_bytes, READ_AHEAD_BYTES):
-                self._cut_off("it sent more than max_request_bytes without reading its replies")
-        elif size > READ_AHEAD_BYTES and self._reading:
+        limit = self._unread_limit() if self._reads_past_limit else READ_AHEAD_BYTES
+        if len(self._unread) > limit and self._reading:
             self._reading = False
             self.transport.pause_reading()
             self._unsent_before = self.transport.get_write_buffer_size()
-            self._deadlock_timer = self._registry.loop.call_later(
-                DEADLOCK_CHECK_S, self._check_deadlock
-            )
+            self._arm_deadlock_check()
+
+    def _unread_limit(self) -> int:
+        return max(self._node.settings.max_request_bytes, READ_AHEAD_BYTES)
+
+    def _arm_deadlock_check(self) -> None:
+        wait_s = _CUT_OFF_S if len(self._unread) > self._unread_limit() else DEADLOCK_CHECK_S
+        self._deadlock_timer = self._registry.loop.call_later(wait_s, self._check_deadlock)
 
     def _check_deadlock(self) -> None:
-        """While reading is paused: read on if the client seems blocked in sending to us."""
+        """While reading is paused: if the client seems blocked in sending, read on or cut off."""
         before, self._unsent_before = self._unsent_before, self.transport.get_write_buffer_size()
         waits_for_client = self.stalled & WRITES or (
             # A deferred command may wait for something that the same client will send on another
@@ -667,13 +671,13 @@ class Connection(PendingReplies):
             self.stalled & DEFERRED and not self._node.clients.stalled
         )
         is_stuck = waits_for_client and _RESUMED < before <= self._unsent_before
-        if is_stuck and self.session.authenticated:
+        if not (is_stuck and self.session.authenticated):
+            self._arm_deadlock_check()
+        elif len(self._unread) > self._unread_limit():
+            self._cut_off("it sent more than max_request_bytes without reading its replies")
+        else:
             self._reads_past_limit = True
             self._start_reading()
-        else:
-            self._deadlock_timer = self._registry.loop.call_later(
-                DEADLOCK_CHECK_S, self._check_deadlock
-            )
 
     def _start_reading(self) -> None:
         self._cancel_deadlock_check()
