@@ -149,7 +149,9 @@ def test_a_full_disk(tmp_path: Path) -> None:
         site = stack.enter_context(started(tmp_path))
         for name in "bca":  # the leader's last, or it may begin to hand over meanwhile
             fill(tmp_path / name / "ballast")
-        until(lambda: "Make room" in site.machines["a"].why_not_ready(), "/readyz to say so")
+        # /readyz names the oldest problem, which at the leader may be its lack of a majority.
+        until(lambda: "Make room" in site.machines["b"].why_not_ready(), "/readyz to say so")
+        until(site.machines["a"].why_not_ready, "the leader not to be ready")
         with site.connect("old", "abc") as db:
             with pytest.raises(marram.StoreFull):
                 db[b"large"] = bytes(8 << 20)
