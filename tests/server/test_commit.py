@@ -66,6 +66,27 @@ def write(store: Store, key: bytes = b"k") -> int:
     return store.write(Batch(None, [put(0, key, b"v")]))
 
 
+def test_a_reply_is_released_if_a_checkpoint_commits_it_while_others_are_sent(
+    tmp_path: Path,
+) -> None:
+    env = GatedEnv()
+
+    async def scenario(store: Store, committer: Committer) -> None:
+        class Overtaken(PendingReplies):
+            def release(self, committed: int) -> None:
+                store.wait_durable(store.last)  # as a checkpoint's thread may, during a send
+
+        env.close_gate()
+        committer.hold(Overtaken(write(store)))
+        assert await asyncio.to_thread(env.waiting.acquire, timeout=20)
+        second = write(store)
+        env.open_gate()
+        await committer.wait(second)
+        assert store.committed == second
+
+    on_a_store(tmp_path, scenario, env)
+
+
 def test_waiters_are_released_in_order_once_committed(tmp_path: Path) -> None:
     events: list[tuple[str, int]] = []
 

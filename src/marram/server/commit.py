@@ -297,8 +297,10 @@ class Committer:
 
     def _written(self) -> None:
         self._writing = False
-        self._advanced()
+        # First, because a checkpoint's thread may write the next group while replies are sent.
+        # wake() would then find nothing to write, and that group's replies would not be released.
         self.wake()
+        self._advanced()
 
     def _advanced(self) -> None:
         self._release()
