@@ -397,19 +397,6 @@ def test_a_client_that_begins_to_read_at_the_limit_is_not_cut_off(tmp_path: Path
         sender.join()
 
 
-def test_input_is_bounded_even_if_the_transport_does_not_pause(tmp_path: Path) -> None:
-    def flood(server: Server) -> int:
-        connection = the_connection(server, client)
-        connection.data_received(wire(b"BLPOP", b"list", b"0"))
-        for _ in range(3):
-            connection.data_received(bytes(MIB))
-        return server.clients.cut_off
-
-    with serving(tmp_path, max_request_bytes=MIB) as running, running.connect() as client:
-        client.ask(b"PING")
-        assert running.call(flood) == 1
-
-
 def test_held_replies_are_bounded_and_then_all_come(gated: tuple[Running, GatedEnv]) -> None:
     running, env = gated
     value = bytes(MIB // 8)

@@ -16,6 +16,7 @@ from marram.foundation.protocol.replies import OK, ErrorReply
 from tests.e2e.process import ServerProcess
 from tests.server.serving import Client, serving, wire
 from tests.server.test_replication import HELLO
+from tests.server.test_resp import the_connection
 
 pytest.importorskip("lupa", reason="lupa is not installed: there are no scripts")
 
@@ -99,6 +100,47 @@ def test_requests_that_were_read_in_the_scripts_turn_are_answered(tmp_path: Path
         assert others[0].ask(b"SCRIPT", b"KILL") == OK
         assert "killed by user" in str(caller.reply())
         assert all(client.ask(b"ECHO", b"next") == b"next" for client in others)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("last_words", [b"", wire(b"QUIT"), b"*x\r\n"])
+def test_clients_that_came_and_left_during_a_script_make_room_for_others(
+    tmp_path: Path, last_words: bytes
+) -> None:
+    with ServerProcess(tmp_path / "data", "--maxclients=3") as server:
+        address = ("127.0.0.1", server.ports["resp"])
+        with Client(address) as caller, Client(address) as known:
+            make_busy(caller, known, b"")
+            for _ in range(3):
+                with Client(address) as visitor:
+                    assert is_busy(visitor.ask(b"PING"))
+                    with Client(address) as surplus:
+                        assert b"max number of clients" in surplus.rest()
+                    visitor.send(last_words)
+                    visitor.socket.shutdown(socket.SHUT_WR)
+                    assert bool(visitor.rest()) == bool(last_words)
+            with Client(address) as operator:
+                assert operator.ask(b"SCRIPT", b"KILL") == OK
+                assert "killed by user" in str(caller.reply())
+                assert "connected_clients:3" in str(operator.ask(b"INFO", b"clients"))
+
+
+def test_a_blocked_clients_requests_stay_in_the_socket_during_a_script(tmp_path: Path) -> None:
+    with serving(tmp_path) as running, ExitStack() as stack:
+        caller, known, blocked = (stack.enter_context(running.connect()) for _ in range(3))
+        blocked.send(wire(b"PING") + wire(b"BLPOP", b"list", b"0"))
+        assert blocked.reply().text == "PONG"
+        connection = running.call(lambda server: the_connection(server, blocked))
+        make_busy(caller, known, b"")
+        blocked.command(b"ECHO", b"later")
+        for _ in range(3):
+            assert is_busy(known.ask(b"PING"))
+        buffers = connection.session.buffers()
+        assert known.ask(b"SCRIPT", b"KILL") == OK
+        assert "killed by user" in str(caller.reply())
+        assert buffers == (0, 0)
+        assert known.ask(b"RPUSH", b"list", b"x") == 1
+        assert [blocked.reply(), blocked.reply()] == [[b"list", b"x"], b"later"]
 
 
 def test_a_server_shut_down_meanwhile_keeps_nothing_of_the_script(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ cdef class Connection(PendingReplies):
     cdef LogPositions _positions
     cdef Traffic _traffic
     cdef readonly object transport
-    cdef int stalled
+    cdef readonly int stalled
     cdef bint _reading
     cdef bint _reads_past_limit
     cdef object _deadlock_timer

@@ -654,8 +654,6 @@ class Connection(PendingReplies):
             self.transport.pause_reading()
             self._unsent_before = self.transport.get_write_buffer_size()
             self._arm_deadlock_check()
-        elif len(self._unread) > 2 * self._unread_limit():  # while_busy.py cannot pause reading
-            self._cut_off("it sent more than max_request_bytes while it had to wait")
 
     def _unread_limit(self) -> int:
         return max(self._node.settings.max_request_bytes, READ_AHEAD_BYTES)

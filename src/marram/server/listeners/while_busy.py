@@ -7,7 +7,10 @@ end() gives the connections back to the loop.
 
 * Replies keep their order. Once the socket refuses some bytes, these and all later ones are left
   for the loop's transport.
-* A client that connects meanwhile becomes a client like any other when the loop continues.
+* A client that cannot be answered now is not read, which bounds the memory that it occupies.
+* A client that connects meanwhile becomes a client like any other when the loop continues. If it
+  leaves before, it is released at once: clients that retry must not use up maxclients, or nobody
+  could connect to kill the script.
 * A replica or a node of the cluster that connects meanwhile is answered after the script.
 
 TLS, HTTP and gRPC clients have to wait, because only their own event loop code can read them.
@@ -29,7 +32,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Protocol
 
-from marram.server.listeners.connection import Connection, ConnectionRegistry, Factory
+from marram.server.listeners.connection import CLOSING, Connection, ConnectionRegistry, Factory
 from marram.server.listeners.paced import Paced
 from marram.server.listeners.resp import EpollTransport
 from marram.server.listeners.transport import Transport
@@ -58,7 +61,7 @@ class BusyResponder:
         self._registry = registry
         self._listeners: list[tuple[socket.socket, Factory]] = []
         self._selector: selectors.BaseSelector | None = None
-        self._served: list[tuple[Connection, _DirectTransport]] = []
+        self._served: dict[Connection, _DirectTransport] = {}
 
     def add_listener(self, listener: Listener, factory: Factory) -> None:
         """Also accept the clients that connect to `listener` while a script runs."""
@@ -78,8 +81,13 @@ class BusyResponder:
         if self._selector is None:
             self._begin(self._registry.node.script_caller)
         assert self._selector is not None
-        for key, _ in self._selector.select(0):
-            key.data()
+        if ready := self._selector.select(0):
+            for key, _ in ready:
+                key.data()
+            for connection in [each for each, direct in self._served.items() if direct.has_left]:
+                direct = self._served.pop(connection)
+                self._ignore(direct)
+                direct.hand_over(connection, self._registry.loop)
 
     def end(self) -> None:
         """Give the connections back to the event loop, which continues."""
@@ -87,8 +95,8 @@ class BusyResponder:
             return
         self._selector.close()
         self._selector = None
-        served, self._served = self._served, []
-        for connection, direct in served:
+        served, self._served = self._served, {}
+        for connection, direct in served.items():
             direct.hand_over(connection, self._registry.loop)
 
     # -- private -----------------------------------------------------------------------------------
@@ -117,9 +125,9 @@ class BusyResponder:
         assert self._selector is not None
         direct.sock.setblocking(False)
         connection.use_transport(direct)
-        self._served.append((connection, direct))
+        self._served[connection] = direct
         self._selector.register(
-            direct.sock, selectors.EVENT_READ, partial(self._read, connection, direct.sock)
+            direct.sock, selectors.EVENT_READ, partial(self._read, connection, direct)
         )
 
     def _accept(self, listener: socket.socket, factory: Factory) -> None:
@@ -132,15 +140,27 @@ class BusyResponder:
         self._add(connection, direct)
         connection.connection_made(direct)
 
-    def _read(self, connection: Connection, sock: socket.socket) -> None:
+    def _read(self, connection: Connection, direct: _DirectTransport) -> None:
+        is_waiting = connection.stalled and not connection.stalled & CLOSING
+        if is_waiting or direct.get_write_buffer_size():
+            self._ignore(direct)
+            return
         try:
-            data = sock.recv(_READ_BYTES)
+            data = direct.sock.recv(_READ_BYTES)
         except OSError:
             data = b""
         if data:
             connection.data_received(data)
-        elif self._selector is not None:
-            self._selector.unregister(sock)  # the loop will notice the disconnect
+        else:
+            self._ignore(direct)
+            if not connection.unsent_bytes():  # else the loop sends them, and notices the end
+                direct.close()
+
+    def _ignore(self, direct: _DirectTransport) -> None:
+        """Read no more from this client until the loop continues."""
+        assert self._selector is not None
+        with suppress(KeyError):
+            self._selector.unregister(direct.sock)
 
 
 class _DirectTransport:
@@ -155,13 +175,22 @@ class _DirectTransport:
         self._rest = bytearray()  # what the socket did not take
         self._is_closing = False
 
+    @property
+    def has_left(self) -> bool:
+        """Whether the connection both began and ended while the script ran."""
+        return self._is_closing and self._transport is None
+
     def write(self, data: bytes) -> None:
         """Send as much as the socket takes now, and keep the rest for the loop's transport."""
         if not self._rest and (
             self._transport is None or not self._transport.get_write_buffer_size()
         ):
-            with suppress(OSError):  # it is full; or it is broken, as the loop will notice
+            try:
                 data = data[self.sock.send(data) :]
+            except BlockingIOError:
+                pass
+            except OSError:  # the client has left
+                self.close()
         self._rest += data
 
     def writelines(self, pieces: list[bytes]) -> None:
@@ -198,7 +227,7 @@ class _DirectTransport:
         """Do nothing: see can_write_eof()."""
 
     def close(self) -> None:
-        """Close the connection when the loop continues."""
+        """Have hand_over() close the connection."""
         self._is_closing = True
 
     abort = close
@@ -207,9 +236,14 @@ class _DirectTransport:
         """Do nothing: the loop's transport has its own limits."""
 
     def pause_reading(self) -> None:
-        """Do nothing: the script's run time bounds what is read here."""
+        """Pause the loop's transport. The responder reads no stalled connection anyway."""
+        if self._transport is not None:
+            self._transport.pause_reading()
 
-    resume_reading = pause_reading
+    def resume_reading(self) -> None:
+        """Resume the loop's transport."""
+        if self._transport is not None:
+            self._transport.resume_reading()
 
     def hand_over(self, connection: Connection, loop: asyncio.AbstractEventLoop) -> None:
         """Give the connection back its transport, or have the loop make one for a new client."""
