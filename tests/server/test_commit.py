@@ -11,12 +11,14 @@ from typing import Any
 
 import pytest
 
+from marram.compiled import state
 from marram.errors import OutcomeUnknown
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.server.commit import SHORT_NS, Committer, PendingReplies
 from marram.storage.store.store import Store
+from marram.storage.store.write.positions import LogPositions
 from tests.server.serving import GatedEnv
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
@@ -85,6 +87,57 @@ def test_a_reply_is_released_if_a_checkpoint_commits_it_while_others_are_sent(
         assert store.committed == second
 
     on_a_store(tmp_path, scenario, env)
+
+
+@pytest.mark.skipif(state() == "compiled", reason="compiled, no thread runs between the two steps")
+def test_a_reply_is_released_if_a_checkpoint_has_made_it_durable_and_is_about_to_commit_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events: list[tuple[str, int]] = []
+    is_durable, may_commit = threading.Event(), threading.Event()
+    advance = LogPositions.advance
+
+    def advance_late(positions: LogPositions) -> bool:
+        is_durable.set()
+        assert may_commit.wait(20)
+        return advance(positions)
+
+    async def scenario(store: Store, committer: Committer) -> None:
+        lock = store.group_commit.lock
+
+        class YieldingLock:
+            """The checkpoint's thread goes on when the loop waits for it."""
+
+            def __enter__(self) -> None:
+                may_commit.set()
+                lock.acquire()
+
+            def __exit__(self, *error: object) -> None:
+                lock.release()
+
+        position = write(store)
+        checkpoint = threading.Thread(target=store.wait_durable, args=(position,))
+        with monkeypatch.context() as patch:
+            patch.setattr(LogPositions, "advance", advance_late)
+            checkpoint.start()
+            assert is_durable.wait(20)
+            patch.setattr(store.group_commit, "lock", YieldingLock())
+            committer.hold(Listener(position, events))
+            await asyncio.sleep(0)
+            may_commit.set()
+            checkpoint.join()
+        await asyncio.sleep(0)
+        assert events == [("released", position)]
+
+    async def within_a_bound(store: Store, committer: Committer) -> None:
+        store.group_commit.set_bound(store.last + 1)
+        await scenario(store, committer)
+
+    for each in (scenario, within_a_bound):
+        is_durable.clear()
+        may_commit.clear()
+        events.clear()
+        on_a_store(tmp_path, each)
 
 
 def test_waiters_are_released_in_order_once_committed(tmp_path: Path) -> None:

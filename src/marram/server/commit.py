@@ -303,6 +303,13 @@ class Committer:
         self._advanced()
 
     def _advanced(self) -> None:
+        if self.positions.committed < self.positions.durable and (
+            self.positions.bound is None or self.positions.committed < self.positions.bound
+        ):
+            # Interpreted, another thread may have moved `durable`, and not yet `committed`. It does
+            # not notify the loop, so wait for it: it has the lock for both steps.
+            with self.group_commit.lock:
+                pass
         self._release()
         if self.audience.is_there:
             self.audience.advanced()
