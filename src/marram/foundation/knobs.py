@@ -19,12 +19,19 @@ from __future__ import annotations
 import os
 from typing import Final
 
-_GIVEN: Final = {
-    name: int(value)
-    for setting in os.environ.get("MARRAM_KNOBS", "").split(",")
-    if setting
-    for name, value in [setting.split("=")]
-}
+
+def _parse(setting: str) -> tuple[str, int]:
+    name, _, value = setting.partition("=")
+    # A step of 0 keys or bytes looks like the end of the data: a checkpoint would be empty.
+    if not value.isdecimal() or int(value) == 0:
+        raise ValueError(
+            f"MARRAM_KNOBS has {setting!r}, which is not NAME=NUMBER with a positive number. "
+            "Unset the variable: it is only for marram's own tests."
+        )
+    return name, int(value)
+
+
+_GIVEN: Final = dict(map(_parse, filter(None, os.environ.get("MARRAM_KNOBS", "").split(","))))
 
 
 def knob(name: str, value: int) -> int:
