@@ -39,6 +39,8 @@ SPECIAL = {
     "client.connection.receive_bytes": (500, 4096),
     # A greeting has to be small: before it, TLS's session tickets would look like a hang-up.
     "client.connection.small_bytes": (500, 3000),
+    # Memory is probed once in so many bytes of log, by a write that leaves the fast path.
+    "engines.engine.large_bytes": (3000, 20_000),
     # The footer has to be in the first read.
     "sstable.reader.tail_bytes": (256, 1000),
 }

@@ -27,6 +27,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 from marram.foundation.coding.batch import Batch
+from marram.foundation.knobs import knob
 from marram.storage.engines.contract import (
     COUNTED_KEYS,
     BackgroundWork,
@@ -45,7 +46,7 @@ from marram.storage.engines.contract import (
 GROWTH_BYTES: Final = 40 * 1024 * 1024
 """What an engine may allocate at once as it grows: a region of native/slabs.pxd, and some more."""
 
-LARGE_BYTES: Final = 1024 * 1024
+LARGE_BYTES: Final = knob("engines.engine.large_bytes", 1024 * 1024)
 """apply() may allocate less than this unannounced: write/writer.py checks for it ahead of time."""
 
 _ABSTRACT: Final = "each engine has its own"
