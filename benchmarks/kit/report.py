@@ -110,7 +110,8 @@ def section(part: Part, result: Result | None) -> str:
 
 def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result]) -> str:
     """The README's rows, and a sentence with their commits and machines."""
-    lines, sources = [], []
+    lines = []
+    commits: dict[str, list[str]] = {}  # by machine
     for title, part, name in headlines:
         if (result := results.get(part.name)) is None:
             lines.append([title, "", NOT_MEASURED])
@@ -119,9 +120,14 @@ def headline_table(headlines: Sequence[Headline], results: Mapping[str, Result])
         figures = result.figures[name]
         best = _best(row, table.peers, figures)
         lines.append([title, _BINDINGS.get(best, best), _ratio(row, best, figures)])
-        sources.append(f"at commit {result.commit} on {result.machine}")
+        if result.commit not in commits.setdefault(result.machine, []):
+            commits[result.machine].append(result.commit)
+    sources = [
+        f"at commit{'s' if len(found) > 1 else ''} {' and '.join(found)} on {machine}"
+        for machine, found in commits.items()
+    ]
     text = _markdown(["workload", "the best peer", _RATIO], lines)
-    return f"{text}\n\nMeasured {', and '.join(dict.fromkeys(sources))}." if sources else text
+    return f"{text}\n\nMeasured {', and '.join(sources)}." if sources else text
 
 
 def _table(table: Table, result: Result) -> str:
