@@ -95,7 +95,10 @@ class Copies:
     def check_stopped(self) -> None:
         """Check the directories of a system that has stopped, and the copies made from them."""
         for directory in self._system.directories():
-            self._check(directory)
+            if self._plan.system == "shards":  # each has only a part of the keys
+                check_command("verify", "--dir", directory)
+            else:
+                self._check(directory)
         kinds = {"bucket": self._bucket, "convert": self._convert}
         kinds["bucket replica"] = self._check_bucket_replica
         if self._plan.system in ("embedded", "shared"):

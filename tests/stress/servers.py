@@ -257,6 +257,3 @@ class Shards(Cluster):
 
     def victim(self) -> Machine:
         return self.random.choice(self.nodes)
-
-    def directories(self) -> list[Path]:
-        return []
