@@ -17,6 +17,7 @@ from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.server.commit import SHORT_NS, Committer, PendingReplies
+from marram.server.replication.sockets import EventLoopHooks
 from marram.storage.store.store import Store
 from marram.storage.store.write.positions import LogPositions
 from tests.server.serving import GatedEnv
@@ -138,6 +139,23 @@ def test_a_reply_is_released_if_a_checkpoint_has_made_it_durable_and_is_about_to
         may_commit.clear()
         events.clear()
         on_a_store(tmp_path, each)
+
+
+def test_a_replica_acks_a_batch_that_a_checkpoint_has_written_first(tmp_path: Path) -> None:
+    acked: list[int] = []
+    no_clients: Any = None
+
+    async def scenario(store: Store, committer: Committer) -> None:
+        committer.audience = SimpleNamespace(
+            is_there=True, advanced=lambda: acked.append(store.positions.durable)
+        )
+        position = write(store)
+        store.wait_durable(position)  # as a checkpoint's thread may
+        EventLoopHooks(committer, no_clients, asyncio.get_running_loop()).appended()
+        await asyncio.sleep(0)
+        assert acked == [position]
+
+    on_a_store(tmp_path, scenario)
 
 
 def test_waiters_are_released_in_order_once_committed(tmp_path: Path) -> None:

@@ -210,6 +210,13 @@ class Committer:
         if self.positions.last != self.positions.durable:
             self._arm()
 
+    def appended(self) -> None:
+        """Like wake(), but notify the audience even if another thread has written the batches.
+
+        After wake() the audience would find them only at its next tick, unless a reply is held.
+        """
+        self._arm()
+
     def heartbeat_to_wait_for(self) -> int:
         """Return the heartbeat that the replies to all reads so far must wait for; 0 for none."""
         if (

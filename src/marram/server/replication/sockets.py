@@ -273,7 +273,7 @@ class EventLoopHooks:
 
     def appended(self) -> None:
         """Have the committer write the new batches to the log."""
-        self._committer.wake()
+        self._committer.appended()
 
     def committed(self) -> None:
         """Have the committer release the replies that may be sent now."""
