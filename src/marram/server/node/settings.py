@@ -128,7 +128,7 @@ class Settings:
     )
     max_request_bytes: int = option(
         1 << 30, "the longest RESP request, with all its arguments. A client that reads no replies "
-        "is disconnected once this much of its requests is buffered",
+        "for two seconds is disconnected once this much of its requests is buffered",
         unit="bytes", minimum=1024, maximum=2**40,
         redis="client-query-buffer-limit", changeable=True, redis_bounds=(MIB, INT64_MAX),
     )
