@@ -64,7 +64,7 @@ def two_groups(directory: Path) -> Iterator[tuple[Running, Running]]:
     with group(directory / "one") as first, group(directory / "two", first) as second:
         await_groups(first, 2)
         take(second, range(SLOTS // 2))
-        _await(lambda: _are_at_rest(first, second), "the groups do not come to rest")
+        await_rest(first, second)
         yield first, second
 
 
@@ -74,6 +74,11 @@ def take(running: Running, slots: range) -> None:
     ask(target, b"CLUSTER", b"TAKE", str(Slots.of(slots)).encode())
     wanted = Slots.of(slots)
     _await(lambda: running.call(lambda at: wanted <= _shard(at).own), "the slots do not arrive")
+
+
+def await_rest(*groups: Running) -> None:
+    """Wait until a move of slots has ended in all these groups."""
+    _await(lambda: _are_at_rest(*groups), "the groups do not come to rest")
 
 
 def _are_at_rest(*groups: Running) -> bool:

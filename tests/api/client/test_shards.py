@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,9 +17,18 @@ from marram.api.client.leader import ClusterView, Member, SlotRange
 from marram.api.client.shards import Merge, Part, Shards, cover_all_slots, slot_of_range
 from marram.api.client.url import Target
 from marram.api.recipes.leases import Lease
+from marram.cli.cluster.status import ask
 from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots, slot_of
 from tests.api.client.faces import Blocking, Face, LoopThread, awaited, url_of
-from tests.api.client.spread import address_of, await_groups, await_voters, group, take, two_groups
+from tests.api.client.spread import (
+    address_of,
+    await_groups,
+    await_rest,
+    await_voters,
+    group,
+    take,
+    two_groups,
+)
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Running, serving
 
@@ -240,6 +249,41 @@ def test_a_feed_does_not_replace_a_lost_node_with_one_of_another_shard(
             named[0].stop()
             with pytest.raises(marram.ConnectionLost):
                 list(feed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("other", ["put", "commit", "snapshot"])
+def test_a_redirect_of_one_task_does_not_fail_the_calls_of_another(
+    tmp_path: Path, other: str
+) -> None:
+    def connections(server: Any) -> set[Any]:
+        return {each for each in server.clients.connections if each.session.lib_name == b"marram"}
+
+    async def main(first: Running, second: Running) -> None:
+        url = f"marram://{address_of(first)},{address_of(second)}"
+        async with marram.connect_async(url, timeout_s=DEADLINE_S) as db, AsyncExitStack() as stack:
+            await db.put_many({b"a": b"stays", b"b": b"moves"})
+            before = first.call(connections)
+            if other != "put":
+                transaction = await stack.enter_async_context(db.transaction())
+                transaction.put(b"a", b"new")
+            take(second, range(SLOTS // 2))
+            await_rest(first, second)
+            ask(Target(*first.address()), b"CLIENT", b"PAUSE", b"600000", b"WRITE")
+            redirected = asyncio.ensure_future(db.get(b"b"))
+            write = db.put(b"a", b"new") if other == "put" else stack.aclose()
+            pending = write if other == "snapshot" else asyncio.ensure_future(write)
+            assert await redirected == b"moves"
+            ask(Target(*first.address()), b"CLIENT", b"UNPAUSE")
+            await pending
+            assert await db.get(b"a") == b"new"
+            await asyncio.to_thread(
+                until, lambda: not before & first.call(connections), "the old connection's end"
+            )
+
+    with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
+        await_groups(first, 2)
+        asyncio.run(main(first, second))
 
 
 def test_a_client_follows_a_change_of_leader_in_one_shard(tmp_path: Path) -> None:

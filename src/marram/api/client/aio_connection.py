@@ -98,6 +98,11 @@ class Stream(asyncio.Protocol):
         stream.was_used = False
         return stream
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request is in flight, and no snapshot is open."""
+        return not self._waiting and not self.snapshots
+
     async def exchange(self, request: bytes, count: int) -> list[Reply]:
         """Send a request of `count` commands, and return their replies.
 

@@ -6,6 +6,9 @@ allows. If a snapshot is dropped without close(), SNAPSHOT CLOSE is sent without
 reply. A snapshot with the write lock has a stream to itself, because the server holds back the
 writes of other tasks, and all that follows them on their stream.
 
+When the route turns to another node, the shared stream is retired: it gets no new calls, but the
+requests and snapshots of other tasks finish on it. The first call after that closes it.
+
 Not here: which commands are sent (calls.py), and to which shard (router.py).
 Threading: on the loop that created it.
 """
@@ -55,6 +58,7 @@ class SharedConnection:
         "_dedicated",
         "_locking",
         "_more",
+        "_retired",
         "_stream",
         "closed",
         "keyspace",
@@ -76,6 +80,7 @@ class SharedConnection:
         self._stream: Stream | None = None
         self._more: list[Stream] = []  # for more snapshots than one connection may have
         self._locking: list[Stream] = []  # for snapshots with the write lock, one at a time each
+        self._retired: list[Stream] = []
         self._dedicated: WeakSet[Stream] = WeakSet()
         self._connecting: asyncio.Task[Stream] | None = None
 
@@ -90,11 +95,15 @@ class SharedConnection:
         Raises ConnectionLost, ServerError, Closed, Redirected.
         """
         self.check()
+        if self._retired:
+            self._close_retired()
         stream = self._stream
         if stream is not None and not stream.closed:
             if stream.address == self.route.target.address:
                 return stream
-            stream.close()  # the leader has changed
+            self._stream = None
+            self._retired.append(stream)
+            self._close_retired()
         if self._connecting is None:
             self._connecting = asyncio.create_task(Stream.connect(self.target, self.timeout_s))
             self._connecting.add_done_callback(self._connected)
@@ -232,12 +241,19 @@ class SharedConnection:
             connecting.cancel()
             with suppress(asyncio.CancelledError, ConnectionLost):
                 await connecting
-        for stream in (self._stream, *self._more, *self._locking, *self._dedicated):
+        for stream in (self._stream, *self._more, *self._locking, *self._retired, *self._dedicated):
             if stream is not None:
                 stream.close()
                 await stream.wait_closed()
 
     # -- private -----------------------------------------------------------------------------------
+
+    def _close_retired(self) -> None:
+        """Close the retired streams that are no longer in use."""
+        for stream in self._retired:
+            if stream.is_idle:
+                stream.close()
+        self._retired = [stream for stream in self._retired if not stream.closed]
 
     def _connected(self, task: asyncio.Task[Stream]) -> None:
         self._connecting = None
