@@ -13,6 +13,7 @@ import pytest
 import marram
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
 from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.server.listeners.connection import TURN_REQUESTS
 from tests.e2e.process import ServerProcess
 from tests.server.serving import Client, serving, wire
 from tests.server.test_replication import HELLO
@@ -123,6 +124,35 @@ def test_clients_that_came_and_left_during_a_script_make_room_for_others(
                 assert operator.ask(b"SCRIPT", b"KILL") == OK
                 assert "killed by user" in str(caller.reply())
                 assert "connected_clients:3" in str(operator.ask(b"INFO", b"clients"))
+
+
+@pytest.mark.parametrize("kind", ["earlier", "blocked", "replica", "pipeline"])
+def test_a_client_that_left_with_work_for_the_loop_makes_room(tmp_path: Path, kind: str) -> None:
+    with serving(tmp_path, frame_port=0) as running, ExitStack() as stack:
+        caller, known = (stack.enter_context(running.connect()) for _ in range(2))
+        assert known.ask(b"CONFIG", b"SET", b"maxclients", b"3") == OK
+        if kind in ("earlier", "blocked"):
+            gone = stack.enter_context(running.connect())
+            gone.send(wire(b"PING") + (wire(b"BLPOP", b"l", b"0") if kind == "blocked" else b""))
+            assert gone.reply().text == "PONG"
+        make_busy(caller, known, b"")
+        try:
+            if kind == "replica":
+                gone = stack.enter_context(running.connect("frame"))
+                gone.send(encode_request(Op.REPLICATE, b"", HELLO))
+            elif kind == "pipeline":
+                gone = stack.enter_context(running.connect())
+                gone.send(wire(b"PING") * (TURN_REQUESTS + 1))
+            gone.socket.shutdown(socket.SHUT_WR)
+            for _ in range(4):  # the server accepts it, and reads what it can
+                assert is_busy(known.ask(b"PING"))
+            assert is_busy(stack.enter_context(running.connect()).ask(b"PING"))
+            assert b"max number of clients" in stack.enter_context(running.connect()).rest()
+        finally:
+            assert known.ask(b"SCRIPT", b"KILL") == OK
+        assert "killed by user" in str(caller.reply())
+        gone.rest()
+        assert "connected_clients:3" in str(known.ask(b"INFO", b"clients"))
 
 
 def test_a_blocked_clients_requests_stay_in_the_socket_during_a_script(tmp_path: Path) -> None:

@@ -10,7 +10,8 @@ end() gives the connections back to the loop.
 * A client that cannot be answered now is not read, which bounds the memory that it occupies.
 * A client that connects meanwhile becomes a client like any other when the loop continues. If it
   leaves before, it is released at once: clients that retry must not use up maxclients, or nobody
-  could connect to kill the script.
+  could connect to kill the script. Any other client that has left, or that is still owed a reply,
+  gives up its place once maxclients is reached.
 * A replica or a node of the cluster that connects meanwhile is answered after the script.
 
 TLS, HTTP and gRPC clients have to wait, because only their own event loop code can read them.
@@ -35,6 +36,7 @@ from typing import Any, Final, Protocol
 from marram.server.listeners.connection import CLOSING, Connection, ConnectionRegistry, Factory
 from marram.server.listeners.paced import Paced
 from marram.server.listeners.resp import EpollTransport
+from marram.server.listeners.socket_info import is_connected
 from marram.server.listeners.transport import Transport
 from marram.server.node.session import Session
 
@@ -62,6 +64,7 @@ class BusyResponder:
         self._listeners: list[tuple[socket.socket, Factory]] = []
         self._selector: selectors.BaseSelector | None = None
         self._served: dict[Connection, _DirectTransport] = {}
+        self._uncounted: list[Connection] = []  # missing from the registry until end()
 
     def add_listener(self, listener: Listener, factory: Factory) -> None:
         """Also accept the clients that connect to `listener` while a script runs."""
@@ -83,11 +86,10 @@ class BusyResponder:
         assert self._selector is not None
         if ready := self._selector.select(0):
             for key, _ in ready:
-                key.data()
+                if self._selector.get_map().get(key.fd) is key:  # else _make_room() released it
+                    key.data()
             for connection in [each for each, direct in self._served.items() if direct.has_left]:
-                direct = self._served.pop(connection)
-                self._ignore(direct)
-                direct.hand_over(connection, self._registry.loop)
+                self._release(connection)
 
     def end(self) -> None:
         """Give the connections back to the event loop, which continues."""
@@ -95,6 +97,8 @@ class BusyResponder:
             return
         self._selector.close()
         self._selector = None
+        self._registry.connections.update(self._uncounted)
+        self._uncounted.clear()
         served, self._served = self._served, {}
         for connection, direct in served.items():
             direct.hand_over(connection, self._registry.loop)
@@ -135,10 +139,31 @@ class BusyResponder:
             sock, _ = listener.accept()
         except OSError:
             return
+        self._make_room()
         connection = factory()
         direct = _DirectTransport(sock, None)
         self._add(connection, direct)
         connection.connection_made(direct)
+
+    def _make_room(self) -> None:
+        """At maxclients, free the places of the clients that have closed their end."""
+        connections = self._registry.connections
+        if len(connections) < self._registry.node.settings.maxclients:
+            return
+        for connection in [each for each in connections if not is_connected(each.transport)]:
+            direct = self._served.get(connection)
+            if direct is not None and direct.is_new:
+                self._release(connection)
+            else:  # only the loop can close its socket, and the script may be using its session
+                connections.remove(connection)
+                self._uncounted.append(connection)
+
+    def _release(self, connection: Connection) -> None:
+        """End a connection that began while the script ran."""
+        direct = self._served.pop(connection)
+        self._ignore(direct)
+        direct.close()
+        direct.hand_over(connection, self._registry.loop)
 
     def _read(self, connection: Connection, direct: _DirectTransport) -> None:
         is_waiting = connection.stalled and not connection.stalled & CLOSING
@@ -171,6 +196,7 @@ class _DirectTransport:
 
     def __init__(self, sock: socket.socket, transport: Transport | None) -> None:
         self.sock = sock
+        self.is_new: bool = transport is None
         self._transport = transport
         self._rest = bytearray()  # what the socket did not take
         self._is_closing = False
@@ -178,7 +204,7 @@ class _DirectTransport:
     @property
     def has_left(self) -> bool:
         """Whether the connection both began and ended while the script ran."""
-        return self._is_closing and self._transport is None
+        return self._is_closing and self.is_new
 
     def write(self, data: bytes) -> None:
         """Send as much as the socket takes now, and keep the rest for the loop's transport."""
