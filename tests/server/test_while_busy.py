@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from contextlib import ExitStack
 from pathlib import Path
@@ -185,3 +186,38 @@ def test_a_server_shut_down_meanwhile_keeps_nothing_of_the_script(tmp_path: Path
             assert other.rest() == b""
     with marram.open(tmp_path / "data") as db:
         assert db[b"k"] == b"1"
+
+
+def test_a_script_needs_no_second_descriptor_for_each_client(tmp_path: Path) -> None:
+    with serving(tmp_path) as running, ExitStack() as stack:
+        caller, *others = (stack.enter_context(running.connect()) for _ in range(20))
+        assert all(client.ask(b"ECHO", b"x") == b"x" for client in others)
+        before = len(os.listdir("/dev/fd"))
+        make_busy(caller, others[0], b"")
+        added = len(os.listdir("/dev/fd")) - before
+        assert others[0].ask(b"SCRIPT", b"KILL") == OK
+        assert "killed by user" in str(caller.reply())
+        assert added < len(others)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_a_newcomer_is_served_through_scripts_that_run_back_to_back(
+    tmp_path: Path, loop: str
+) -> None:
+    pytest.importorskip(loop)
+    with ServerProcess(tmp_path / "data", f"--loop={loop}") as server, ExitStack() as stack:
+        address = ("127.0.0.1", server.ports["resp"])
+        caller, known = (stack.enter_context(Client(address)) for _ in range(2))
+        known.ask(b"CONFIG", b"SET", b"busy-reply-threshold", b"1")
+        clients = [known]
+        for _ in range(2):  # the second time, the loop has made transports for the newcomers
+            caller.send(wire(b"EVAL", b"while true do end", b"0") * 2)
+            for _ in range(2):
+                while not is_busy(known.ask(b"PING")):
+                    pass
+                clients.append(stack.enter_context(Client(address)))
+                assert all(is_busy(client.ask(b"PING")) for client in clients)
+                assert clients[1].ask(b"SCRIPT", b"KILL") == OK
+            assert all("killed by user" in str(reply) for reply in caller.replies(2))
+            assert all(client.ask(b"ECHO", b"x") == b"x" for client in clients)

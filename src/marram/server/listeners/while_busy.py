@@ -114,8 +114,9 @@ class BusyResponder:
             is_plain = transport.get_extra_info("sslcontext") is None
             if connection.session is caller or not is_plain or transport.is_closing():
                 continue
-            own = socket.socket(sock.family, sock.type, fileno=os.dup(sock.fileno()))
-            self._add(connection, _DirectTransport(own, transport))
+            # Not a duplicate: the limit of open files allows one descriptor for each client.
+            borrowed = socket.socket(sock.family, sock.type, fileno=sock.fileno())
+            self._add(connection, _DirectTransport(borrowed, transport))
             connection.flush()  # a reply may be waiting for the end of this turn
             if isinstance(transport, EpollTransport) and (data := transport.take_read_ahead()):
                 read_ahead.append((connection, data))
@@ -274,7 +275,7 @@ class _DirectTransport:
     def hand_over(self, connection: Connection, loop: asyncio.AbstractEventLoop) -> None:
         """Give the connection back its transport, or have the loop make one for a new client."""
         if self._transport is not None:
-            self.sock.close()
+            self.sock.detach()  # the descriptor is the transport's
             self.adopted(connection, self._transport)
         elif self._is_closing:
             self.sock.close()
