@@ -10,12 +10,13 @@ import pytest
 
 import marram
 from marram.api.client.aio_transport import DedicatedStream, SharedConnection
+from marram.api.client.feeds import Feeds
 from marram.api.client.run_sync import block_on
 from marram.api.client.thread_transport import DedicatedSocket, Pool
 from marram.storage.store.read.feed import Feed
 from marram.storage.store.write.wait_queue import ThreadListener
 from tests.api.client.faces import FACES, awaited, opened
-from tests.server.serving import DEADLINE_S
+from tests.server.serving import DEADLINE_S, serving
 
 
 @pytest.fixture(params=FACES)
@@ -228,3 +229,39 @@ def test_a_socket_that_is_in_use_is_closed_by_its_user(tmp_path):
             watch.close()
             assert connection.fileno() >= 0
         assert connection.fileno() == -1
+
+
+@pytest.fixture
+def keeps_no_log(tmp_path: Any) -> Any:
+    """A client of a server with replica_log_bytes=0, and a function that puts and checkpoints."""
+    with serving(tmp_path, replica_log_bytes=0) as running, running.connect() as client:
+
+        def put_and_checkpoint(*keys: bytes) -> None:
+            for key in keys:
+                client.ask(b"SET", key, b"")
+                assert client.ask(b"SAVE").text == "OK"
+
+        with marram.connect("marram://{}:{}".format(*running.address())) as db:
+            yield db, put_and_checkpoint
+
+
+@pytest.mark.parametrize("how", [{}, {"after": "1-0"}, {"after": "1-0", "snapshot": True}])
+def test_a_server_keeps_the_log_for_a_watch_that_was_never_read(keeps_no_log, how):
+    db, put_and_checkpoint = keeps_no_log
+    with db.watch(timeout=0, **how) as watch:
+        put_and_checkpoint(b"c", b"b", b"a")
+        assert [event.key for event in watch] == [b"c", b"b", b"a"]
+
+
+def test_a_watch_from_now_opens_although_a_checkpoint_overtakes_it(keeps_no_log, monkeypatch):
+    db, put_and_checkpoint = keeps_no_log
+
+    def answered_late(*arguments: Any) -> None:
+        monkeypatch.undo()
+        put_and_checkpoint(b"a", b"b", b"c")
+        Feeds.answered(*arguments)
+
+    monkeypatch.setattr(Feeds, "answered", answered_late)
+    with db.watch(timeout=0) as watch:
+        put_and_checkpoint(b"d")
+        assert [event.key for event in watch] == [b"d"]

@@ -129,7 +129,7 @@ class AsyncServerDB(AsyncKeyCalls):
                 return snapshot.position
         except CrossSlot:
             with closing(self._watch_source(b"", None, copies=False)) as source:
-                await source.begin()
+                await source.locate()
                 return Positions(source.position)
 
     async def _open_view(self, at_least: Position | None) -> RemoteView:

@@ -9,11 +9,13 @@ Threading: a source by one task or thread at a time; close() from any thread.
 
 from __future__ import annotations
 
+from functools import partial
+
 from marram.api.client.feeds import Feeds, Places, Question
 from marram.api.client.leader import LOST, Route
 from marram.api.client.router import DedicatedConnection, Router, Transport
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
-from marram.errors import Error
+from marram.errors import Error, LogGone
 from marram.foundation.coding.event import Event
 
 
@@ -26,10 +28,12 @@ class AsyncRemoteSource:
         self._router = router
         self._home = home
         self._is_now = after is None and not copies
-        self._is_unchecked = after is not None and not copies
-        self._feeds = Feeds(
-            router.shards, home.keyspace, prefix, after, copies=copies, timeout_s=home.timeout_s
-        )
+        self._is_unchecked = after is not None or not copies
+        self._new_feeds = partial(
+            Feeds, router.shards, home.keyspace, prefix, after,
+            copies=copies, timeout_s=home.timeout_s,
+        )  # fmt: skip
+        self._feeds = self._new_feeds()
         self._timeouts = Timeouts(home.timeout_s)
         self._connections: dict[Route, DedicatedConnection] = {}
         self._asked: dict[DedicatedConnection, Question] = {}
@@ -41,12 +45,22 @@ class AsyncRemoteSource:
         """The position after the events that were delivered."""
         return self._feeds.position
 
+    async def locate(self) -> None:
+        """Determine `position`, without asking for changes."""
+        while self._is_open and not self._feeds.has_begun:
+            await self._poll(0)
+
     async def begin(self) -> None:
-        """Start at the current position, or check that every shard can resume. Raises LogGone."""
-        while self._is_now and self._is_open and not self._feeds.has_begun:
-            await self._poll(0)
+        """Ask every shard for changes once, so that it keeps its log from there. Raises LogGone."""
+        until_ns = self._timeouts.end_of(self._home.timeout_s)
         while self._is_unchecked and self._is_open and not self._feeds.is_quiet:
-            await self._poll(0)
+            try:
+                await self._poll(0)
+            except LogGone:
+                if not self._is_now or self._timeouts.is_over(until_ns):
+                    raise
+                self._restart_requests()  # a checkpoint came in between: start at a newer position
+                self._feeds = self._new_feeds()
         self._is_unchecked = False
 
     async def more(self, wait_s: float | None) -> list[Event]:
