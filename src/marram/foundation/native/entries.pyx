@@ -129,7 +129,7 @@ cdef class Entries(Collection):
 
     cpdef add(self, list items):
         cdef Id id_
-        cdef Piece* piece = &self._pieces[self._end - 1]
+        cdef Piece* piece = NULL
         cdef size_t needs, at
         cdef bint is_like = False
         cdef Py_ssize_t pace
@@ -137,6 +137,7 @@ cdef class Entries(Collection):
         cdef bytes item
         read_id(items[0], &id_)
         if self._count:
+            piece = &self._pieces[self._end - 1]
             is_like = has_names(piece, items)
         pace = 2 if is_like else 1
         needs = _HEAD + most_bytes(items, pace, pace)
