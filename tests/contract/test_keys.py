@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -199,12 +198,20 @@ def test_a_transaction_keeps_the_time_to_live_that_it_sees(db):
             t.put(keys[0], b"", 60, keep_ttl=True)
     assert db.get_many(keys) == 5 * [b"new"]
     assert [hours(db.ttl(key)) for key in keys] == [1, 2, None, None, None]
-    with suppress(marram.Conflict), db.transaction() as t:
+    with pytest.raises(marram.Conflict), db.transaction() as t:
         t.put(keys[0], b"later", keep_ttl=True)
         db.expire(keys[0], 3 * HOUR)
     assert hours(db.ttl(keys[0])) == 3
     with db.batch() as batch, pytest.raises(marram.InvalidArgument, match="needs a transaction"):
         db.typed(str, int).on(getattr(batch, "_thing", batch)).put("k", 1, keep_ttl=True)
+
+
+def test_keeping_the_time_to_live_of_a_key_that_is_gone_by_the_commit_is_a_conflict(db):
+    db.put(b"k", b"old", HOUR)
+    with pytest.raises(marram.Conflict), db.transaction() as t:
+        t.put(b"k", b"new", keep_ttl=True)
+        db.expire(b"k", 0)
+    assert db.get(b"k") is None
 
 
 def test_increment_gives_its_ttl_only_to_a_key_that_it_creates(db):

@@ -16,6 +16,7 @@ from marram.api.handles.aio_views import AsyncOverlaid, AsyncView
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import AsyncChunks, Fetched, Pair, Scan
 from marram.api.handles.writes import ReadsAndWrites
+from marram.errors import Conflict, LogGone
 from marram.foreign.engine import Row
 from marram.foreign.keys import Keys, Pages, ReadAt, value_of
 from marram.foundation.coding.position import Position
@@ -76,8 +77,17 @@ class ForeignTransactionView(ForeignView):
         return _Noted(pages, AsyncOverlaid(Fetched(pages), overlay, wanted), self._shown, overlay)
 
     async def commit(self, done: ReadsAndWrites) -> None:
-        if done.writes:
-            await self._keys.commit(done.writes, self._shown, done.ranges, self._position)
+        if not done.writes:
+            return
+        # A key that keeps its ttl counts as read, although it was not shown.
+        if kept := [key for key in done.keys if key not in self._shown]:
+            try:
+                found = await self._keys.read(kept, self._position)
+            except LogGone as error:
+                raise Conflict(str(error)) from error
+            for key, row in zip(kept, found.rows, strict=True):
+                self._shown[key] = 0 if row is None else row.changed
+        await self._keys.commit(done.writes, self._shown, done.ranges, self._position)
 
 
 class _Noted:
