@@ -15,7 +15,7 @@ from marram.api.client.run_sync import block_on
 from marram.api.client.thread_transport import DedicatedSocket, Pool
 from marram.storage.store.read.feed import Feed
 from marram.storage.store.write.wait_queue import ThreadListener
-from tests.api.client.faces import FACES, awaited, opened
+from tests.api.client.faces import FACES, awaited, documented_rules, opened, url_of_user
 from tests.server.serving import DEADLINE_S, serving
 
 
@@ -265,3 +265,19 @@ def test_a_watch_from_now_opens_although_a_checkpoint_overtakes_it(keeps_no_log,
     with db.watch(timeout=0) as watch:
         put_and_checkpoint(b"d")
         assert [event.key for event in watch] == [b"d"]
+
+
+def test_a_user_with_key_patterns_watches_and_waits_within_them(tmp_path):
+    patterns = ["resetkeys", "~ours:*", "~marram-queues/{q}/*", "~marram-locks/*"]
+    with serving(tmp_path) as running:
+        url = url_of_user(running, next(iter(documented_rules().values())), patterns)
+        with marram.connect(url) as db:
+            for snapshot in (False, True):
+                with db.watch(b"ours:", snapshot=snapshot, timeout=0) as watch:
+                    db[b"ours:1"] = b""
+                    assert b"ours:1" in [event.key for event in watch]
+            assert db.queue("q").take(timeout=0.05) is None
+            with db.lock("l"), marram.connect(url) as other:
+                assert not other.lock("l").acquire(timeout=0.05)
+            with pytest.raises(marram.ServerError, match="NOPERM"):
+                db.watch(b"theirs:")

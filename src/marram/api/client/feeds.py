@@ -298,12 +298,12 @@ class Feeds:
         """
 
         def read(replies: list[Reply]) -> ShardStatus:
-            status = _STATUS.read(replies)
+            status = _read_status(replies)
             if route in [self._shards.meet(nodes) for nodes in status.others.values() if nodes]:
                 raise Redirected("a node of another shard has answered")
             return status
 
-        return Call(_STATUS.commands, read)
+        return Call(_status_commands(self._prefix), read)
 
     def _on_status(self, route: Route, status: ShardStatus) -> None:
         """Record a shard's status, and ask the new shards that it names for theirs."""
@@ -356,8 +356,8 @@ class Feeds:
     def _begin_copy(self) -> Call[tuple[calls.Changes, ShardStatus]]:
         """Return the call for the first part of a copy, and for the shard's status after it."""
         changes = calls.changes(b"", self._prefix, self._wait_ms, copies=True)
-        commands = [*changes.commands, *_STATUS.commands]
-        return Call(commands, lambda r: (changes.read(r[:1]), _STATUS.read(r[1:])))
+        commands = [*changes.commands, *_status_commands(self._prefix)]
+        return Call(commands, lambda r: (changes.read(r[:1]), _read_status(r[1:])))
 
     def _check_copy(self, after: Mapping[str, ShardStatus]) -> None:
         """All copies have started: accept them if they fit together, or else start again."""
@@ -500,7 +500,9 @@ def _read_status(replies: list[Reply]) -> ShardStatus:
         raise ProtocolError(f"the reply to CLUSTER FEED is malformed: {error}") from None
 
 
-_STATUS: Final = Call([(b"CLUSTER", b"FEED"), (b"CHANGES", calls.NOW)], _read_status)
+def _status_commands(prefix: bytes) -> list[tuple[bytes, ...]]:
+    """Return the commands that ask for a status. The user may have rights for only `prefix`."""
+    return [(b"CLUSTER", b"FEED"), (b"CHANGES", calls.NOW, b"PREFIX", prefix)]
 
 
 # -- positions -------------------------------------------------------------------------------------
