@@ -7,8 +7,10 @@
 #include <dlfcn.h>
 
 const char *__asan_default_options(void) {
-    /* Python frees little when it exits. Tests ask for more memory than there is, on purpose. */
-    return "log_path=" REPORTS ":detect_leaks=0:allocator_may_return_null=1:quarantine_size_mb=64";
+    /* Python frees little when it exits. Tests ask for more memory than there is, on purpose.
+     * The library that simulates disks' faults is preloaded, and passes its calls on. */
+    return "log_path=" REPORTS ":detect_leaks=0:allocator_may_return_null=1:quarantine_size_mb=64"
+           ":verify_asan_link_order=0";
 }
 
 const char *__ubsan_default_options(void) {
