@@ -3,12 +3,15 @@
 OF_FAULTS = (
     14,  # a task that was connecting during close() got CancelledError
     28,  # after an outage, a scan asked only a shard without slots, and a feed followed that shard
+    74,  # clients that had left during a script used up maxclients
     187,  # lsm refused writes although the disk had room again
     265,  # with replica_log_bytes=0, a restart removed the log that the bucket lacked
     5102,  # an owner could not start on a full disk
     5149,  # a node that had joined with a full copy could not upload the rest when it stopped
     5176,  # the same, with encryption
     5256,  # on a full disk, a forked child waited for its parent's checkpoint
+    10117,  # a watch from now did not hold the server's log until its first read
+    10325,  # a redirect closed the connection on which another task was committing
 )
 """Those that have found a fault."""
 
