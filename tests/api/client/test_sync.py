@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import pickle
 import select
@@ -593,3 +594,19 @@ def test_a_closed_router_makes_no_transport():
     with pytest.raises(marram.Closed):
         router.transport(router.shards.home, 0)
     assert not made
+
+
+def test_a_pool_that_a_finalizer_shuts_is_collected_without_an_error(monkeypatch):
+    class Forgotten(Pool):
+        def __del__(self):
+            self.shut()
+
+    errors = []
+    gc.collect()
+    monkeypatch.setattr(sys, "unraisablehook", lambda found: errors.append(found.exc_type))
+    shards = Shards(Target("127.0.0.1", 1))  # nothing connects
+    pool = Forgotten(shards, shards.home, 0, DEADLINE_S, 1)
+    pool.cycle = pool
+    del pool
+    gc.collect()
+    assert errors == []

@@ -10,7 +10,7 @@ cdef class Connections:
     cdef readonly bint closed
     cdef readonly NearCache near
     cdef readonly list _idle
-    cdef object _made
+    cdef object _made, _weak
     cdef bint _is_local
 
     @cython.locals(connection=Connection, was_used=bint)

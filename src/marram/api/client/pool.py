@@ -83,6 +83,8 @@ class Connections:
         self._idle: list[Connection] = []  # a stack: the last one returned is used next
         self.closed: bool = False
         self.near: NearCache | None = None
+        # Made once: a finalizer may call shut(), and the collector would not clear a new reference.
+        self._weak = weakref.ref(self)
         self._set_up()
 
     @property
@@ -96,9 +98,8 @@ class Connections:
         self.permits: SimpleQueue[object] = SimpleQueue()
         # The threads that wait for a permit, oldest first. Each waits on a queue of its own.
         self.waiting: deque[SimpleQueue[object]] = deque()
-        pool = weakref.ref(self)
         for _ in range(self.size):
-            self.permits.put(_Permit(pool, self.forks))
+            self.permits.put(_Permit(self._weak, self.forks))
 
     def take(self, writes: bool, fresh: bool) -> tuple[Connection, bool]:
         """Return a connection for one call, and whether it was used before.
@@ -198,7 +199,7 @@ class Connections:
             connection = reference()
             if connection is not None and connection.permit is None:
                 connection.hang_up()
-        self.free(_Permit(weakref.ref(self), self.forks))
+        self.free(_Permit(self._weak, self.forks))
 
     def check(self) -> None:
         """Raise Closed after shut()."""
