@@ -121,3 +121,17 @@ def test_a_replica_lets_a_reader_wait_for_a_position_that_it_lacks() -> None:
     assert keys_of(reader.result()) == [b"next"]
     primary.close()
     replica.close()
+
+
+@pytest.mark.parametrize("start", [("0-0",), ("", "SNAPSHOT")])
+def test_the_acl_checks_the_prefix_that_the_feed_reads(
+    world: World, client: Client, start: tuple[str, ...]
+) -> None:
+    following(world)  # the log is kept only for connected readers
+    client("MSET", "mine:1", "v", "theirs:1", "v")
+    client("ACL", "SETUSER", "ann", "on", "nopass", "~mine:*", "+changes")
+    client("AUTH", "ann", "x")
+    commit(world)
+    assert client.error("CHANGES", *start, "PREFIX", "mine:", "PREFIX", "").startswith("NOPERM")
+    assert keys_of(client("CHANGES", *start, "PREFIX", "", "PREFIX", "mine:")) == [b"mine:1"]
+    assert client.error("CHANGES", *start, "PREFIX", "mine:", "PREFIX") == "ERR syntax error"

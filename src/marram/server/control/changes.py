@@ -15,7 +15,7 @@ Threading: control handlers, which run on the node's thread.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, KeyRange, Support, integer
@@ -34,8 +34,17 @@ MAX_COUNT: Final = 100_000
 NOW: Final = b"$"
 
 
-def _changes(context: Context, args: Args) -> Answer:
-    """CHANGES after [PREFIX prefix] [SLOTS slots] [COUNT n] [BLOCK ms] [SNAPSHOT] [MOVES]."""
+class _Options(NamedTuple):
+    prefix: bytes
+    slots: Slots | None
+    limit: int
+    wait_ms: int | None
+    may_copy: bool
+    moves: bool
+
+
+def _options(args: Args) -> _Options:
+    """Parse the options; a repeated one has its last value. Raises CommandError."""
     prefix, count, may_copy, moves = b"", DEFAULT_COUNT, False, False
     slots: Slots | None = None
     wait_ms: int | None = None
@@ -62,6 +71,12 @@ def _changes(context: Context, args: Args) -> Answer:
         else:
             raise CommandError(SYNTAX)
         at += 2
+    return _Options(prefix, slots, count, wait_ms, may_copy, moves)
+
+
+def _changes(context: Context, args: Args) -> Answer:
+    """CHANGES after [PREFIX prefix] [SLOTS slots] [COUNT n] [BLOCK ms] [SNAPSHOT] [MOVES]."""
+    prefix, slots, count, wait_ms, may_copy, moves = _options(args)
     after = args[1]
     if after == NOW:
         newest = context.newest_position()
@@ -84,8 +99,10 @@ def _changes(context: Context, args: Args) -> Answer:
 
 def _ranges(args: Args) -> list[KeyRange]:
     """Return the key range that the feed reads, for the ACL check: the keys with its prefix."""
-    words = [word.upper() for word in args[2:-1]]
-    prefix = args[words.index(b"PREFIX") + 3] if b"PREFIX" in words else b""
+    try:
+        prefix = _options(args).prefix
+    except CommandError:
+        return []  # the handler reports it, and reads nothing
     return [(prefix, after_prefix(prefix))]
 
 
