@@ -305,7 +305,11 @@ def delex(view: View, args: Args) -> Reply | Batch:
 
 def _set_access(args: Args) -> list[str]:
     """SET reads its key only with the option GET."""
-    return ["RW access update" if b"GET" in [word.upper() for word in args[3:]] else "OW update"]
+    try:
+        reads = _set_options(args).get
+    except CommandError:  # as in Redis, NOPERM comes before the syntax error
+        reads = b"GET" in [word.upper() for word in args[3:]]
+    return ["RW access update" if reads else "OW update"]
 
 
 def _set_events(args: Args) -> Events:

@@ -221,6 +221,14 @@ def test_a_rule_for_a_first_argument_allows_no_other(world: World) -> None:
     assert client.error("SELECT", 4).startswith("NOPERM")
 
 
+def test_an_operand_of_set_that_spells_get_is_not_the_option(world: World) -> None:
+    client = as_user(world, "+set", "%W~k")
+    assert client("SET", "k", "get") is OK
+    assert client("SET", "k", "v", "IFEQ", "get") is OK
+    assert client.error("SET", "k", "w", "IFEQ", "v", "get").startswith("NOPERM")
+    assert client.error("SET", "k", "w", "IFEQ") == "ERR syntax error"
+
+
 def test_a_refused_acl_command_changes_no_user(client: Client) -> None:
     client("ACL", "SETUSER", "ann", "on", "~a*", "+get")
     before = client("ACL", "LIST")
