@@ -286,6 +286,22 @@ def test_a_redirect_of_one_task_does_not_fail_the_calls_of_another(
         asyncio.run(main(first, second))
 
 
+@pytest.mark.slow
+def test_a_copy_that_one_shard_has_dropped_starts_over_on_all(tmp_path: Path) -> None:
+    def drop_copies(server: Any) -> None:  # as after snapshot_age_s
+        for connection in server.clients.connections:
+            server.node.feeds.drop(connection.session)
+
+    pairs, copy = {b"k%d" % number: b"" for number in range(3000)}, {}
+    with two_groups(tmp_path) as (first, second), marram.connect(url_of(first)) as db:
+        db.put_many(pairs)
+        with db.watch(snapshot=True, timeout=0) as feed:
+            next(feed).apply(copy)
+            second.call(drop_copies)
+            follow(feed, copy)
+    assert copy == pairs
+
+
 def test_a_client_follows_a_change_of_leader_in_one_shard(tmp_path: Path) -> None:
     """The client was told of the group's members by the other group alone, or by its old leader."""
     with ExitStack() as stack:

@@ -211,6 +211,8 @@ class Feeds:
                     self._refresh()
                 elif len(self._copied) == len(self._feeds):
                     self._check_copy(self._copied)
+            elif feed.is_copying and found.events and found.events[0].kind == "delete_range":
+                self._refresh()  # its copy has started over, which erases the other shards' keys
             else:
                 self._received(feed, found)
                 if any(question is each for each in self._earlier):
