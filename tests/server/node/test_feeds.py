@@ -64,6 +64,16 @@ def test_a_waiting_reader_gets_log_gone_or_a_copy_at_swapdb(world: World, client
     assert keys_of(copying.result()) == [b"k"]
 
 
+def test_only_a_request_with_snapshot_begins_another_copy(world: World, client: Client) -> None:
+    client("SET", "k", "v")
+    commit(world)
+    reader = world.client()
+    cursor = reader("CHANGES", "", "SNAPSHOT")[0]
+    client("SWAPDB", 0, 1)
+    commit(world)
+    assert reader("CHANGES", cursor).text.startswith("LOGGONE")
+
+
 def test_a_waiting_reader_skips_no_event_if_the_log_cannot_be_read(
     world: World, client: Client
 ) -> None:

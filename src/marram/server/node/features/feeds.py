@@ -153,6 +153,8 @@ class Feeds:
             self._hold_log()
             self.on_change()
         reader.request = request
+        if reader.feed is not None:  # a client of several shards must start over on all of them
+            reader.feed.set_may_copy(request.may_copy)
         reader.must_reply = request.wait_ms is None or self.is_stopping
         deferred = reader.deferred = Deferred()
         if request.wait_ms is not None:

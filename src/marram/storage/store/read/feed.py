@@ -60,7 +60,8 @@ class Feed:
         self.scope = scope
         self._store = store
         self._cursor = _Cursor(store, scope, after, holds=holds)
-        self._generator = self._cursor.generate(after, may_copy=may_copy)
+        self.set_may_copy(may_copy)
+        self._generator = self._cursor.generate(after)
         next(self._generator)  # takes the snapshot now
         self._error: Exception | None = None  # the one that ended the feed
 
@@ -73,6 +74,10 @@ class Feed:
     def sequence(self) -> int:
         """The batch up to which it has read; 0 during an initial copy."""
         return int(self.position.partition("-")[2].partition(".")[0] or 0)
+
+    def set_may_copy(self, may_copy: bool) -> None:
+        """Say whether later reads start over with a copy, instead of raising LogGone."""
+        self._cursor.may_copy = may_copy
 
     def read(self, limit: int) -> list[Event]:
         """Return up to `limit` next events; [] if there are none yet. Waits only for the disk.
@@ -129,13 +134,14 @@ class _Cursor:
         self, store: Store, scope: Scope, after: FeedPosition | None, *, holds: bool
     ) -> None:
         self._holds = holds
+        self.may_copy = False
         self.position = "" if after is None else str(after)
         self._store = store
         self._scope = scope
         self._name = f"feed-{id(self):x}"  # of its hold on the log
         self._pinned_ms = 0
 
-    def generate(self, after: FeedPosition | None, *, may_copy: bool) -> Events:
+    def generate(self, after: FeedPosition | None) -> Events:
         """Generate all events, without end. Raises what Feed.read() raises."""
         pin = self._pin() if after is None else None
         try:
@@ -151,7 +157,7 @@ class _Cursor:
                 try:
                     yield from self._changes(after)
                 except LogGone as error:
-                    if not may_copy:
+                    if not self.may_copy:
                         oldest = self._store.position_at(self._store.history.oldest)
                         where = f"begin with a snapshot, or after {oldest}"
                         raise LogGone(f"{error}: {where}") from error
