@@ -8,6 +8,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
 
+from marram import compiled
 from marram.foundation.coding.batch import (
     Batch,
     Change,
@@ -209,6 +210,24 @@ def test_old_versions_are_trimmed_while_newer_snapshots_live() -> None:
 
     assert len(engine.spaces[0].history) < 10_000
     assert pins[0].get(0, b"k") == b"%d" % pins[0].position
+
+
+def test_a_chain_of_old_versions_is_trimmed_however_long_it_is() -> None:
+    """Each short snapshot adds a link to a hot key while an older snapshot lives."""
+    engine = MemoryEngine()
+    oldest = engine.snapshot(0)
+    engine.apply(puts_of(None, 0, [b"%d" % n for n in range(5000)], [b"1"] * 5000), 1)
+    kept = [engine.snapshot(1)]
+    # Compiled code has no recursion limit, but the end of the C stack.
+    for sequence in range(2, 200_000 if compiled.state() == "compiled" else 5000):
+        engine.apply(put_of(None, 0, b"0", b"%d" % sequence), sequence)
+        kept.append(engine.snapshot(sequence))
+        if len(kept) > 4:
+            engine.release(kept.pop(-2))
+    engine.release(oldest)
+
+    assert list(engine.spaces[0].history) == [b"0"]
+    assert [pin.get(0, b"0") for pin in kept] == [b"%d" % pin.position for pin in kept]
 
 
 def never(keyspace: int, key: bytes) -> bool:

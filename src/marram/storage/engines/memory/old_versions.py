@@ -125,10 +125,16 @@ def stored_at(link: Link | None, stored: Any, position: int) -> Any:
     return stored
 
 
-def _trimmed(link: Link, oldest: int) -> Link | None:
+def _trimmed(link: Link | None, oldest: int) -> Link | None:
     """The chain without links at or before `oldest`."""
-    if link[0] <= oldest:
-        return None
-    if link[2] is None:
-        return link
-    return (link[0], link[1], _trimmed(link[2], oldest))
+    # Not recursive: a hot key has a link for each snapshot that was taken since `oldest`.
+    needed: list[Link] = []
+    while link is not None and link[0] > oldest:
+        needed.append(link)
+        link = link[2]
+    if link is None and needed:
+        return needed[0]  # nothing to drop; new keys go on sharing their link
+    link = None
+    for sequence, before, _ in reversed(needed):
+        link = (sequence, before, link)
+    return link
