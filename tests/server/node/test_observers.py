@@ -193,6 +193,19 @@ def test_a_range_deletion_invalidates_the_cached_keys_in_it(world: World, client
     assert invalidated(reader) == [[b"b"]]
 
 
+def test_a_range_deletion_flushes_the_caches_whose_prefixes_it_overlaps(
+    world: World, client: Client
+) -> None:
+    readers = {prefix: world.client(3) for prefix in ("", "a", "b", "b1", "b2", "c", "d", "e")}
+    for prefix, reader in readers.items():
+        reader("CLIENT", "TRACKING", "ON", "BCAST", *(("PREFIX", prefix) if prefix else ()))
+    for start, stop, flushed in (("b2", "d", ["", "b", "b2", "c"]), ("d", "", ["", "d", "e"])):
+        snapshot, _ = client("SNAPSHOT", "OPEN")
+        client("COMMITAT", snapshot, "WRITES", 1, "DELRANGE", start, stop)
+        assert [prefix for prefix in readers if invalidated(readers[prefix]) == [None]] == flushed
+        assert readers[""].positions[-1] == world.store.last
+
+
 def test_clients_that_have_left_do_not_stay_in_the_tracking_table(world: World) -> None:
     for _ in range(200):
         reader = world.client(3)

@@ -149,6 +149,7 @@ class Tracking:
             elif kind == DELETE_RANGE:
                 inside = [k for k in self._readers if key <= k and (value is None or k < value)]
                 keys.update(dict.fromkeys(inside))
+                self._broadcast_range(key, value, position)
             else:
                 keys[key] = None
         self._invalidate(keys, writer and self._client_of(writer), position)
@@ -187,6 +188,15 @@ class Tracking:
         for session_id in readers.keys() - self._ids:
             del readers[session_id]
             self._items -= 1
+
+    def _broadcast_range(self, start: bytes, stop: bytes | None, position: int) -> None:
+        """Flush the caches with a prefix that overlaps a deleted range, whose keys are unknown."""
+        for session, options in list(self.by_session.items()):
+            if options.is_broadcast and any(
+                start[: len(prefix)] <= prefix and (stop is None or prefix < stop)
+                for prefix in options.prefixes
+            ):
+                self._send(session, options, None, position)
 
     def _invalidate_expired(self, keys: dict[bytes, None]) -> None:
         self._invalidate(keys, None, self._node.store.last)
