@@ -13,10 +13,12 @@ import pytest
 import marram
 from marram.api.embedded.db import DB
 from marram.errors import Corruption, NotAStore, StoreFull, UnsupportedFormat
+from marram.storage.log.format import FILE_HEADER_SIZE, pack_header, unpack_header
 from marram.storage.tools.verify import verify_directory
 from tests.crash.history import DIRECTORY, VARIANTS, State, options_of, state_of
 from tests.depth import some
 from tests.simulated.disk import MemoryEnv
+from tests.simulated.faulty import Fault, FaultyEnv
 
 _FILE_AND_OFFSET = re.compile(rf"{DIRECTORY}/[A-Za-z.0-9/]+( @ \d+)?: ")
 
@@ -335,3 +337,31 @@ def test_p3_the_last_log_is_missed(rest: int | bytes | None, monkeypatch: Any) -
 
 def _no_room(*_: object) -> None:
     raise OSError(errno.ENOSPC, "No space left on device")
+
+
+@pytest.mark.parametrize(
+    ("fields", "why"),
+    [
+        ({"store_id": b"x" * 16}, "belongs to another store"),
+        ({"base_sequence": 1}, "starts after 1, what is before it ends at 2"),
+        ({"base_sequence": 3}, "starts after 3, what is before it ends at 2"),
+    ],
+)
+def test_p3_an_intact_log_that_does_not_continue_the_one_before_is_refused(
+    fields: dict[str, Any], why: str
+) -> None:
+    env = MemoryEnv(seed=3)
+    full = FaultyEnv(env)
+    with marram.open(DIRECTORY, env=full) as db:
+        db.put(b"a", b"1")
+        db.put(b"b", b"2")
+        full.add(Fault("write", "*checkpoint*", error=errno.ENOSPC))
+        with pytest.raises(StoreFull):
+            db.checkpoint()  # which leaves two live logs
+        state, files = state_of(db), files_of(env)
+    header = unpack_header(files["logfile.1"][:FILE_HEADER_SIZE])
+    assert header is not None
+    assert open_damaged({**files, "logfile.1": pack_header(header)}, "memory") == state
+    files["logfile.1"] = pack_header(header._replace(**fields))
+    assert why in str(open_damaged(files, "memory"))
+    assert verify_directory(disk_of(files), DIRECTORY).problems

@@ -288,6 +288,8 @@ class _Verifier:
             check_origin(reader, origin, file.path)
         if following is None:
             self.report.torn_tail_bytes = reader.tail
+        elif is_live and following.store_id != header.store_id:
+            raise Corruption("the next log belongs to another store", file.path, reader.end)
         elif following.base_sequence != reader.last_sequence:
             raise Corruption(
                 f"the log ends at batch {reader.last_sequence}, the next one begins after "
