@@ -159,6 +159,7 @@ def test_a_batch_is_applied_without_interpreted_code(tmp_path: Path, engine: str
                 called.add(frame.f_code.co_qualname)
 
         gc.collect()  # or a finalizer of another test may run
+        tracer = sys.gettrace()  # that of coverage.py
         sys.settrace(note)
         try:
             with db.batch() as batch:
@@ -166,13 +167,14 @@ def test_a_batch_is_applied_without_interpreted_code(tmp_path: Path, engine: str
                 batch.delete(b"h")
                 batch.delete_range(b"a", b"z")
         finally:
-            sys.settrace(None)
+            sys.settrace(tracer)
         assert store.last == last + 1
         assert not called
 
 
 def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) -> None:
     steps = left = 0
+    tracer = sys.gettrace()  # that of coverage.py
 
     def interrupt(*_: object) -> Any:
         nonlocal left
@@ -192,7 +194,7 @@ def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) ->
                 try:
                     lease.end()
                 finally:
-                    sys.settrace(None)
+                    sys.settrace(tracer)
             again = threading.Thread(target=lease.end, daemon=True)
             again.start()
             again.join(DEADLINE_S)
