@@ -268,3 +268,36 @@ def test_p4_each_call_of_what_a_replica_does_fails_once(operation: str, engine: 
         assert count == again.last - again.history.oldest, "and a history without a gap"
         again.close()
     assert nth > 1 or operation == "read", "it never makes that call"
+
+
+def check_stopped_and_whole(db: marram.DB, inner: MemoryEnv) -> None:
+    """The store refuses writes, and after a power cut it has only the acknowledged key `a`."""
+    with pytest.raises(StoreFailed):
+        db.put(b"later", b"2")
+    for survival in SURVIVALS:
+        with marram.open(DIRECTORY, env=inner.crash_clone(survival, SEED)) as again:
+            assert list(again.scan()) == [(b"a", b"1")]
+
+
+def test_p4_an_io_error_while_the_log_grows_is_not_taken_for_a_full_disk() -> None:
+    env = FaultyEnv(inner := MemoryEnv())
+    with marram.open(DIRECTORY, env=env) as db:
+        db.put(b"a", b"1")
+        env.add(Fault("allocate", "*logfile*"))
+        with pytest.raises(StoreFailed):
+            db.put(b"large", bytes(200_000))
+        check_stopped_and_whole(db, inner)
+
+
+@pytest.mark.parametrize("operation", ["remove", "sync_dir"])
+def test_p4_a_new_log_that_cannot_be_taken_back_stops_the_store(operation: str) -> None:
+    """Its header names the old log's end, so recovery would drop what is written after that."""
+    env = FaultyEnv(inner := MemoryEnv())
+    with marram.open(DIRECTORY, env=env) as db:
+        db.put(b"a", b"1")
+        env.add(Fault("allocate", "*logfile.1", error=errno.ENOSPC))
+        second = env.add(Fault(operation, error=errno.ENOSPC))
+        with pytest.raises(StoreFailed):
+            db.checkpoint()
+        assert second.fired
+        check_stopped_and_whole(db, inner)

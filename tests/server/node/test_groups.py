@@ -13,7 +13,7 @@ from marram.cluster.replication.codec import encode_message
 from marram.cluster.replication.credentials import NO_PROOF
 from marram.cluster.replication.election import Follow, StepDown
 from marram.cluster.replication.member_messages import Reception
-from marram.errors import InvalidArgument
+from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.frames import encode_ok
 from marram.foundation.protocol.replies import OK
 from marram.server.shard.peers import Peer
@@ -281,3 +281,34 @@ def test_a_node_of_a_cluster_refuses_a_role_from_an_operator(net: Net) -> None:
     for words in (("NO", "ONE"), ("other", 7381)):
         assert "elect their leader" in client.error("REPLICAOF", *words)
     assert "it is at a:7379" in client.error("CLUSTER", "HANDOVER")
+
+
+@pytest.mark.parametrize("text", [b"[]", b'{"epoch": 3}', b'{"epoch": 3, "node": "?", "vote": ""}'])
+def test_a_node_whose_vote_is_damaged_does_not_start(net: Net, text: bytes) -> None:
+    """It could vote twice in one epoch."""
+    machine = net.world("a", cluster="new").machine
+    net.stop("a")
+    machine.put_file("/data/member", text)
+    with pytest.raises(Corruption, match="/data/member"):
+        net.world("a", cluster="new", machine=machine)
+    assert machine.contents("/data/member") == text
+
+
+@pytest.mark.parametrize(
+    ("given", "why"),
+    [({"options": {"durability": "none"}}, "needs durability sync"), ({"of": "b"}, "leader only")],
+)
+def test_a_node_does_not_restart_with_options_that_could_lose_committed_writes(
+    net: Net, given: dict[str, Any], why: str
+) -> None:
+    net.world("a", cluster="new")
+    with pytest.raises(InvalidArgument, match=why):
+        net.restart("a", **given)
+
+
+def test_the_only_voter_keeps_leading_when_asked_to_hand_over(net: Net) -> None:
+    client = net.world("a", cluster="new").client()
+    net.advance(1000)
+    assert "no other voter" in client.error("CLUSTER", "HANDOVER")
+    assert client("CLUSTER", "HANDOVER", membership(net, "a").node_id.hex()) == OK
+    assert client("SET", "k", "v") == OK

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import OK, Reply
+from marram.server.node.features import migrate_command
 from tests.server.node.harness import Client, World
 
 MIGRATE = ("MIGRATE", "target", 1, "", 0, 1000, "KEYS", "a", "b")
@@ -64,3 +65,21 @@ def test_a_key_that_keeps_changing_stays_at_the_source(
     target.meanwhile = append
     assert "kept changing" in client.error(*MIGRATE)
     assert client("MGET", "a", "b") == [b"old++", None]
+
+
+def test_keys_that_are_sent_in_pieces_stay_until_the_target_has_answered(
+    client: Client, target: Target, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lose_the_second_answer() -> None:
+        if target.client("DBSIZE") == 2:
+            raise ConnectionResetError
+
+    monkeypatch.setattr(migrate_command, "_PIECE_BYTES", 1)
+    target.meanwhile = lose_the_second_answer
+    assert client.error(*MIGRATE).startswith("IOERR")
+    assert client("MGET", "a", "b") == [b"old", b"old"]
+    exchanges: list[None] = []
+    target.meanwhile = lambda: exchanges.append(None)
+    assert client(*MIGRATE[:6], "REPLACE", *MIGRATE[6:]) == OK
+    assert (len(exchanges), client("DBSIZE")) == (2, 0)
+    assert target.client("MGET", "a", "b") == [b"old", b"old"]

@@ -293,6 +293,28 @@ def test_damage_to_any_object_is_reported_and_never_restored(world: World, key: 
         objects[name] = good
 
 
+@pytest.mark.parametrize(
+    ("at", "why"), [(-1, "does not follow the one before"), (None, "another history than the copy")]
+)
+def test_intact_segments_of_another_history_are_not_restored(
+    world: World, at: int | None, why: str
+) -> None:
+    other = World()  # the same seed, and so the same store id
+    other.stores = world.stores
+    for each, text in ((world, b"ours"), (other, b"theirs")):
+        writer = each.open()
+        writer.write(text=text)
+        writer.store.checkpoint()
+        writer.copy()
+        writer.write()
+        writer.upload()
+    for name in world.objects.names("log")[at:]:
+        world.objects.objects[name] = other.objects.objects[name]
+    with pytest.raises(Corruption, match=why):
+        restore(world.archive, "/restored")
+    assert not world.env.exists("/restored")
+
+
 def test_a_wrong_or_missing_key_is_told_from_damage(world: World) -> None:
     plain = world.archive.bucket
     sealed, other = (Bucket(world.env, world.objects, key) for key in (KEY, bytes(32)))
@@ -321,6 +343,28 @@ def test_a_list_cannot_name_a_file_outside_the_store(world: World) -> None:
 
 
 # -- two writers -----------------------------------------------------------------------------------
+
+
+def test_taking_over_gives_up_if_the_old_writer_wins_every_race(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("marram.storage.bucket.restore._FENCE_TRIES", 3)
+    old = world.open()
+    old.write()
+    old.copy()
+
+    def come_first(operation: str, name: str) -> None:
+        if operation == "create" and name.startswith("log/"):
+            world.objects.fault = lambda operation, name: None
+            old.write()
+            old.upload()
+            world.objects.fault = come_first
+
+    world.objects.fault = come_first
+    with pytest.raises(OSError, match="another server keeps writing"):
+        restore(world.archive, "/second", purpose=Purpose.TAKE_OVER)
+    assert not world.env.exists("/second")
+    assert world.restored() == old.state
 
 
 def test_taking_over_loses_no_upload_and_stops_the_old_writer(world: World) -> None:
@@ -871,3 +915,12 @@ def test_pruning_works_on_objects_in_a_directory(world: World) -> None:
     disk = world.env.crash_clone(0.0, SEED)
     assert len(Archive(Bucket(disk, DirectoryObjects(disk, "/bucket"))).copies()) == 1 < before
     assert world.restored() == writer.state
+
+
+def test_nothing_is_uploaded_into_the_directory_of_a_store(world: World) -> None:
+    world.open("/data/other").store.close()
+    before = world.env.list_dir("/data/other")
+    world.archive = Archive(Bucket(world.env, DirectoryObjects(world.env, "/data/other")))
+    with pytest.raises(InvalidArgument, match="has a store or other backups"):
+        world.open().upload()
+    assert world.env.list_dir("/data/other") == before

@@ -16,7 +16,7 @@ from marram.storage.engines.lsm.memtable.memtable import Memtable, Tree
 from marram.storage.engines.lsm.read.snapshot import LsmPin, count_rows
 from marram.storage.engines.lsm.sampling import pick_key
 from tests.simulated.disk import MemoryEnv
-from tests.storage.engines.lsm.stores import TABLES, engine_of, flush, listed, open_lsm
+from tests.storage.engines.lsm.stores import TABLES, engine_of, flush, freeze, listed, open_lsm
 
 NOW_MS = 0
 
@@ -295,3 +295,17 @@ def test_a_key_can_be_picked_from_any_source() -> None:
 
     assert picked == {b"a", b"b", b"c", b"d"}
     assert pick_key(engine.map.tree, engine.map.tables, 1, 0) == b"", "nothing there"
+
+
+def test_a_read_of_many_keys_sees_frozen_memtables_before_the_tables() -> None:
+    with open_lsm() as db:
+        flush(db, a=b"1", b=b"1", c=b"1", d=b"1", e=b"1")
+        db.put_many({b"a": b"2", b"b": b"2", b"c": b"2"})
+        db.delete(b"d")
+        freeze(db)
+        db.commit([put(0, b"a", b"3"), delete_range(0, b"c", b"d")])
+        freeze(db)
+        keys, expected = [b"a", b"b", b"c", b"d", b"e"], [b"3", b"2", None, None, b"1"]
+
+        assert len(engine_of(db).map.tree.frozen) == 2
+        assert db.get_many(keys) == db.store.snapshot().get_many(0, keys) == expected

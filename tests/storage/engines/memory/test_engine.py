@@ -297,3 +297,17 @@ def test_every_due_key_shows_once_its_bucket_is_past() -> None:
 
     assert len(found) == 1000
     assert len(engine.spaces[0]) == 0
+
+
+def test_trimming_forgets_only_the_deleted_keys_that_no_snapshot_sees() -> None:
+    engine, names = MemoryEngine(), [b"%d" % number for number in range(5000)]
+    engine.apply(puts_of(None, 0, [*names, b"seen"], [b"v"] * 5001), 1)
+    older = engine.snapshot(1)
+    engine.apply(Batch(None, [delete(0, name) for name in names]), 2)
+    newer = engine.snapshot(2)
+    engine.apply(Batch(None, [delete(0, b"seen")]), 3)
+    engine.release(older)
+
+    assert engine.spaces[0].ghosts == {b"seen"}
+    assert newer.chunk(0, b"", None, 10, 0)[0] == [(b"seen", b"v")]
+    engine.spaces[0]._check()
