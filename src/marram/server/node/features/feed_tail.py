@@ -88,12 +88,12 @@ class RecentChanges:
 
     def covers(self, position: FeedPosition) -> bool:
         """Whether a position belongs to this history, and all that follows it is in the buffer."""
-        sequence = position.sequence - 1 if position.part else position.sequence
-        if not self.is_on or not self._start.sequence <= sequence <= self.end.sequence:
+        first, last = position.sequence - bool(position.part), position.sequence
+        if not self.is_on or not self._start.sequence <= first <= last <= self.end.sequence:
             return False
         at = position.sequence - self._start.sequence
         epoch = self._start.epoch if at == 0 else self._recent[at - 1].epoch
-        return epoch <= position.epoch
+        return epoch <= position.epoch <= self._store.epoch
 
     def since(self, position: FeedPosition, scope: Scope, limit: int) -> list[Event]:
         """Return up to `limit` events after a position that it covers. Raises LogGone at SWAPDB."""
