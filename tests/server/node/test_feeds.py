@@ -74,6 +74,28 @@ def test_only_a_request_with_snapshot_begins_another_copy(world: World, client: 
     assert reader("CHANGES", cursor).text.startswith("LOGGONE")
 
 
+def test_a_copy_does_not_start_over_in_the_middle_of_a_reply(world: World, client: Client) -> None:
+    client("MSET", "a", "v", "b", "v")
+    commit(world)
+    reader = world.client()
+    cursor = reader("CHANGES", "", "SNAPSHOT", "COUNT", 1)[0]
+    client("SWAPDB", 0, 1)
+    commit(world)
+    cursor, fields = reader("CHANGES", cursor, "SNAPSHOT")
+    assert [event.kind for event in from_fields(fields)] == ["put", "put"]
+    assert reader("CHANGES", cursor).text.startswith("LOGGONE")
+
+
+@pytest.mark.parametrize("position", ["9-1", "1-2.1"])
+def test_a_position_from_another_history_is_refused_while_others_follow(
+    world: World, client: Client, position: str
+) -> None:
+    client("SET", "k", "v")
+    commit(world)
+    following(world)
+    assert client.error("CHANGES", position).startswith("LOGGONE")
+
+
 def test_a_waiting_reader_skips_no_event_if_the_log_cannot_be_read(
     world: World, client: Client
 ) -> None:

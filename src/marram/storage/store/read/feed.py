@@ -95,6 +95,7 @@ class Feed:
         size = 0
         try:
             while len(events) < limit and size < _ANSWER_BYTES:
+                self._cursor.is_within_read = bool(events)
                 event = next(self._generator)
                 if event is None:
                     break
@@ -135,6 +136,7 @@ class _Cursor:
     ) -> None:
         self._holds = holds
         self.may_copy = False
+        self.is_within_read = False  # the current read() has events already
         self.position = "" if after is None else str(after)
         self._store = store
         self._scope = scope
@@ -157,6 +159,8 @@ class _Cursor:
                 try:
                     yield from self._changes(after)
                 except LogGone as error:
+                    if self.is_within_read:  # so the next read decides whether to start over
+                        yield None
                     if not self.may_copy:
                         oldest = self._store.position_at(self._store.history.oldest)
                         where = f"begin with a snapshot, or after {oldest}"
