@@ -12,6 +12,7 @@ OF_FAULTS = (
     5256,  # on a full disk, a forked child waited for its parent's checkpoint
     10117,  # a watch from now did not hold the server's log until its first read
     10325,  # a redirect closed the connection on which another task was committing
+    21546,  # slots paused for longer than the docs said, because their copy started over
 )
 """Those that have found a fault."""
 

@@ -19,6 +19,7 @@ import marram
 from tests.e2e.process import Replies, command
 from tests.stress.handles import LONG_TTL_S
 from tests.stress.operations import TIMED_FIELD
+from tests.stress.processes import until
 
 PORTS = ("resp", "http", "frame", "grpc")
 """The order of a server's consecutive ports."""
@@ -98,13 +99,19 @@ class Resp:
         """Run a command, whose second word is its key if it has one."""
         encoded = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         for _ in range(20):
-            reply = self._run(encoded)
+            (reply,) = until("the slot to arrive", lambda: self._unless_moving(encoded))
             if not (isinstance(reply, Exception) and str(reply).startswith("MOVED")):
                 break
             self.close()
             self._address = self._address._replace(port=int(str(reply).rpartition(":")[2]))
             self._connect()
         return _checked(reply)
+
+    def _unless_moving(self, words: list[bytes]) -> list[Any]:
+        """[the reply], or [] while its slot is between two shards (docs/shards.md)."""
+        reply = self._run(words)
+        is_moving = isinstance(reply, Exception) and str(reply).startswith("TRYAGAIN the slot")
+        return [] if is_moving else [reply]
 
     def _run(self, words: list[bytes]) -> Any:
         return self._exchange(words)[0]
