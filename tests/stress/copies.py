@@ -131,14 +131,16 @@ class Copies:
 
     def dump(self) -> None:
         system, target = self._system, self._new("dump")
-        words = ["dump", f"{target}.jsonl", *system.where()]
+        words = ["dump", f"{target}.jsonl"]
         with self._checking(target):
             if isinstance(system, Shared):  # only a visitor's writes pass through the shim
                 visitor = system.new_visitor()
-                assert visitor.ask("command", *words) == 0, "marram dump has failed"
+                assert visitor.ask("command", *words, *system.where()) == 0, (
+                    "marram dump has failed"
+                )
                 visitor.kill(spares_children=True)
             else:
-                check_command(*words)
+                self._from_one_leader(lambda: check_command(*words, *system.where()))
             check_command("load", f"{target}.jsonl", "--dir", target, *self._any_engine())
 
     def _dump_stopped(self) -> None:
@@ -148,9 +150,14 @@ class Copies:
         self._check(target)
 
     def rdb(self) -> None:
-        """Ask for the file as `redis-cli --rdb` does."""
         target = self._new("rdb")
-        with self._checking(target), closing(Resp(self._system.leader().address)) as connection:
+        with self._checking(target):
+            self._from_one_leader(lambda: self._fetch_rdb(target.with_suffix(".rdb")))
+            check_command("import", f"{target}.rdb", "--dir", target, *self._any_engine())
+
+    def _fetch_rdb(self, path: Path) -> None:
+        """Ask for the file as `redis-cli --rdb` does."""
+        with closing(Resp(self._system.leader().address)) as connection:
             connection.ask("REPLCONF", "capa", "eof", "rdb-only", 1)
             connection.socket.sendall(command(b"SYNC"))
             stream = connection.socket.makefile("rb")
@@ -160,16 +167,36 @@ class Copies:
             while not data.endswith(mark):
                 data += (more := stream.read1())
                 assert more, "the RDB file ends early"
-            target.with_suffix(".rdb").write_bytes(data.removesuffix(mark))
-            check_command("import", f"{target}.rdb", "--dir", target, *self._any_engine())
+            path.write_bytes(data.removesuffix(mark))
+
+    def _from_one_leader(self, fetch: Callable[[], None]) -> None:
+        """A leader that is replaced ends a transfer with an error. Then ask the new one."""
+
+        def epoch() -> str:
+            is_elected = self._plan.system == "cluster"
+            return self._system.leader().position().partition("-")[0] if is_elected else ""
+
+        before = epoch()
+        try:
+            fetch()
+        except (AssertionError, OSError, EOFError, marram.Error):
+            if epoch() == before:
+                raise
+            print("an election has ended the transfer", flush=True)
+            fetch()
 
     # -- the others --------------------------------------------------------------------------------
 
     def _import(self) -> None:
-        target, (host, port, password, pem) = self._new("import"), self._system.leader().address
-        url = f"redis{'s' * bool(pem)}://{f':{password}@' * bool(password)}{host}:{port}"
-        tls = ["--cacert", pem, "--cert", pem, "--key", pem] if pem else []
-        check_command("import", url, *tls, "--dir", target, *self._any_engine())
+        target, engine = self._new("import"), self._any_engine()
+
+        def fetch() -> None:
+            host, port, password, pem = self._system.leader().address
+            url = f"redis{'s' * bool(pem)}://{f':{password}@' * bool(password)}{host}:{port}"
+            tls = ["--cacert", pem, "--cert", pem, "--key", pem] if pem else []
+            check_command("import", url, *tls, "--dir", target, *engine)
+
+        self._from_one_leader(fetch)
         self._check(target)
 
     def _migrate(self) -> None:
