@@ -86,6 +86,20 @@ def test_a_copy_does_not_start_over_in_the_middle_of_a_reply(world: World, clien
     assert reader("CHANGES", cursor).text.startswith("LOGGONE")
 
 
+def test_an_import_of_slots_learns_at_once_that_its_copy_starts_over(
+    world: World, client: Client
+) -> None:
+    """It would take a short reply for the end of the log, and ask for the slots too early."""
+    client("SET", "k", "v")
+    commit(world)
+    reader, options = world.client(), ("SLOTS", "0-16383", "SNAPSHOT")
+    cursor = reader("CHANGES", "", *options, "COUNT", 1)[0]
+    client("SWAPDB", 0, 1)
+    commit(world)
+    fields = reader("CHANGES", cursor, *options)[1]
+    assert [event.kind for event in from_fields(fields)] == ["put", "delete_range"]
+
+
 @pytest.mark.parametrize("position", ["9-1", "1-2.1"])
 def test_a_position_from_another_history_is_refused_while_others_follow(
     world: World, client: Client, position: str

@@ -159,7 +159,9 @@ class _Cursor:
                 try:
                     yield from self._changes(after)
                 except LogGone as error:
-                    if self.is_within_read:  # so the next read decides whether to start over
+                    # The next read decides whether to start over. Not so for an import of slots,
+                    # which would take a short reply for the end of the log.
+                    if self.is_within_read and self._scope.slots is None:
                         yield None
                     if not self.may_copy:
                         oldest = self._store.position_at(self._store.history.oldest)
