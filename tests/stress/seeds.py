@@ -13,6 +13,7 @@ OF_FAULTS = (
     10117,  # a watch from now did not hold the server's log until its first read
     10325,  # a redirect closed the connection on which another task was committing
     21546,  # slots paused for longer than the docs said, because their copy started over
+    21670,  # the test did not expect an election during an import
 )
 """Those that have found a fault."""
 
