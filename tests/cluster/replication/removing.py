@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from itertools import permutations
 from typing import Any
 
 from marram.cluster.replication.election import Effect, ElectionMessage, RequestVote, Role
@@ -116,10 +117,19 @@ class RemovingWorld(ElectedWorld):
             away = [n.node_id for n in self.nodes.values() if not n.alive or n.paused]
             node = self.whims.choice(sorted(members.voters & set(away)) or sorted(members.voters))
             self.counts["removed"] += 1
+            if self.whims.random() < 0.5:  # the row may be lost, or its node may never read it
+                self.isolate(self.whims.choice((leader.name, self.name_of(node))))
             if self.is_hasty and node != leader.node_id:
                 self.write_roster(leader, leader.roster().without(node))
             else:
                 self.write_members(leader, members.enter([(Kind.LEAVING, node)]))
+
+    def isolate(self, name: str) -> None:
+        """Cut a node off from all others, for a few election timeouts."""
+        links = {pair for pair in permutations(NAMES, 2) if name in pair}
+        self.network.cut |= links
+        mended_ns = self.loop.now_ns + 8 * self.timeout_ns
+        self.loop.at(mended_ns, lambda: self.network.cut.difference_update(links))
 
     def check_leader(self, node: Member, epoch: int) -> None:
         super().check_leader(node, epoch)
@@ -129,6 +139,7 @@ class RemovingWorld(ElectedWorld):
     def check_end(self, current: Node, final: Op | None) -> None:
         current = current if current in self.live() else self.live()[0]
         assert isinstance(current, Removable)
+        current.look_at_members()  # it may be a follower by now, which looks only at its ticks
         back = self.excluded & current.roster().members.all_nodes
         assert not back, f"removed nodes are members again: {back}"
         super().check_end(current, final)

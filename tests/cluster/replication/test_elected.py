@@ -26,7 +26,7 @@ PLANTED_MAX = 500  # histories in which a planted bug, or a rare moment, has to 
 TOGETHER = (144, 159, 136, 39, 223, 10, 18, 116, 26, 27, 63, 13, 81, 194)
 """Histories that came to every rare moment. They go first: if they no longer do, others have to."""
 
-HASTY = 21
+HASTY = 1
 """A history that shows the mistake of RemovingWorld."""
 
 FOUND: list[tuple[int, str | None]] = [
