@@ -66,6 +66,14 @@ def test_batches_may_arrive_after_their_leader_has_crashed() -> None:
     ).findings
 
 
+@pytest.mark.parametrize("then", ["c vote 2 1,69 b", "c follow 1 1,69 a\nc ack 1 1,71 - 1 71"])
+def test_a_node_may_forget_an_epoch_until_it_has_acted_in_it(then: str) -> None:
+    before, restart = RIGHT[: RIGHT.index("c vote")], "c start 1 1,69 c 0"
+    assert not replayed(f"{before}c rest 2 1,69 -\n{restart}\n{then}").findings
+    (finding,) = replayed(f"{before}c vote 2 1,69 b\n{restart}").findings
+    assert finding.evidence.startswith("c: it has forgotten its epoch")
+
+
 def test_a_leader_may_lose_a_batch_that_it_sent_ahead_and_did_not_commit() -> None:
     ahead = RIGHT[: RIGHT.index("a heartbeat")] + "b ack 1 1,71 - 1 71\n"
     assert not replayed(f"{ahead}a start 1 1,70 a 1").findings

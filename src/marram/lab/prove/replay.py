@@ -101,12 +101,19 @@ def replay_shard(
 
 
 def with_epoch_ends(trace: list[Event]) -> Iterator[Event]:
-    """A node's events. The tip with which it enters an epoch, or restarts, is of the last one."""
-    epoch = 0
+    """A node's events. The tip with which it enters an epoch, or restarts, is of the last one.
+
+    A node steps down and answers heartbeats before an epoch is on its disk. If it has done no more
+    in that epoch, it may restart in an earlier one.
+    """
+    epoch = durable = 0
     for event in trace:
         if event.kind == "start":
+            epoch = max(durable, min(epoch, event.epoch))
             yield event._replace(epoch=epoch, numbers=[event.epoch, *event.numbers])
             continue
+        if event.kind not in ("rest", "answer"):
+            durable = max(durable, event.epoch)
         if event.epoch > epoch:
             yield event._replace(kind="leave", epoch=epoch)
             epoch = event.epoch
