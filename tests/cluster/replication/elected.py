@@ -137,7 +137,8 @@ class Member(Node):
                     self.later(self.in_order(), lambda keep=effect: self.persisted(keep))
                 case Lead(epoch):
                     self.lead(epoch)
-                case Follow(leader, _):
+                case Follow(leader, epoch):
+                    assert epoch <= max(self.ballot[0], self.store.epoch), "epoch is not durable"
                     self.follow(self.world.name_of(leader))
                 case StepDown():
                     self.rest()

@@ -11,6 +11,7 @@ from marram.cluster.replication.election import (
     UNKNOWN_VOTE,
     Effect,
     Election,
+    ElectionMessage,
     ElectionOptions,
     Follow,
     HeartbeatReply,
@@ -140,6 +141,45 @@ def test_a_follower_with_a_leader_votes_only_in_a_transfer() -> None:
     effects = election.receive(C, RequestVote(4, TIP, False, is_transfer=True), TIP, LATE)
     assert effects[0] == StepDown()
     assert told(persisted(election, effects, LATE)) == [(C, VoteReply(4, True, False))]
+
+
+def follows(effects: Sequence[Effect]) -> list[Follow]:
+    return [effect for effect in effects if isinstance(effect, Follow)]
+
+
+NEWS_OF_AN_EPOCH = [LeaderHeartbeat(4, 1), RequestVote(4, TIP, False), VoteReply(4, False, True)]
+
+
+@pytest.mark.parametrize("news", NEWS_OF_AN_EPOCH)
+def test_a_member_follows_only_in_an_epoch_that_is_on_its_disk(news: ElectionMessage) -> None:
+    election = member()
+    effects = election.receive(B, news, TIP, LATE)
+    effects += election.receive(B, LeaderHeartbeat(4, 2), TIP, LATE)
+    effects += election.receive(B, RequestVote(4, TIP, False, is_transfer=True), TIP, LATE)
+    assert follows(effects) == []
+    assert follows(persisted(election, effects, LATE)) == [Follow(B, 4)]
+    assert follows(election.receive(B, LeaderHeartbeat(4, 3), TIP, LATE)) == []
+
+
+@pytest.mark.parametrize("news", NEWS_OF_AN_EPOCH)
+def test_a_follower_writes_its_epoch_again_a_timeout_after_a_failure(news: ElectionMessage) -> None:
+    election = member()
+    (failed,) = election.receive(B, news, TIP, LATE)
+    assert isinstance(failed, PersistVote)
+    assert election.not_persisted(failed, LATE) == []
+    beat, reply = LeaderHeartbeat(4, 2), SendMessage(B, HeartbeatReply(4, 2))
+    assert election.receive(B, beat, TIP, LATE + SECOND - 1) == [reply]
+    again = PersistVote(4, failed.vote, ())
+    assert election.receive(B, beat, TIP, LATE + SECOND) == [reply, again]
+    assert election.receive(B, beat, TIP, LATE + 5 * SECOND) == [reply]
+    assert election.persisted(again, LATE + 5 * SECOND) == [Follow(B, 4)]
+
+
+def test_a_leader_that_is_lost_while_its_epoch_is_written_is_not_followed() -> None:
+    election = member()
+    effects = election.receive(B, LeaderHeartbeat(4, 1), TIP, LATE)
+    election.lost(B, LATE)
+    assert follows([*effects, *persisted(election, effects, LATE)]) == []
 
 
 def test_a_leader_without_answers_steps_down() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import random
 from collections.abc import Iterator
@@ -16,6 +17,8 @@ from marram.cluster.replication.member_messages import Reception
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.frames import encode_ok
 from marram.foundation.protocol.replies import OK
+from marram.server.replication.problems import find_problems
+from marram.server.replication.record import write_ballot
 from marram.server.shard.peers import Peer
 from marram.server.shard.recover import recover
 from tests.depth import deep
@@ -89,6 +92,38 @@ def test_a_leader_whose_disk_fails_redirects_no_client_to_itself(net: Net) -> No
     client = net.worlds["a"].client()
     assert client.error("GET", "k").startswith("CLUSTERDOWN the store failed")
     assert client("ROLE")[0] == b"slave"
+
+
+def test_a_member_without_room_for_the_epoch_redirects_and_follows_once_it_has_room(
+    net: Net, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    net.world("a", cluster="new")
+    for name in "bc":
+        net.world(name, cluster="a")
+    net.advance(5000)
+    full, former, heir = net.worlds["a"], membership(net, "a"), membership(net, "b")
+    dismissals: list[None] = []
+    monkeypatch.setattr(former.replication.hooks, "dismiss", lambda: dismissals.append(None))
+
+    def write_unless_full(env: Any, *arguments: Any) -> None:
+        if env is full.store.env:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        write_ballot(env, *arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("marram.server.shard.membership.write_ballot", write_unless_full)
+        full.client()("CLUSTER", "HANDOVER", heir.node_id.hex())
+        net.advance(5000)
+        assert leader(net) == "b"
+        assert not heir.is_followed_by(former.node_id)
+        assert full.client().error("SET", "k", "v").startswith("MOVED")
+        assert dismissals  # so that clients of Redis Sentinel look for the leader
+        problems = find_problems(former.replication, former, [])
+        assert "upstream_down" in [problem.reason for problem in problems]
+    epoch = heir.epoch
+    net.advance(2000)
+    assert (leader(net), heir.epoch) == ("b", epoch)
+    assert full.store.last == net.worlds["b"].store.last
 
 
 def test_commands_resume_after_a_failed_leadership_transfer(

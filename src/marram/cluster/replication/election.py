@@ -10,6 +10,9 @@ majority it is the leader. A member that learns of a higher epoch becomes a foll
 Rule persist-vote-before-reply: a member votes once in an epoch, and the vote is durable before it
 is sent or counted. So an epoch has at most one leader.
 
+A member follows a leader only when that leader's epoch is durable here. That keeps rule
+persist-epoch-before-ack (replica.py). If the write fails, it is repeated once per election timeout.
+
 Rule up-to-date-log: a member votes only for a candidate whose log is at least as new as its own, by
 the epoch and then the sequence number of the newest batch. So a leader has every batch that a
 majority had on disk. A member with an empty store neither votes nor campaigns.
@@ -215,6 +218,8 @@ class Election:
         self._others: list[bytes] = []  # the receivers of heartbeats: voters and learners
         self._is_voter = self._may_campaign = self._is_alone = False
         self._vote = vote
+        self._durable_epoch = epoch
+        self._rewrite_due_ns: int | None = None  # set if the epoch could not be persisted
         self._options = options
         self._random = random
         # When the leader was last heard. A lease from before a restart may still be running.
@@ -314,18 +319,24 @@ class Election:
     # -- what the shell reports --------------------------------------------------------------------
 
     def persisted(self, persist: PersistVote, now_ns: int) -> list[Effect]:
-        """The shell has carried out a PersistVote: send the messages that waited for it."""
+        """The shell has carried out a PersistVote: do what has waited for it."""
         if persist.epoch != self.epoch:
             return []  # the epoch has moved on, so these messages are stale
+        was_durable = self._durable_epoch == self.epoch
+        self._durable_epoch = self.epoch
         if persist.vote == self._me and self.role is Role.CANDIDATE:
             self._granted[self._me] = 1
             return [*persist.then, *self._maybe_become_leader(now_ns)]
+        if self.leader and not was_durable:
+            return [*persist.then, Follow(self.leader, self.epoch)]
         return list(persist.then)
 
     def not_persisted(self, persist: PersistVote, now_ns: int) -> list[Effect]:
         """A PersistVote has failed: give up the campaign that waited for it."""
-        is_current = persist.epoch == self.epoch and self.role is Role.CANDIDATE
-        return self._become_follower(now_ns) if is_current else []
+        if persist.epoch != self.epoch:
+            return []
+        self._rewrite_due_ns = now_ns + self._options.timeout_ns
+        return self._become_follower(now_ns) if self.role is Role.CANDIDATE else []
 
     # -- messages from other members ---------------------------------------------------------------
 
@@ -399,10 +410,17 @@ class Election:
         self.role = Role.FOLLOWER
         self._heard_ns, self._candidacies = now_ns, 0
         self._reset_election_timer(now_ns)
-        if self.leader != sender:
-            self.leader = sender
-            effects.append(Follow(sender, self.epoch))
-        return effects
+        previous, self.leader = self.leader, sender
+        if self._durable_epoch < self.epoch:  # persisted() will follow
+            return [*effects, *self._rewrite_epoch(now_ns)]
+        return effects if previous == sender else [*effects, Follow(sender, self.epoch)]
+
+    def _rewrite_epoch(self, now_ns: int) -> list[Effect]:
+        """Persist the epoch again, if that has failed and the next attempt is due."""
+        if self._rewrite_due_ns is None or now_ns < self._rewrite_due_ns:
+            return []
+        self._rewrite_due_ns = None
+        return [PersistVote(self.epoch, self._vote, ())]
 
     def _handle_heartbeat_reply(self, sender: bytes, reply: HeartbeatReply) -> list[Effect]:
         if self.role is Role.LEADER and reply.epoch == self.epoch:
@@ -493,6 +511,7 @@ class Election:
         """Adopt a higher epoch, and stop leading or following (rule step-down-first)."""
         self.epoch = epoch
         self._vote = NO_NODE
+        self._rewrite_due_ns = None
         return self._become_follower(now_ns)
 
     def _become_follower(self, now_ns: int) -> list[Effect]:

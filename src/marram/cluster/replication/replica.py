@@ -9,8 +9,7 @@ If the link is lost or refused, the Follower reconnects: soon at first, then at 
 and at the longest interval if only an operator can help. `trouble` says why there is no link.
 
 Rule persist-epoch-before-ack: an upstream with a lower epoch is refused. A higher epoch is durable
-here before anything is appended, installed or acknowledged in it. A shard's follower does not wait
-for that: see docs/internals/raft.md.
+here before anything is appended, installed or acknowledged in it.
 
 Rule log-matching: a batch is appended only if it is the next one, its epoch is not lower than the
 last, and the checksum of the whole history including it equals the upstream's. A gap, a duplicate,

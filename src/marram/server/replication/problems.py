@@ -157,6 +157,9 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
         yield _no_leader(membership)
     elif membership.leader != me:
         advice = "If that lasts, check its disk, and the network to the leader's frame port"
+        if membership.replication.upstream_connection is None:
+            text = f"{membership.name_of(me)} does not follow in epoch {membership.epoch} yet"
+            yield Problem("upstream_down", text, "If that lasts, check its disk and its log", me)
         yield from _of_replica(membership.replication, membership, advice)
     else:
         fit = {

@@ -385,8 +385,8 @@ class UpstreamConnection:
 
     def _raise_epoch(self, effect: fx.RaiseEpoch) -> None:
         if self._node.is_member:
-            # In a cluster, the election decides which node to follow in a later epoch, and
-            # persists that epoch. So this link ends.
+            # In a cluster, the election decides which node to follow in a later epoch, and must
+            # persist that epoch before anything is acknowledged in it. So this link ends.
             self._replica.observe_epoch(effect.epoch)
             return
         self._report(

@@ -46,7 +46,7 @@ class ElectionLog:
         self._why = "this node has started, and has heard from no leader"
 
     def elected(self, epoch: int, leader: bytes) -> None:
-        """The election has learned of a leader, which may be this node."""
+        """The election knows this leader, which may be this node."""
         self._leader = leader
         if not self.leaderships or self.leaderships[-1][1:] != (epoch, leader):
             now_ms = self._node.env.wall_ms()

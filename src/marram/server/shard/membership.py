@@ -332,20 +332,22 @@ class Membership(MemberState):
                 self.election_log.lost_leader(cause)
                 self._step_down()
             else:
-                leader = effect.leader if isinstance(effect, Follow) else self.node_id
-                self.election_log.elected(effect.epoch, leader)
                 self._next_role = effect
                 self._take_next_role()
+        if self.leader:
+            self.election_log.elected(self.epoch, self.leader)
         self._update_gate()
         self._arm()
 
     def _persist_vote(self, persist: PersistVote) -> None:
         def persisted(outcome: Exception | None) -> None:
             if has_failed := isinstance(outcome, Exception):
-                _logger.error("a vote could not be written to disk: %s", outcome)
+                _logger.error("epoch %d could not be written to disk: %s", persist.epoch, outcome)
             if not self._has_withdrawn:
                 then = self.election.not_persisted if has_failed else self.election.persisted
                 self._step(then(persist, self._now()))
+                if has_failed and self.leader not in (b"", self.node_id):
+                    self._redirect_clients()  # following may have to wait for long
 
         if persist.vote == self.node_id:
             self.election_log.campaigns(persist.epoch)
@@ -428,6 +430,10 @@ class Membership(MemberState):
         host, port = split_address(address)
         name = f"{self.name_of(self.leader)} in epoch {self.epoch}"
         self.replication.begin_following(host, port, self._known, name)
+        self._redirect_clients()
+
+    def _redirect_clients(self) -> None:
+        """Stop holding commands back: another node leads."""
         self.replication.node.clients.await_leader(False)
         if self._was_leading:
             # Clients of Redis Sentinel ask for the leader again only when their connection closes.
