@@ -181,3 +181,31 @@ def test_the_acl_checks_the_prefix_that_the_feed_reads(
     assert client.error("CHANGES", *start, "PREFIX", "mine:", "PREFIX", "").startswith("NOPERM")
     assert keys_of(client("CHANGES", *start, "PREFIX", "", "PREFIX", "mine:")) == [b"mine:1"]
     assert client.error("CHANGES", *start, "PREFIX", "mine:", "PREFIX") == "ERR syntax error"
+
+
+@pytest.mark.parametrize("cause", ["revoked", "stopping"])
+def test_a_wait_for_a_position_ends_like_a_wait_for_changes(cause: str) -> None:
+    net = Net()
+    primary, replica = net.world("a"), net.world("b", "a")
+    writer, reader = primary.client(), replica.client()
+    writer("ACL", "SETUSER", "ann", "on", "nopass", "~*", "+changes")
+    net.advance(500)
+    assert reader("AUTH", "ann", "any").text == "OK"
+    net.delay_ms = lambda: 500
+    if cause == "revoked":
+        writer("ACL", "SETUSER", "ann", "resetkeys")
+        net.advance(300)  # the replica gets this while the reader waits, and before its position
+    writer("SET", "seen on the primary", "v")
+    position = writer("CHANGES", "$")[0]
+    assert reader("CHANGES", position, "BLOCK", 0) is PENDING
+    if cause == "stopping":
+        replica.node.feeds.stop()
+        assert reader.result() == [position, []]
+        assert reader("CHANGES", position, "BLOCK", 0) == [position, []]
+    else:
+        writer("SET", "secret", "v")
+        net.advance(2000)
+        assert reader.result() == [position, []]
+        assert reader("CHANGES", position).code == "NOPERM"
+    primary.close()
+    replica.close()

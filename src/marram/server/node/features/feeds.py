@@ -117,6 +117,7 @@ class Feeds:
         self._node = node
         self._upkeep = upkeep
         self._readers: dict[Session, _Reader] = {}
+        self._ahead: dict[Session, Deferred] = {}  # its last request was for a future position
         self._behind: dict[_Reader, None] = {}  # with a pending reply, and reading the log
         self._following: ByPrefix[_Reader] = ByPrefix()  # with a pending reply, and caught up
         self._recent = RecentChanges(node.store)
@@ -164,6 +165,7 @@ class Feeds:
 
     def drop(self, session: Session) -> None:
         """End a session's feed, if it has one."""
+        self._ahead.pop(session, None)
         reader = self._readers.pop(session, None)
         if reader is None:
             return
@@ -181,10 +183,14 @@ class Feeds:
         reader = self._readers.get(session)
         if reader is not None and reader.deferred is not None:
             self._hurry(reader)
+        elif (ahead := self._ahead.get(session)) is not None and ahead.on_cancel is not None:
+            ahead.on_cancel(False)
 
     def stop(self) -> None:
         """Answer all pending requests, and let no later request wait."""
         self.is_stopping = True
+        for session in list(self._ahead):
+            self.hurry(session)
         for reader in [*self._behind, *self._following]:
             self._hurry(reader)
 
@@ -248,12 +254,15 @@ class Feeds:
         """read() of a position that this server does not have yet."""
         position = request.position
         assert position is not None
+        if self.is_stopping:
+            return [request.after, []]
         wait_ms = 1 if request.wait_ms is None else request.wait_ms
-        return self._upkeep.wait_until(
+        deferred = self._ahead[session] = self._upkeep.wait_until(
             lambda: self._has_reached(position),
             wait_ms,
             lambda has_reached: self.read(session, request) if has_reached else [request.after, []],
         )
+        return deferred
 
     def _set_timeout(self, session: Session, reader: _Reader, deferred: Deferred) -> None:
         """Let a pending reply end at its timeout, or by CLIENT UNBLOCK."""
