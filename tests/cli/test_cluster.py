@@ -257,6 +257,9 @@ def test_a_replay_writes_the_whole_values_and_fails_for_the_others(
     truncate(store, 1)
     store.close()
     (each,) = json.loads(cli.ok("diverged", path, "--json"))
+    shown = cli.ok("diverged", path, each["file"], "--json").splitlines()
+    kinds = {json.loads(line)["kind"] for line in shown}
+    assert kinds >= {"put", "edit", "patch", "expire", "delete_range", "swap"}
     with serving(tmp_path / "new") as server, server.connect() as client:
         done = cli("diverged", path, each["file"], "--replay", "{}:{}".format(*server.address()))
         assert done.code == 1

@@ -21,8 +21,10 @@ from marram.errors import NotAStore
 from marram.foundation.coding.batch import (
     DELETE,
     DELETE_RANGE,
+    EDIT,
     EXPIRE,
     OWN_KEYSPACE,
+    PATCH,
     PUT,
     SWAP,
     Change,
@@ -31,6 +33,10 @@ from marram.foundation.coding.batch import (
 from marram.foundation.env import Env, posix_env
 
 _SHOWN_BYTES = 60
+_KINDS = {
+    PUT: "put", DELETE: "delete", EXPIRE: "expire", PATCH: "patch", DELETE_RANGE: "delete_range",
+    SWAP: "swap", EDIT: "edit",
+}  # fmt: skip
 
 _KeyId = tuple[int, bytes]  # keyspace, key
 
@@ -173,7 +179,7 @@ def _replay(left: dict[_KeyId, Change], address: str, *, missing: bool) -> int:
 
 def _fields(change: Change) -> dict[str, object]:
     kind, keyspace, key, value, number, _ = change
-    found: dict[str, object] = {"kind": _kind(kind), "key": key.decode("utf-8", "replace")}
+    found: dict[str, object] = {"kind": _KINDS[kind], "key": key.decode("utf-8", "replace")}
     if kind == PUT:
         found["value"] = (value or b"").decode("utf-8", "replace")
     if keyspace:
@@ -188,9 +194,5 @@ def _line(change: Change) -> bytes:
     value = value or b""
     shown = b" " + value[:_SHOWN_BYTES] if kind == PUT else b""
     rest = b" ..." if len(value) > _SHOWN_BYTES else b""
-    text = f"{_kind(kind)} ".encode() + key + shown + rest
+    text = f"{_KINDS[kind]} ".encode() + key + shown + rest
     return text.decode("utf-8", "backslashreplace").encode("unicode_escape")
-
-
-def _kind(kind: int) -> str:
-    return {PUT: "put", DELETE: "delete"}.get(kind, f"change of kind {kind}")
