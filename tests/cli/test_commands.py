@@ -13,6 +13,7 @@ import pytest
 import marram
 from marram import __version__, compiled
 from marram.cli.commands import COMMANDS
+from marram.storage.interchange.rdb_file import pieces_of_file
 from tests.cli.running import Cli, process
 from tests.server.serving import Running, serving
 
@@ -430,3 +431,17 @@ def test_the_help_lists_the_options_that_need_no_extra():
 
 def test_a_script_for_the_shell_may_begin_with_a_byte_order_mark(cli, store):
     assert cli.ok("shell", "--dir", store, stdin="GET a\r\n".encode("utf-8-sig")) == "1\n"
+
+
+def test_only_the_import_of_an_rdb_file_creates_a_store(cli: Cli, tmp_path: Path) -> None:
+    file, directory = tmp_path / "dump.rdb", tmp_path / "new"
+    for data in (b"", b"SQLite format 3", b"REDIS0009\0\5ke"):
+        file.write_bytes(data)
+        done = cli("import", file, "--dir", directory)
+        assert done.code == 1 and "nothing was copied" in done.error
+        assert not directory.exists()
+    file.write_bytes(b"".join(pieces_of_file([], [])))
+    assert "0 keys copied" in cli.ok("import", file, "--dir", directory)
+    assert directory.exists()
+    file.write_bytes(b"".join(pieces_of_file([], [(0, key, b"v", 0, 0) for key in (b"a", b"b")])))
+    assert "2 keys copied" in cli.ok("import", file, "--dir", directory)

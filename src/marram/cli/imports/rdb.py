@@ -10,6 +10,8 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import chain, islice
 from typing import BinaryIO, Final, NamedTuple
 
 from marram.cli.imports.importer import Importer
@@ -23,6 +25,8 @@ from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb_file import Library, OtherKey, read_file
 
 _BATCH_BYTES: Final = knob("imports.rdb.batch_bytes", 16 << 20)
+
+_Items = Iterator[Row | Library | OtherKey]
 
 
 class Selection(NamedTuple):
@@ -38,19 +42,29 @@ class Selection(NamedTuple):
     pattern: bytes | None
 
 
+def begin_file(stream: BinaryIO) -> _Items:
+    """Return a file's items. The first is read now, so a wrong file fails before a store is made.
+
+    Raises InvalidArgument if it is not an RDB file, or its beginning is damaged.
+    """
+    items = read_file(stream)
+    first = iter(list(islice(items, 1)))  # an iterator frees its list once it is exhausted
+    return chain(first, items)
+
+
 def copy_file(
-    stream: BinaryIO, importer: Importer, selection: Selection, on_progress: Callback | None
+    items: _Items, importer: Importer, selection: Selection, on_progress: Callback | None
 ) -> int:
     """Copy a file's keys; return the number of its function libraries, which are skipped.
 
-    Raises InvalidArgument if the file is damaged or not an RDB file. Keys written until then stay.
+    Raises InvalidArgument if the file is damaged. Keys written until then stay.
     """
     tally, sink = importer.tally, importer.sink
     glob = None if selection.pattern is None else Glob(selection.pattern)
     rows: list[Row] = []
     libraries = seen = size = 0
     now_ms = sink.now_ms()
-    for found in read_file(stream):
+    for found in items:
         if isinstance(found, Library):
             libraries += 1
             continue

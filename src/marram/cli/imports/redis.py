@@ -29,7 +29,7 @@ import click
 from marram.api.client.tls import Tls
 from marram.cli import progress
 from marram.cli.imports.importer import CHANGED, Importer, Tally, fail, report, so_far
-from marram.cli.imports.rdb import Selection, copy_file
+from marram.cli.imports.rdb import Selection, begin_file, copy_file
 from marram.cli.imports.redis_source import MAX_VALUE_BYTES, RedisSource, RedisUrl, parse_redis_url
 from marram.cli.imports.redis_values import READS
 from marram.cli.imports.skipped import SkippedKeys
@@ -148,15 +148,14 @@ def import_(
         with ExitStack() as stack:
             if is_file:
                 stream = stack.enter_context(click.open_file(url, "rb"))
+                items = begin_file(cast(BinaryIO, stream))
                 sink = _sink(stack, location, create=not no_create, engine=engine)
                 on_progress = stack.enter_context(progress.show("import"))
                 selection = Selection(
                     number, chosen, None if pattern is None else os.fsencode(pattern)
                 )
                 importer = Importer(sink, tally, replaces=replaces)
-                outcome["libraries"] = copy_file(
-                    cast(BinaryIO, stream), importer, selection, on_progress
-                )
+                outcome["libraries"] = copy_file(items, importer, selection, on_progress)
                 report(tally, outcome, skip_other_types, as_json)
                 return
             source = stack.enter_context(RedisSource(where, Tls(**tls)))
