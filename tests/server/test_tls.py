@@ -9,6 +9,7 @@ import ssl
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -228,3 +229,21 @@ def test_options_that_do_not_fit_are_refused(office: Office, tmp_path: Path) -> 
     ):
         with pytest.raises(InvalidArgument):
             marram.connect(text)
+
+
+def test_a_client_that_leaves_a_watch_causes_no_warning(
+    office: Office, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    own = office.issue("server")
+    context = ssl.create_default_context(cafile=office.ca)
+    with serving(tmp_path, http_port=0, tls_cert=own["cert"], tls_key=own["key"]) as running:
+        plain = socket.create_connection(running.address("http"), timeout=10)
+        with context.wrap_socket(plain, server_hostname="127.0.0.1") as client:
+            client.sendall(b"GET /v1/watch HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+            assert client.recv(4096).startswith(b"HTTP/1.1 200")
+            with suppress(ssl.SSLError):  # more of the response may arrive first
+                client.unwrap()
+            client.shutdown(socket.SHUT_WR)
+            while client.recv(4096):  # until the server has closed, too
+                pass
+    assert "eof_received" not in caplog.text

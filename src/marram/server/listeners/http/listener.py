@@ -142,6 +142,8 @@ class _Connection(HttpToolsProtocol):
     def eof_received(self) -> bool:  # type: ignore[override]
         """The client sends no more. Stay open if a response is still due."""
         self._eof.set()
+        if self.tls is not None:  # TLS has no half-closed connections
+            return False
         return self.cycle is not None and not (self.cycle.response_complete or self._is_ending)
 
     def connection_lost(self, exc: Exception | None) -> None:
