@@ -9,9 +9,10 @@ end() gives the connections back to the loop.
   for the loop's transport.
 * A client that cannot be answered now is not read, which bounds the memory that it occupies.
 * A client that connects meanwhile becomes a client like any other when the loop continues. If it
-  leaves before, it is released at once: clients that retry must not use up maxclients, or nobody
-  could connect to kill the script. Any other client that has left, or that is still owed a reply,
-  gives up its place once maxclients is reached.
+  leaves before, it is released at once: clients that retry must not use up maxclients, or no
+  client could connect to kill the script.
+* A client that has left keeps its place until maxclients is reached, if it connected before the
+  script or is still owed a reply. A client that is still connected never loses its place.
 * A replica or a node of the cluster that connects meanwhile is answered after the script.
 
 TLS, HTTP and gRPC clients have to wait, because only their own event loop code can read them.
@@ -152,16 +153,17 @@ class BusyResponder:
         if len(connections) < self._registry.node.settings.maxclients:
             return
         for connection in [each for each in connections if not is_connected(each.transport)]:
-            direct = self._served.get(connection)
-            if direct is not None and direct.is_new:
-                self._release(connection)
-            else:  # only the loop can close its socket, and the script may be using its session
-                connections.remove(connection)
-                self._uncounted.append(connection)
+            self._release(connection)
 
     def _release(self, connection: Connection) -> None:
-        """End a connection that began while the script ran."""
-        direct = self._served.pop(connection)
+        """Free the place of a client that has left, and close its socket unless the loop has it."""
+        direct = self._served.get(connection)
+        if direct is None or direct.transport is not None:
+            # Only the loop can close its socket, and the script may be using its session.
+            self._registry.connections.remove(connection)
+            self._uncounted.append(connection)
+            return
+        del self._served[connection]
         self._ignore(direct)
         direct.close()
         direct.hand_over(connection, self._registry.loop)
@@ -197,20 +199,19 @@ class _DirectTransport:
 
     def __init__(self, sock: socket.socket, transport: Transport | None) -> None:
         self.sock = sock
-        self.is_new: bool = transport is None
-        self._transport = transport
+        self.transport = transport
         self._rest = bytearray()  # what the socket did not take
         self._is_closing = False
 
     @property
     def has_left(self) -> bool:
         """Whether the connection both began and ended while the script ran."""
-        return self._is_closing and self.is_new
+        return self._is_closing and self.transport is None
 
     def write(self, data: bytes) -> None:
         """Send as much as the socket takes now, and keep the rest for the loop's transport."""
         if not self._rest and (
-            self._transport is None or not self._transport.get_write_buffer_size()
+            self.transport is None or not self.transport.get_write_buffer_size()
         ):
             try:
                 data = data[self.sock.send(data) :]
@@ -230,8 +231,8 @@ class _DirectTransport:
 
     def get_extra_info(self, name: str) -> Any:
         """See Transport."""
-        if self._transport is not None:
-            return self._transport.get_extra_info(name)
+        if self.transport is not None:
+            return self.transport.get_extra_info(name)
         facts: dict[str, Callable[[], Any]] = {
             "socket": lambda: self.sock,
             "peername": self.sock.getpeername,
@@ -264,19 +265,19 @@ class _DirectTransport:
 
     def pause_reading(self) -> None:
         """Pause the loop's transport. The responder reads no stalled connection anyway."""
-        if self._transport is not None:
-            self._transport.pause_reading()
+        if self.transport is not None:
+            self.transport.pause_reading()
 
     def resume_reading(self) -> None:
         """Resume the loop's transport."""
-        if self._transport is not None:
-            self._transport.resume_reading()
+        if self.transport is not None:
+            self.transport.resume_reading()
 
     def hand_over(self, connection: Connection, loop: asyncio.AbstractEventLoop) -> None:
         """Give the connection back its transport, or have the loop make one for a new client."""
-        if self._transport is not None:
+        if self.transport is not None:
             self.sock.detach()  # the descriptor is the transport's
-            self.adopted(connection, self._transport)
+            self.adopted(connection, self.transport)
         elif self._is_closing:
             self.sock.close()
             connection.connection_lost(None)
