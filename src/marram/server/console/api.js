@@ -40,6 +40,7 @@ export async function request(method, path, body) {
   const headers = { "X-Marram-Consistency": "local" };
   if (login !== null) headers.Authorization = `Basic ${login}`;
   if (body !== undefined) headers["Content-Type"] = "application/json";
+  const sentAs = login;
   let response, answer;
   try {
     // credentials: the browser shall not ask for a password in a window of its own.
@@ -51,7 +52,7 @@ export async function request(method, path, body) {
     throw new Refused(0, { code: "silent", message: "The server does not answer." });
   }
   if (response.ok) return answer;
-  if (response.status === 401) for (const tell of listeners) tell();
+  if (response.status === 401 && sentAs === login) for (const tell of listeners) tell();
   throw new Refused(response.status, answer.error);
 }
 

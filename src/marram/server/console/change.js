@@ -45,7 +45,7 @@ export function ChangeDialog({ title, verb = "Save", isDangerous, plan, onClose,
       verb=${lost ? `${verb} anyway` : verb}
       save=${async (form) => {
         await save(plan((name) => form.get(name).replaceAll("\r\n", "\n")));
-        onDone();
+        await onDone();  // it may reload the value, which would close a form that was opened meanwhile
       }}>
     ${children}<${Lost} lost=${lost} /><//>`;
 }

@@ -10,7 +10,7 @@ import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
 import { ask, askAll } from "./api.js";
 import { span } from "./format.js";
 import { uncorrected } from "./parts.js";
-import { go } from "./route.js";
+import { go, here } from "./route.js";
 import { shown, unescaped } from "./text.js";
 
 const LINES_MAX = 100;
@@ -24,6 +24,7 @@ const OF_A_SESSION = new Set([
 const REPORTS = new Set(["INFO", "CLIENT", "CLUSTER", "MEMORY", "LATENCY", "LOLWUT"]);
 
 const session = { turns: [], typed: [], docs: null };  // outlasts a change of the view
+let selected = Promise.resolve();  // the last SELECT: later lines wait for it, to run in its database
 
 /** Forget what was typed, and its replies. */
 export function forgetCommands() {
@@ -31,7 +32,6 @@ export function forgetCommands() {
 }
 
 export function Console({ params }) {
-  const prompt = params.database ? `db ${params.database} ›` : "›";
   const [turns, setTurns] = useState(session.turns);
   const [line, setLine] = useState("");
   const [docs, setDocs] = useState(session.docs);
@@ -44,13 +44,17 @@ export function Console({ params }) {
     if (!docs) ask(["COMMAND", "DOCS"]).then((reply) => setDocs(session.docs = readDocs(reply)), () => {});
   }, []);
   useEffect(() => end.current.scrollIntoView({ block: "end" }), [turns]);
-  async function run(text) {
+  function run(text) {
     const words = split(text);
     if (!words?.length) return;
     typed.push(text);
     at.current = typed.length;
     setLine("");
-    const begun = performance.now();
+    const answered = selected.then(() => answer(text, words));
+    if (shown(words[0]).toUpperCase() === "SELECT") selected = answered;
+  }
+  async function answer(text, words) {
+    const prompt = promptOf(here().params), begun = performance.now();
     let turn;
     try {
       const reply = await send(words);
@@ -83,7 +87,7 @@ export function Console({ params }) {
         ${turn.error === undefined ? html`<pre>${turn.reply}</pre>`
           : html`<pre class="wrong">${turn.error}</pre>`}</div>`)}
       <div ref=${end}></div></div>
-    <div class="ask"><label><b class="prompt">${prompt}</b>
+    <div class="ask"><label><b class="prompt">${promptOf(params)}</b>
       <input ref=${input} value=${line} aria-label="Command" autocomplete="off" autocapitalize="off"
         onInput=${(event) => setLine(event.target.value)} onKeyDown=${press} /></label>
       <p class="hint" role="status">${isOpen ? "A quote is not closed." : found.syntax
@@ -91,6 +95,10 @@ export function Console({ params }) {
         : found.names.length ? html`<kbd>Tab</kbd> ${found.names.join("  ")}`
         : html`<kbd>↑</kbd> what you typed before, <kbd>Tab</kbd> completes, <kbd>Ctrl+L</kbd> clears`}</p></div>
   </div>`;
+}
+
+function promptOf({ database }) {
+  return database ? `db ${database} ›` : "›";
 }
 
 /** A command's reply. Throws if the command would be acknowledged, and then have no effect. */

@@ -3,7 +3,7 @@
 // Everything shown comes from the HTTP API (docs/protocols/http.md). Nothing is asked of any other
 // server, and text from the store is only ever set as text.
 
-import { html, render, useEffect, useState } from "./preact-htm-3.1.1.js";
+import { html, render, useEffect, useLayoutEffect, useState } from "./preact-htm-3.1.1.js";
 import { Activity } from "./activity.js";
 import { ask, isLoggedIn, logIn, onLoginWanted, request } from "./api.js";
 import { Console, forgetCommands } from "./console.js";
@@ -36,7 +36,7 @@ function App() {
   const [view, title, View] = known;
   const isCalm = view === "keys" || view === "console";
   const stats = useLive(() => request("GET", "/v1/stats"), isCalm ? 10_000 : 2000, [login]);
-  useEffect(() => {
+  useLayoutEffect(() => {  // useEffect would miss the events before the first frame
     const moved = () => setPlace(here());
     const pressed = (event) => press(event, setHelping);
     addEventListener("hashchange", moved);
