@@ -1,7 +1,14 @@
-"""What the tests in the browser do again and again."""
+"""What the tests in the browser do again and again.
+
+The page draws a view some time after the URL has changed, and opens a dialog or moves the focus
+a frame later still. Playwright's `click` and `fill` wait for a visible element; `press` and
+`inner_text` take any element, also one of the old view; `count` and `all_inner_texts` never wait.
+So before those, wait for something that only the new state has.
+"""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -24,9 +31,21 @@ def opened(browser: Any, running: Running) -> Iterator[Any]:
         assert not errors
 
 
+def visit(page: Any, place: str) -> None:
+    """Go to another view, and wait until it has replaced the old one and has the statistics."""
+    page.goto(f"/#/{place}")
+    page.locator(f"main.{place.partition('?')[0]}").wait_for()
+    wait_for_stats(page)
+
+
+def wait_for_stats(page: Any) -> None:
+    """The first statistics add lines to the sidebar, which moves its links and buttons."""
+    page.locator("aside .state").wait_for(state="attached")
+
+
 def show(page: Any, key: bytes) -> None:
     """Go to a key, and wait until its value is there."""
-    page.goto("/#/keys")
+    visit(page, "keys")
     page.get_by_text("Choose a key").wait_for(state="attached")
     page.goto(f"/#/keys?key={quote(key, safe=':')}")
     page.locator(".detail :is(pre.value, tbody tr)").first.wait_for()
@@ -55,9 +74,17 @@ def listed(page: Any, summary: str) -> list[str]:
     return list(page.locator("#keys .name").all_inner_texts())
 
 
+def scroll_to(page: Any, target: Any) -> None:
+    """Press End in the list of keys, which loads more of them, until `target` is there."""
+    deadline = time.monotonic() + 3 * DEADLINE_S  # for dozens of requests
+    while not target.count():
+        assert time.monotonic() < deadline, f"the list has not reached {target}"
+        page.locator("#keys").press("End")
+
+
 def typed(page: Any, command: str) -> str:
     """Run a command in the Console view, and return what it shows as the reply."""
-    count = page.locator(".turn").count()
-    page.get_by_label("Command").fill(command)
+    page.get_by_label("Command", exact=True).fill(command)
+    count = page.locator(".turn").count()  # only now is the view there, with its earlier replies
     page.keyboard.press("Enter")
     return str(page.locator(".turn").nth(count).locator("pre").inner_text())

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.console.browsing import button, opened, show, typed
+from tests.console.browsing import button, opened, show, typed, wait_for_stats
 from tests.server.serving import Client, serving
 
 # The reply is read first, so that the page has handled it by the task after its release.
@@ -74,7 +74,7 @@ def test_a_refusal_from_before_a_login_does_not_end_it(browser: Any, tmp_path: P
         page.get_by_label("Password").fill("secret")
         page.keyboard.press("Enter")
         assert typed(page, "PING") == "PONG"
-        page.get_by_text("version").wait_for()
+        wait_for_stats(page)
 
     with (
         serving(tmp_path, http_port=0, password="secret") as running,

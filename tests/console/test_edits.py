@@ -9,6 +9,9 @@ from tests.console.browsing import button, listed, refusal, show, submit
 from tests.server.serving import Client
 
 LATER = b"4000000000123"  # ms since 1970
+# The button says "Copied" for only two seconds, which a test that polls could miss.
+LOG_COPIED = """button => new MutationObserver(() => console.debug(button.textContent))
+  .observe(button, { subtree: true, childList: true, characterData: true })"""
 
 
 def edit(page: Any, text: str | None) -> None:
@@ -41,7 +44,7 @@ def test_an_edit_keeps_a_fields_expiry_name_and_line_ends(page: Any, server: Cli
     show(page, b"k")
     assert "expires in" in page.locator("tbody").inner_text()
     button(page, "Edit").click()
-    page.locator("dialog textarea").press("Control+End")
+    page.locator("dialog textarea:focus").press("Control+End")
     page.keyboard.type("b\n")
     submit(page, "Save")
     assert server.ask(b"HGETALL", b"k") == [b"\xff\n", b"\r\n\x00a\r\nb\r\n"]
@@ -123,7 +126,7 @@ def test_a_key_is_renamed_and_replaces_another_only_if_asked(page: Any, server: 
     server.ask(b"SET", b"taken", b"theirs")
     show(page, b"a\xff\\")
     button(page, "Rename").click()
-    page.get_by_label("New name").press("End")
+    page.get_by_label("New name").and_(page.locator(":focus")).press("End")
     page.keyboard.type("2")
     submit(page, "Rename")
     page.locator(".key-head h2", has_text="2").wait_for()
@@ -148,6 +151,7 @@ def test_a_name_is_copied_as_it_is(page: Any, server: Client) -> None:
         show(page, key)
         if key == b"no TLS":
             page.evaluate("delete Navigator.prototype.clipboard")
-        button(page, "Copy name").click()
-        button(page, "Copied").wait_for()
+        button(page, "Copy name").evaluate(LOG_COPIED)
+        with page.expect_console_message(lambda message: message.text == "Copied"):
+            button(page, "Copy name").click()
         assert page.evaluate("window.clipboard.readText()") == text

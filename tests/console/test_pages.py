@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.console.browsing import MARKUP, opened, typed
+from tests.console.browsing import MARKUP, listed, opened, scroll_to, typed, visit, wait_for_stats
 from tests.server.serving import Client, serving
 
 
@@ -17,7 +17,7 @@ def test_every_view_is_accessible_logs_no_error_and_loads_nothing_external(
 ) -> None:
     axe = pytest.importorskip("axe_playwright_python.sync_playwright").Axe()
     server.ask(b"HSET", b"cart:1", b"apple", b"3")
-    server.ask(b"SET", b"product:1", b'{"price": 3}', b"EX", b"100")
+    server.ask(b"SET", b"product:1", b'{"price": 3}', b"EX", b"10000")
     for command in (b"ZADD z 1 a", b"RPUSH l a", b"SADD s a", b"XADD x * a 1"):
         server.ask(*command.split())
     heard: list[str] = []
@@ -30,8 +30,12 @@ def test_every_view_is_accessible_logs_no_error_and_loads_nothing_external(
         ("nodes", "light", "h2"), ("storage", "light", "table"), ("console", "light", "input"),
     ):  # fmt: skip
         page.emulate_media(color_scheme=scheme)
-        page.goto(f"/#/{place}")
+        page.set_viewport_size({"width": 1280, "height": 800})  # a narrow page hides the list
+        visit(page, place)
         page.locator(f"main {there}").first.wait_for()
+        if place.startswith("keys"):
+            listed(page, "6 keys")
+            page.get_by_label("Key prefixes").wait_for(state="attached")
         for width in (1280, 390):
             page.set_viewport_size({"width": width, "height": 800})
             found = axe.run(page).response["violations"]
@@ -56,7 +60,7 @@ def test_keys_are_found_read_and_edited_by_keyboard(page: Any, server: Client) -
     page.keyboard.press("ArrowDown")
     page.keyboard.press("ArrowDown")
     assert page.locator("pre.value").inner_text() == MARKUP
-    assert page.url.endswith("/#/keys?prefix=b:&key=b:%3Cb%3E")
+    page.wait_for_url(lambda url: url.endswith("/#/keys?prefix=b:&key=b:%3Cb%3E"))
     page.keyboard.press("e")
     page.locator("textarea.value:focus").fill("new")
     page.keyboard.press("Control+Enter")
@@ -80,9 +84,10 @@ def test_another_database_is_chosen_where_there_is_one(page: Any, server: Client
     page.goto("/#/keys?key=k")
     page.locator("pre.value >> text=of 0").wait_for()
     page.get_by_label("Database").select_option("3")
+    page.get_by_text("Choose a key").wait_for()  # until then the list is that of database 0
     page.get_by_role("option").filter(has_text="k").click()
     page.locator("pre.value >> text=of 3").wait_for()
-    assert page.url.endswith("/#/keys?database=3&key=k")
+    page.wait_for_url(lambda url: url.endswith("/#/keys?database=3&key=k"))
 
 
 def test_a_lost_race_is_shown_and_loses_nothing(page: Any, server: Client) -> None:
@@ -158,7 +163,7 @@ def test_the_console_runs_commands_and_writes_what_they_reply(page: Any, server:
 
 def test_select_in_the_console_holds_for_later_lines_and_views(page: Any, server: Client) -> None:
     server.ask(b"SET", b"victim", b"of 0")
-    page.goto("/#/console")
+    visit(page, "console")
     assert typed(page, "select 3") == "OK"
     assert "out of range" in typed(page, "SELECT 99")
     assert page.locator(".prompt").inner_text() == "db 3 ›"
@@ -185,24 +190,24 @@ def test_a_long_list_of_keys_keeps_few_in_the_document(page: Any, server: Client
         server.ask(b"MSET", *pairs)
     page.goto("/#/keys")
     page.locator("#keys >> text=k00000").wait_for()
-    page.locator("#keys").focus()
-    while not page.locator("#keys >> text=k02999").count():
-        page.keyboard.press("End")
+    scroll_to(page, page.locator("#keys >> text=k02999"))
     assert page.locator("#keys li").count() < 100
 
 
 def test_a_login_is_asked_for_and_the_user_sees_only_what_acl_permits(
     browser: Any, tmp_path: Path
 ) -> None:
-    with serving(tmp_path, http_port=0, password="secret") as running, running.connect() as root:
+    with (
+        serving(tmp_path, http_port=0, password="secret") as running,
+        running.connect() as root,
+        opened(browser, running) as page,
+    ):
         root.ask(b"AUTH", b"secret")
         root.ask(
             b"ACL", b"SETUSER", b"eve", b"on", b">evesecret", b"~eve:*", b"+@read", b"+acl|whoami"
         )
         root.ask(b"SET", b"eve:1", b"hers")
         root.ask(b"SET", b"other", b"not hers")
-        context = browser.new_context(base_url="http://{}:{}".format(*running.address("http")))
-        page = context.new_page()
         page.goto("/#/keys?prefix=eve:&key=eve:1")
         page.get_by_label("User").fill("eve")
         page.get_by_label("Password").fill("wrong")
@@ -212,10 +217,9 @@ def test_a_login_is_asked_for_and_the_user_sees_only_what_acl_permits(
         page.keyboard.press("Enter")
         page.locator("pre.value >> text=hers").wait_for()
         page.goto("/#/keys?key=other")
-        page.locator("text=You have no permission").first.wait_for()
+        page.locator(".detail >> text=You have no permission").wait_for()
         page.goto("/#/overview")
-        page.locator("text=You have no permission").first.wait_for()
-        context.close()
+        page.locator("main.overview >> text=You have no permission").wait_for()
 
 
 def test_no_password_is_stored_and_logging_out_is_there_at_every_width(
@@ -235,6 +239,8 @@ def test_no_password_is_stored_and_logging_out_is_there_at_every_width(
             assert page.locator(".turn").count() == 0
             assert typed(page, "ACL SETUSER bob on >hunter2") == "OK"
             assert typed(page, "PING") == "PONG"
+            wait_for_stats(page)
+            page.locator("html[data-theme]").wait_for()  # it is stored when it is applied
             stored = page.evaluate("[{...sessionStorage}, {...localStorage}, document.cookie]")
             assert stored == [{}, {"marram-theme": "auto"}, ""]
             button = page.get_by_role("button", name="Log out default")
@@ -250,7 +256,7 @@ def test_the_servers_own_keyspace_is_not_offered(page: Any, server: Client) -> N
     page.goto("/#/keys")
     page.get_by_label("Database").wait_for()
     assert page.get_by_label("Database").locator("option").all_inner_texts() == ["db 0", "db 3"]
-    page.goto("/#/storage")
+    visit(page, "storage")
     numbers = page.get_by_label("Databases").locator("td:first-child")
     numbers.first.wait_for()
     assert "16" not in numbers.all_inner_texts()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.console.browsing import button, listed, opened, refusal, show, submit, typed
+from tests.console.browsing import button, listed, opened, refusal, scroll_to, show, submit, typed
 from tests.server.serving import Client, serving
 from tests.server.two_shards import two_shards
 
@@ -71,8 +71,7 @@ def test_keys_of_all_shards_are_listed_in_order_and_changed(browser: Any, tmp_pa
             page.locator("#keys .name").first.wait_for()
             names = page.locator("#keys .name").all_inner_texts()
             assert names == [key.decode() for key in keys[: len(names)]]
-            while not page.get_by_text("700 keys", exact=True).count():
-                page.locator("#keys").press("End")
+            scroll_to(page, page.get_by_text("700 keys", exact=True))
             page.get_by_label("Search keys").fill("*:69?")
             assert listed(page, "10 keys") == [key.decode() for key in keys[690:]]
 

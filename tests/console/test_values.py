@@ -46,7 +46,7 @@ def test_json_keeps_its_digits_its_order_and_its_duplicates(page: Any, server: C
         if key != b"string":
             assert JSON.decode() in page.locator("tbody").inner_text()
             button(page, "View").click()
-        assert page.locator("pre.value").inner_text() == INDENTED
+        assert page.locator("pre.value:visible").inner_text() == INDENTED
 
 
 def test_large_numbers_keep_their_digits_in_replies_and_scores(page: Any, server: Client) -> None:
