@@ -143,6 +143,10 @@ def test_the_manual_lists_what_each_back_end_lacks() -> None:
     check(ROOT / "docs" / "handles.md", "lacks", backends.table())
 
 
+def test_the_configuration_names_the_second_flag_of_an_option() -> None:
+    assert "`--group` or `--shard`" in configuration.page()
+
+
 def test_the_reference_pages_are_current() -> None:
     check_page("api.md", python_api.page())
     check_page("command-line.md", command_line.page())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from marram.cli.serve import grouped_options, shown_default
+from marram.cli.serve import flags_of, grouped_options, shown_default
 from marram.foundation.options import AUTO, Declaration, Options, declarations
 from tools.pages.markdown import contents, prose, table
 
@@ -41,6 +41,8 @@ def row(option: Declaration) -> list[str]:
     meaning = [sentence(option.help)]
     if choices := [f"`{each}`" for each in option.server_choices if each]:
         meaning.append(f"Values: {', '.join(choices)}.")
+    if len(flags := [f"`{each}`" for each in flags_of(option)]) > 1:
+        meaning.append(f"Its flag is {' or '.join(flags)}.")
     if option.changeable:
         meaning.append(f"`CONFIG SET {option.redis.split()[0]}` changes it.")
     if option.name in OF_STORE:

@@ -194,7 +194,7 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
     for title, options in grouped_options().items():
         group = parser.add_argument_group(title)
         for option in options:
-            flags = _flags(option)
+            flags = flags_of(option)
             is_shown = shows_all or option.name in _USUAL
             text = _help(option).replace("%", "%%") if is_shown else SUPPRESS
             if option.syntax is SWITCH:
@@ -204,7 +204,8 @@ def _parser(*, shows_all: bool = True) -> ArgumentParser:
     return parser
 
 
-def _flags(option: Declaration) -> tuple[str, ...]:
+def flags_of(option: Declaration) -> tuple[str, ...]:
+    """Return an option's flag, and then its aliases."""
     return (option.flag, *_ALIASES.get(option.name, ()))
 
 
@@ -216,7 +217,7 @@ def _other_flags() -> str:
     flags: list[str] = []
     for option in OPTIONS:
         if option.name not in _USUAL:
-            flags += _flags(option)
+            flags += flags_of(option)
             flags += [f"--no-{option.flag[2:]}"] if option.syntax is SWITCH else []
     flags.sort(key=lambda flag: flag.removeprefix("--").removeprefix("no-"))
     names = fill(
