@@ -59,6 +59,7 @@ def test_cluster_try_starts_a_cluster_that_the_cluster_commands_work_on(
             cli.ok("put", "--connect", at, "key", "value")
             assert cli.ok("cluster", "handover", "--connect", at).endswith(" leads)\n")
             assert cli.ok("get", "--connect", at, "key") == "value"
+            until(lambda: cli("cluster", "status", "--connect", at).code == 0, "all to follow")
             assert "nothing to move" in cli.ok("cluster", "rebalance", "--connect", at)
             (group,) = json.loads(cli.ok("cluster", "status", "--connect", at, "--json"))["groups"]
             # The last ones do not lead; and who has left soon forgets who does.
