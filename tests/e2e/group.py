@@ -113,6 +113,16 @@ class Group:
         """Members that vote."""
         return [member for member in self.members() if member["role"] != "learner"]
 
+    def await_removal(self, name: str) -> None:
+        """Wait until a member knows that it was removed."""
+
+        def knows() -> bool:
+            with contextlib.suppress(EOFError):  # at that moment it disconnects its clients
+                return b"was removed" in self.ask(name, b"CLUSTER", b"STATUS")
+            return False
+
+        until(knows, f"{name} to know that it was removed")
+
     def leader(self) -> str:
         """Its name."""
 

@@ -69,9 +69,7 @@ def test_a_member_that_was_removed_says_so_and_does_not_keep_clients_waiting(
         node = group.ask(gone, b"CLUSTER", b"MYID")[:32]
         assert group.ask(group.leader(), b"CLUSTER", b"REMOVE", node) == b"OK"
         until(lambda: len(group.members()) == 2, "the member to be gone")
-        until(
-            lambda: b"was removed" in group.ask(gone, b"CLUSTER", b"STATUS"), "it to hear of that"
-        )
+        group.await_removal(gone)
         for words in ([b"GET", b"k"], [b"SET", b"k", b"v"]):
             assert str(group.ask(gone, *words)).startswith("MOVED ")
 

@@ -79,6 +79,7 @@ def test_the_founder_that_was_removed_serves_nothing_with_the_options_it_had(gro
     node = group.ask(founder, b"CLUSTER", b"MYID")[:32]
     until(lambda: group.ask(group.leader(), b"CLUSTER", b"REMOVE", node) == b"OK", "it is removed")
     until(lambda: len(group.members()) == 2, "two members")
+    group.await_removal(founder)
     group.servers[founder].stop()
     group.start(founder)
     for words in ((b"SET", b"k", b"v"), (b"GET", b"k")):
