@@ -290,7 +290,7 @@ def test_a_key_is_gone_when_its_time_is_over(both: tuple[Any, Any]) -> None:
         is_over = other.get(b"short") is None
         found = db.get(b"short")
         assert not (is_over and found)
-    other.put(b"short", b"v", ttl=0.2)
+    other.put(b"short", b"v", ttl=100)
     assert db.get(b"short") == b"v"
     other.persist(b"short")
     until(lambda: other.ttl(b"short") is None)

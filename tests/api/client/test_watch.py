@@ -184,9 +184,10 @@ def test_an_interrupted_request_for_events_is_repeated(face, where, tmp_path, mo
 
 
 def test_a_watch_reports_a_key_that_expires_unread(own):
+    begin = own.position()  # a later one may include the deletion
     own.put(b"k", b"v", ttl=0.01)
-    watch = own.watch(after=own.position())
-    assert next(watch)[:2] == ("delete", b"k")
+    watch = own.watch(after=begin)
+    assert [next(watch)[:2] for _ in range(2)] == [("put", b"k"), ("delete", b"k")]
 
 
 def test_a_watch_reports_the_put_of_a_key_with_a_ttl(db):
