@@ -77,7 +77,13 @@ def celery(enqueues: bool) -> None:
     app.conf.update(
         task_acks_late=True,
         worker_prefetch_multiplier=1,  # a worker that is killed while it prefetches loses that job
-        broker_transport_options={"visibility_timeout": 1, "unacked_mutex_expire": 1},
+        broker_transport_options={
+            "visibility_timeout": 1,
+            "unacked_mutex_expire": 1,
+            # By default a worker looks for abandoned jobs when it connects, and then every 100 s.
+            "unacked_restore_interval": 1,
+            "unacked_restore_throttle": 1,
+        },
         beat_schedule={"beat": {"task": "job", "schedule": 1, "args": [BEAT]}},
     )
     task = app.task(name="job")(job)
