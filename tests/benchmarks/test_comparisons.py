@@ -74,8 +74,9 @@ def test_servers_are_compared_in_alternating_pairs(cli, tmp_path, hasty, monkeyp
     if tool and not shutil.which("redis-benchmark"):
         pytest.skip("needs redis-benchmark")
     monkeypatch.setattr("marram.lab.bench.comparisons.peers.has_redis_benchmark", lambda: tool)
-    monkeypatch.setattr("marram.lab.bench.comparisons.compare_servers.QUICK", 1000)
-    monkeypatch.setattr("marram.lab.bench.comparisons.compare_servers._LATENCY_S", 300.0)
+    # 2,000 requests: redis-benchmark reports an infinite rate for a run within one millisecond.
+    monkeypatch.setattr("marram.lab.bench.comparisons.compare_servers.QUICK", 50)
+    monkeypatch.setattr("marram.lab.bench.comparisons.compare_servers._LATENCY_S", 15.0)
     peer = peers()[0][0].name
     done = cli(
         "server", "--quick", "--pairs", "2", "--against", peer, "--only", "set-50",
