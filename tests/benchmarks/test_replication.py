@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 
 import pytest
 
@@ -20,6 +21,7 @@ from marram.lab.bench.comparisons.measure_replication import (
 from marram.lab.bench.comparisons.report import cost_of_one
 from marram.lab.bench.comparisons.resources import cpu_seconds
 from tests.benchmarks.samples import replication_sample
+from tests.e2e.cluster import until
 
 
 def servers_in(directory, replicas, level=replica_set.LOCAL):
@@ -27,8 +29,12 @@ def servers_in(directory, replicas, level=replica_set.LOCAL):
 
 
 def leave(servers):
-    """Have the only replica follow nobody."""
-    servers.replicas[0].probe.ask(b"REPLICAOF", b"127.0.0.1", b"1")
+    """Point the only replica at a closed port, and wait until its primary has noticed."""
+    (replica,) = servers.replicas
+    closed = replica.stack.enter_context(socket.socket())
+    closed.bind(("127.0.0.1", 0))
+    replica.probe.ask(b"REPLICAOF", b"127.0.0.1", b"%d" % closed.getsockname()[1])
+    until(lambda: not servers.primary.probe.info()["min_acks_good_replicas"], "the link's end")
 
 
 # -- servers ---------------------------------------------------------------------------------------
