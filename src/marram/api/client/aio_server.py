@@ -43,7 +43,7 @@ from marram.api.handles.acks import Acks
 from marram.api.handles.scans import AsyncChunks, Fetched, Scan
 from marram.api.handles.writes import Write
 from marram.api.recipes import leases
-from marram.errors import Behind, CrossSlot, Error, Unsupported
+from marram.errors import Behind, CrossSlot, Error, NoReplicas, Unsupported
 from marram.foundation.arguments import (
     Columns,
 )
@@ -79,7 +79,10 @@ class AsyncServerDB(AsyncKeyCalls):
 
     async def promote(self) -> Position:
         await self._send(calls.promote())
-        return await self._position()
+        try:
+            return await self._position()
+        except NoReplicas:  # with min_acks, it refuses reads until its replicas follow it
+            return await self._send(calls.end_of_log())
 
     async def checkpoint(self, progress: Progress | None = None) -> None:
         await self._send_everywhere(calls.checkpoint())

@@ -208,6 +208,16 @@ def promote() -> Call[None]:
     return Call([(b"REPLICAOF", b"NO", b"ONE")], read_ok, patient=True)
 
 
+def end_of_log() -> Call[Position]:
+    """INFO: the position of a primary's newest batch, which may not be committed yet."""
+
+    def read(replies: list[Reply]) -> Position:
+        fields = info_sections(_info_text(replies[0]))["marram"]
+        return Position(fields["epoch"], fields["last_sequence"])
+
+    return Call([(b"INFO", b"marram")], read)
+
+
 def follow(host: str, port: int) -> Call[None]:
     """REPLICAOF."""
     return Call([(b"REPLICAOF", host.encode(), b"%d" % port)], read_ok, patient=True)
@@ -310,9 +320,7 @@ def stats() -> Call[dict[str, Any]]:
     """INFO: the figures of DB.stats(), as far as a server reports them."""
 
     def read(replies: list[Reply]) -> dict[str, Any]:
-        reply = replies[0]
-        data = reply.data if isinstance(reply, Verbatim) else _bytes(reply)
-        figures = store_figures(info_sections(data))
+        figures = store_figures(info_sections(_info_text(replies[0])))
         figures["failed_threads"] |= posix_env().failed_threads  # such as the renewer of leases
         return figures
 
@@ -700,6 +708,10 @@ def _fields(reply: Reply, count: int) -> list[Reply]:
     if len(fields) != count:
         raise ProtocolError(f"the server sent {len(fields)} fields where {count} belong")
     return fields
+
+
+def _info_text(reply: Reply) -> bytes:
+    return reply.data if isinstance(reply, Verbatim) else _bytes(reply)
 
 
 def _position(reply: Reply) -> Position:

@@ -21,7 +21,7 @@ def promote(location: Location, as_json: bool) -> None:
 
     The replica starts a new epoch and accepts writes. Every server that knows the new epoch refuses
     the old primary; point that at the new one with `marram follow`. On a primary this command
-    changes nothing.
+    changes nothing, unless it was deposed: then it accepts writes again.
 
     Writes that the old primary acknowledged and this replica lacks are lost to readers; the old
     primary saves them to a diverged-*.log file when it follows. So promote the replica with the
