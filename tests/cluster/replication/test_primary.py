@@ -187,7 +187,7 @@ def test_a_foreign_store_is_refused() -> None:
 
 def test_an_epoch_above_ours_is_refused_and_reported() -> None:
     effects = greeted().receive(login(epoch=4), 0)
-    assert effects[0] == fx.HigherEpoch(4)
+    assert effects[0] == fx.HigherEpoch(4, login().newest.epoch)
     assert refusal(effects) is Code.LOWER_EPOCH
 
 

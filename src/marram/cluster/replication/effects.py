@@ -134,9 +134,11 @@ class HigherEpoch:
     """The replica knows of an epoch above ours. If this node is a primary, it has been deposed.
 
     It must then refuse writes until it is promoted again, or follows another primary.
+    newest_epoch: that of the replica's newest batch, if the replica has named it.
     """
 
     epoch: int
+    newest_epoch: int | None = None
 
 
 # -- of the replica --------------------------------------------------------------------------------

@@ -415,7 +415,8 @@ class ReplicaFeed:
             )
         if login.epoch > host.epoch:
             text = f"the replica knows of epoch {login.epoch}, this is {host.epoch}"
-            return [HigherEpoch(login.epoch), *self._refuse(Code.LOWER_EPOCH, text)]
+            higher = HigherEpoch(login.epoch, login.newest.epoch)
+            return [higher, *self._refuse(Code.LOWER_EPOCH, text)]
         if not host.is_verified:
             return self._refuse(Code.BEHIND, "this replica has not reached its own upstream yet")
         self._login = login

@@ -23,6 +23,7 @@ from marram.server.replication.record import HOW_TO_REJOIN, removal
 from marram.server.replication.role import ServerRole
 from marram.server.shard.health import FIX_VOTERS, NO_MAJORITY
 from marram.server.shard.membership import Membership
+from marram.storage.tools.restore import is_newly_restored
 
 _MISMATCHES: Final = {
     Mismatch.PASSWORD: (
@@ -56,6 +57,9 @@ def find_problems(
     if membership is None:
         yield from _of_primary(replication)
         advice = "Check the primary, or `marram promote` this replica"
+        store = replication.node.store
+        if store.last and is_newly_restored(store.epoch, store.positions.newest_epoch):
+            advice = "A restored store cannot follow its original: start with an empty directory"
         yield from _of_replica(replication, None, advice)
     elif membership.is_removed:
         yield Problem("removed", removal(membership.removed_from), HOW_TO_REJOIN, node_id)
@@ -80,7 +84,8 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
         yield Problem(
             "deposed",
             f"this primary was deposed: another server began epoch {replication.deposed_by}",
-            "Make it a replica of the new primary with `marram follow`",
+            "Make it a replica of the new primary with `marram follow`; if there is none, run "
+            "`marram promote` here",
         )
     elif replication.read_refusal:
         yield Problem("commit_unknown", replication.read_refusal, start_replicas)

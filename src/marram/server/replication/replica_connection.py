@@ -33,6 +33,7 @@ from marram.server.replication.hooks import LinkTransport
 from marram.storage.engines.contract import Pin
 from marram.storage.log.tail import Frame
 from marram.storage.store.history.history import LogTail, Mark
+from marram.storage.tools.restore import is_newly_restored
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -94,6 +95,7 @@ class ReplicaConnection:
         self.full_syncs = 0
         self._upstream = upstream
         self._transport = transport
+        self._is_member = node.is_member
         self._store = node.store
         self._env = node.env
         self._now = node.env.monotonic_ns
@@ -342,7 +344,11 @@ class ReplicaConnection:
         self._rows = iter(())
 
     def _higher_epoch(self, effect: fx.HigherEpoch) -> None:
-        self._upstream.observe_epoch(effect.epoch)
+        # A restore raises the epoch, but is no sign of another primary, so it deposes none. A shard
+        # adopts the epoch all the same: after one election, the replica can follow it.
+        epoch, newest = effect.epoch, effect.newest_epoch
+        if self._is_member or newest is None or not is_newly_restored(epoch, newest):
+            self._upstream.observe_epoch(epoch)
 
 
 _STEPS: Final[dict[type, Callable[[ReplicaConnection, Any], None]]] = {

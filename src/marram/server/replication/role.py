@@ -1,7 +1,8 @@
 """A node's role, primary or replica: changing it, the links that go with it, and what it refuses.
 
 A primary accepts writes. A replica's store changes only by what its upstream sends. A primary that
-learns of an epoch above its own has been deposed, and refuses writes.
+learns of an epoch above its own has been deposed, and refuses writes. The epoch of a replica that
+was only restored from a backup does not count (replica_connection.py).
 
 The role is changed by an operator (REPLICAOF), or in a cluster by the election (membership.py).
 Both use the same steps: step_down(), and then begin_following(), or prepare_to_lead() and lead().

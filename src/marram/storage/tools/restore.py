@@ -43,6 +43,11 @@ SKIPPED_EPOCHS: Final = 1000
 """The epochs that a restored store skips: the original may have used some since the backup."""
 
 
+def is_newly_restored(epoch: int, newest_epoch: int) -> bool:
+    """Whether a store's epoch comes from a restore, and its newest batch from before that."""
+    return epoch - newest_epoch >= SKIPPED_EPOCHS
+
+
 class RestorePoint(NamedTuple):
     """The point to restore to: a time (ms since 1970 UTC) or a position. Epoch 0 matches any."""
 
