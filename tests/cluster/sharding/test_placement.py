@@ -63,6 +63,12 @@ def test_a_group_that_leaves_gives_its_slots_to_all_others() -> None:
     assert len({move.target for move in moves}) == 3
 
 
+@pytest.mark.parametrize("weight", ["nan", "inf", "1e308"])
+def test_a_weight_that_gives_no_finite_share_is_refused(weight: str) -> None:
+    with pytest.raises(InvalidArgument):
+        plan({b"a": 1.0, b"b": float(weight)}, EMPTY)
+
+
 def test_without_any_weight_there_is_no_plan() -> None:
     for weights in ({}, {b"a": 0.0}, {b"a": 2.0, b"b": -1.0}):
         with pytest.raises(InvalidArgument):

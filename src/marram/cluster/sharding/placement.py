@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
-from math import ceil, floor, log
+from math import ceil, floor, isfinite, log
 from typing import Final, NamedTuple
 
 from marram.errors import InvalidArgument
@@ -41,9 +41,11 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
 
     weights: by shard id, >= 0. A shard that is missing, or has 0, gives up all its slots.
     present: by slot, the shard that has it; b"" for none.
-    Raises InvalidArgument if no weight is positive, or one is negative.
+    Raises InvalidArgument if no weight is positive, or one is negative or too large.
     """
     total = sum(weights.values())
+    if not isfinite(total * len(present)):
+        raise InvalidArgument("a weight is too large, or is not a number")
     if total <= 0 or min(weights.values()) < 0:
         raise InvalidArgument("some shard needs a weight above 0, and none may be below it")
     share = {
