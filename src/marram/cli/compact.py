@@ -28,6 +28,7 @@ from marram.cli.options import (
 from marram.cli.progress import Callback
 from marram.cli.render import size_text
 from marram.cli.sharing import needing_the_store
+from marram.cli.upkeep import print_by_shard, stats_by_shard
 from marram.foundation.options import AUTO, COMPRESSIONS, ENGINES
 
 if TYPE_CHECKING:
@@ -64,16 +65,17 @@ def compact(
     if only is not None and low is None:
         low = b""  # without any range, all keyspaces would be compacted
     with progress.show("compact", size=True) as on_progress, location.open() as db:
-        before = db.stats()
+        before = stats_by_shard(db)
         if isinstance(db, DB):
             db.keyspace(only or 0).compact(low, high, on_progress)
         else:
             _compact_there(db.keyspace(only or 0), low, high, on_progress)
-        after = db.stats()
+        after = stats_by_shard(db)
     if as_json:
-        print_json({"ok": True, **_compacted(before, after)})
+        print_by_shard(list(map(_compacted, before, after)))
     else:
-        click.echo(f"OK ({_summary(before, after)})")
+        for summary in map(_summary, before, after):
+            click.echo(f"OK ({summary})")
 
 
 def _compact_there(

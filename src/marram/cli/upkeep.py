@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -24,9 +24,11 @@ from marram.cli.options import (
 )
 from marram.cli.render import size_text
 from marram.cli.sharing import connect_to_owner, directly_or_shared
+from marram.errors import CrossSlot
 
 if TYPE_CHECKING:
     from marram.api.client.url import Target
+    from marram.api.handle import Handle
     from marram.storage.tools.verify import Report
 
 EXIT_DAMAGED = 1
@@ -62,11 +64,28 @@ def checkpoint(location: Location, as_json: bool) -> None:
                 db.checkpoint(on_progress)
         else:
             db.checkpoint()
-        generation = db.stats()["generation"]
+        generations = [figures["generation"] for figures in stats_by_shard(db)]
     if as_json:
-        print_json({"ok": True, "generation": generation})
+        print_by_shard([{"generation": generation} for generation in generations])
     else:
-        click.echo(f"OK (generation {generation})")
+        _echo_lines(f"OK (generation {generation})" for generation in generations)
+
+
+def stats_by_shard(db: Handle) -> list[dict[str, Any]]:
+    """Return the statistics of a store, or those of each shard of a cluster."""
+    try:
+        return [db.stats()]
+    except CrossSlot:
+        from marram.api.client import calls
+        from marram.api.client.remote import RemoteDB
+
+        assert isinstance(db, RemoteDB)
+        return db._send_everywhere(calls.stats())
+
+
+def print_by_shard(results: list[dict[str, Any]]) -> None:
+    """Print a success as JSON: with the fields of the only result, or with a list of several."""
+    print_json({"ok": True, **(results[0] if len(results) == 1 else {"shards": results})})
 
 
 @click.command()
