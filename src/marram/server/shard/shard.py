@@ -63,6 +63,12 @@ class Shard(OwnSlots):
 
     def found(self) -> None:
         """Write a new shard's first rows. It has all slots, unless it joins other shards."""
+        if not self.is_new and self.own != ALL_SLOTS:
+            _logger.warning(
+                "this store was one of several shards, and now begins a separate cluster with all "
+                "slots. Don't run it at its old addresses while the other shards run: they would "
+                "send their clients here. See docs/backups.md"
+            )
         known = SlotMap() if self.is_new else SlotMap().given(ALL_SLOTS, self.shard_id)
         origin = "" if self.is_new else "0-0"
         self.write(known, Moves(), [self._row(SOURCES_KEY, Sources(origin).encode())])
