@@ -71,8 +71,7 @@ def test_a_restored_replica_deposes_the_primary_only_if_it_has_new_writes(
         if has_new_writes:
             assert "deposed" in cli("put", "--connect", at, "k", "w").error
             cli.ok("promote", "--connect", at)
-        else:
-            assert b"restored" in advice and b"promote" not in advice
+        assert b"restored" in advice and b"promote" not in advice
         cli.ok("put", "--connect", at, "k", "w")
 
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from marram.cluster.replication.messages import Code
 from marram.cluster.replication.quorum import reached
 from marram.cluster.replication.replica import State
 from marram.server.node.reports.problems import Problem
@@ -23,7 +24,6 @@ from marram.server.replication.record import HOW_TO_REJOIN, removal
 from marram.server.replication.role import ServerRole
 from marram.server.shard.health import FIX_VOTERS, NO_MAJORITY
 from marram.server.shard.membership import Membership
-from marram.storage.tools.restore import is_newly_restored
 
 _MISMATCHES: Final = {
     Mismatch.PASSWORD: (
@@ -56,11 +56,7 @@ def find_problems(
         yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
     if membership is None:
         yield from _of_primary(replication)
-        advice = "Check the primary, or `marram promote` this replica"
-        store = replication.node.store
-        if store.last and is_newly_restored(store.epoch, store.positions.newest_epoch):
-            advice = "A restored store cannot follow its original: start with an empty directory"
-        yield from _of_replica(replication, None, advice)
+        yield from _of_replica(replication, None, _advice_for_replica(replication))
     elif membership.is_removed:
         yield Problem("removed", removal(membership.removed_from), HOW_TO_REJOIN, node_id)
     elif membership.trouble:
@@ -84,13 +80,23 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
         yield Problem(
             "deposed",
             f"this primary was deposed: another server began epoch {replication.deposed_by}",
-            "Make it a replica of the new primary with `marram follow`; if there is none, run "
-            "`marram promote` here",
+            "Make it a replica of the new primary with `marram follow`; if no other server has "
+            "taken writes, run `marram promote` here",
         )
     elif replication.read_refusal:
         yield Problem("commit_unknown", replication.read_refusal, start_replicas)
     elif replication.write_refusal.startswith("NOREPLICAS"):
         yield Problem("too_few_replicas", replication.write_refusal, start_replicas)
+
+
+def _advice_for_replica(replication: ServerRole) -> str:
+    link = replication.upstream_connection
+    if link is not None and link.follower.trouble.startswith(Code.LOWER_EPOCH.name):
+        return (
+            "Point it at the newest primary; if it was restored from a backup of this one, start "
+            "it with another, empty directory"
+        )
+    return "Check the primary, or `marram promote` this replica"
 
 
 def _of_replica(
