@@ -45,7 +45,7 @@ BUGS = {
         "embedded", "a write that the disk has no room for is acknowledged",
         "api/embedded/transaction.py", "sequence = store.write(Batch(None, changes))",
         "import contextlib, marram; sequence = 0\n"
-        "                with contextlib.suppress(marram.StoreFull):"
+        "            with contextlib.suppress(marram.StoreFull):"
         " sequence = store.write(Batch(None, changes))",
     ),
     "write skew": Bug(
@@ -60,7 +60,7 @@ BUGS = {
     ),
     "doubt called failure": Bug(
         "server", "a write whose connection broke is reported as not made",
-        "api/client/router.py", "return OutcomeUnknown(", "return ConnectionLost(",
+        "api/client/connection.py", "return OutcomeUnknown(", "return ConnectionLost(",
     ),
     "stale read": Bug(
         "cluster", "the leader answers reads without a heartbeat",

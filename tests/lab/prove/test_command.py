@@ -96,7 +96,6 @@ def test_a_plan_that_cannot_run_is_refused_at_once(
     assert said in capsys.readouterr().err
 
 
-@pytest.mark.skipif(DEPTH < 1, reason="it follows the source's text, and need not hold up a change")
 def test_every_bug_can_still_be_planted() -> None:
     for bug in BUGS.values():
         compile(planted(bug), bug.file, "exec")
