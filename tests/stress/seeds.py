@@ -14,6 +14,7 @@ OF_FAULTS = (
     10325,  # a redirect closed the connection on which another task was committing
     21546,  # slots paused for longer than the docs said, because their copy started over
     21670,  # the test did not expect an election during an import
+    30421,  # a small, full lsm store looked up 8,000 random rows for each eviction
 )
 """Those that have found a fault."""
 

@@ -6,7 +6,8 @@ of live keys (counts.py) times the average size of a row. So garbage that compac
 remove doesn't count, and the result is as good as that average.
 
 A sample picks among the rows of all memtables and tables with equal probability, and skips keys
-that are deleted. So a key that has older rows in the tables is picked more often.
+that are deleted. So a key that has older rows in the tables is picked more often. A keyspace with
+no more rows than the sample might draw is scanned instead: that finds every key, and costs less.
 
 Not here: choosing which key to evict (store/removal/eviction.py).
 
@@ -16,7 +17,7 @@ Threading: under the store's lock, or on the one thread that writes.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -25,6 +26,7 @@ from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.storage.engines.contract import ANY
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Tree
+from marram.storage.engines.lsm.read.snapshot import newest_rows
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version
@@ -48,17 +50,17 @@ class _Places(NamedTuple):
         self.places.append((rows, place))
         self.starts.append(self.starts[-1] + len(rows))
 
-    def key_at(self, tables: Tables, at: int, is_exact: bool = False) -> bytes:
+    def key_at(self, tables: Tables, at: int) -> bytes:
         """Return the key of row `at`, counting through one place after the other.
 
-        In a memtable it is a key near that row. is_exact: count the rows there, which must be few.
+        In a memtable it is a key near that row.
         """
         number = bisect_right(self.starts, at) - 1
         rows, place = self.places[number]
         row = rows[at - self.starts[number]]
         if isinstance(place, TableMeta):
             return tables.get(place).key_at(row)[1:]
-        return place.keys(b"", None, row + 1, False)[row] if is_exact else place.key_at(row)
+        return place.key_at(row)
 
 
 # For each version, the tables of the keyspaces that were sampled. A cache samples for every write,
@@ -111,11 +113,8 @@ def sample(
 ) -> list[tuple[bytes, int]]:
     """See contract.Space.sample(). If few keys have a deadline, it may find none of them."""
     tree = map_.tree
-    places = _places(tree, map_.tables, physical)
-    total = places.starts[-1]
     found: dict[bytes, int] = {}
-    for at in range(total) if total <= count else _drawn(total, count, random_below):
-        key = places.key_at(map_.tables, at, total <= count)
+    for key in _candidates(tree, map_.tables, physical, count, random_below):
         if key not in found:
             entry = _entry(map_, tree, physical, key)
             if entry is not None and (among == ANY or deadline_of(entry)):
@@ -132,8 +131,18 @@ def pick_key(tree: Tree, tables: Tables, physical: int, index: int) -> bytes:
     return places.key_at(tables, index % total) if total else b""
 
 
-def _drawn(total: int, count: int, random_below: Callable[[int], int]) -> Sequence[int]:
-    return [random_below(total) for _ in range(_DRAWS * count)]
+def _candidates(
+    tree: Tree, tables: Tables, physical: int, count: int, random_below: Callable[[int], int]
+) -> Iterable[bytes]:
+    """Return the keys to try for a sample of `count`. They may repeat, or be deleted."""
+    places = _places(tree, tables, physical)
+    total, draws = places.starts[-1], _DRAWS * count
+    if total > draws:
+        return (places.key_at(tables, random_below(total)) for _ in range(draws))
+    keys = [key for key, _ in newest_rows(tables, tree, physical, b"", None, draws, False, True)]
+    if len(keys) > count:
+        keys.sort(key=lambda _: random_below(1 << 30))
+    return keys
 
 
 def _places(tree: Tree, tables: Tables, physical: int) -> _Places:
