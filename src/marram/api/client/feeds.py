@@ -14,6 +14,8 @@ A position of the merged feed has a place for each shard, such as
   delivered.
 * A position has a place for each shard that existed then. Any other shard was founded later. Its
   feed joins, from its first slots on, when another feed has a "given" event that names it.
+* A recovered shard has a new id (rule recovery-changes-id), and positions and moves may name any of
+  its ids. Its feed keeps its place, and is renamed when the shard reports the new id.
 * With snapshot=True the feed starts with an initial copy of each shard. The copies are accepted if
   the shards owned every slot exactly once between them at the times of their copies, and no shard
   has received a slot at a place that the giving shard's copy has not reached. Otherwise copying
@@ -102,13 +104,19 @@ class Feed:
         return not self.onward or self.onward.startswith(b"copy")
 
     def has_delivered(self, place: FeedPosition) -> bool:
-        """Return whether all events up to a place have been delivered, with its whole batch."""
+        """Return whether all events up to a place have been delivered, with its whole batch.
+
+        A later epoch is past the place even at a lower sequence: a recovery has lost the rest.
+        """
         if self.route is None:
             return True
         if self.events and self.events[0].position:  # all before this event is delivered
-            return read_feed_position(self.events[0].position).sequence > place.sequence
+            first = read_feed_position(self.events[0].position)
+            return first.epoch > place.epoch or first.sequence > place.sequence
         last = self.place
-        return last is not None and last.sequence - bool(last.part) >= place.sequence
+        return last is not None and (
+            last.epoch > place.epoch or last.sequence - bool(last.part) >= place.sequence
+        )
 
 
 class Feeds:
@@ -141,6 +149,7 @@ class Feeds:
         self._statuses: dict[str, ShardStatus] = {}
         self._routes: dict[str, Route] = {}
         self._removed: set[str] = set()
+        self._sought: set[str] = set()  # unknown ids in moves, for which a status was requested
         self._wanted: dict[Route, None] = {}  # the shards to ask for their status
         self._asked: dict[Route, Question] = {}
         self._earlier: list[Question] = []  # those that were in flight at the last hurry()
@@ -282,7 +291,7 @@ class Feeds:
             is_whole = self._copied is None and None not in places.values()
             self._after = {n: at for n, at in places.items() if at} if is_whole else None
         self._feeds, self._statuses, self._copied = {}, {}, None
-        self._asked = {}
+        self._asked, self._sought = {}, set()
         self._wanted = dict.fromkeys([self._shards.home, *self._routes.values()])
 
     def _restart(self, error: LogGone) -> None:
@@ -311,13 +320,19 @@ class Feeds:
         """Record a shard's status, and ask the new shards that it names for theirs."""
         self._wanted.pop(route, None)
         name = status.ids[0] if status.ids else ""
+        for former in status.ids[1:]:
+            self._statuses.pop(former, None)
+            self._routes.pop(former, None)
+            if former in self._feeds:
+                self._feeds[name] = self._feeds.pop(former)
+                self._feeds[name].name = name
         self._statuses[name] = status
         self._routes[name] = route
         for other, members in status.others.items():
             if not members:
                 self._removed.add(other)
                 self._wanted.pop(self._routes.pop(other, route), None)
-            elif other not in self._routes and other not in self._removed:
+            elif self._name(other) not in self._routes and other not in self._removed:
                 self._routes[other] = self._shards.meet(members)
                 self._wanted[self._routes[other]] = None
         if not self._wanted and not self._feeds:
@@ -421,26 +436,36 @@ class Feeds:
 
     def _may_pass(self, feed: Feed, event: Event) -> bool:
         """Return whether a feed may continue past a move of slots. Raises LogGone."""
-        name = self._name(event.key)
-        other = self._feeds.get(name)
+        name = self._name(event.key.decode()[:_DIGITS])
+        other, status = self._feeds.get(name), self._statuses.get(name)
+        if status is None and name not in self._removed:
+            self._seek(name, feed)
+            return False
         if event.kind == "taken":
             if other is None and name in self._removed:
-                raise LogGone(f"the shard {name} was removed before all its changes were read")
+                raise _removed_error(name)
             return other is not None and other.has_delivered(
                 read_feed_position((event.value or b"").decode())
             )
-        if other is not None or name in self._removed:
-            return True
-        status = self._statuses.get(name)
-        if status is None:  # a new shard: ask it, or else the giving shard
-            self._wanted[self._routes.get(name, feed.route or self._shards.home)] = None
-            return False
-        self._feeds[name] = Feed(name, self._routes[name], status.origin or status.place)
+        if other is None and status is not None and name not in self._removed:
+            self._feeds[name] = Feed(name, self._routes[name], status.origin or status.place)
         return True
 
-    def _name(self, shard: bytes) -> str:
+    def _seek(self, name: str, feed: Feed) -> None:
+        """Ask a feed's shard about an unknown id in one of its moves: a new or recovered shard.
+
+        Raises LogGone if all have answered and none has had that id. A removed shard is listed only
+        by its last id.
+        """
+        if self._wanted:
+            return
+        if name in self._sought:
+            raise _removed_error(name)
+        self._sought.add(name)
+        self._wanted[self._routes.get(name, feed.route or self._shards.home)] = None
+
+    def _name(self, name: str) -> str:
         """Return the current name of a shard, given any of its ids."""
-        name = shard.decode()[:_DIGITS]
         return next((own for own, each in self._statuses.items() if name in each.ids), name)
 
     def _around(self, feed: Feed | None) -> tuple[str | None, str]:
@@ -465,6 +490,10 @@ class Feeds:
         """Return whether positions need no shard name: only the first shard exists."""
         status = self._statuses.get(name)
         return len(self._routes) == 1 and status is not None and status.origin == _FIRST
+
+
+def _removed_error(name: str) -> LogGone:
+    return LogGone(f"the shard {name} was removed before all its changes were read")
 
 
 # -- a shard's status -----------------------------------------------------------------------------

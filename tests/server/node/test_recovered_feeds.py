@@ -1,0 +1,113 @@
+"""A change feed over several shards, one of which gets a new id from `marram cluster recover`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from marram.errors import LogGone
+from marram.foundation.coding.slots import slot_of
+from marram.foundation.protocol.replies import OK
+from marram.server.shard.recover import recover
+from tests.server.node.replicas import Net
+from tests.server.node.test_shards import begin, move, shard
+from tests.server.node.watching import Watcher
+from tests.simulated.disk import MemoryEnv
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def net() -> Iterator[Net]:
+    made = Net()
+    begin(made, "ab")
+    yield made
+    for world in made.worlds.values():
+        world.store.close()
+
+
+def recover_shard(net: Net, name: str, survivor: MemoryEnv | None = None) -> None:
+    net.stop(name)
+    machine = survivor or net.worlds[name].machine
+    recover(machine, "/data", is_sure=True)
+    net.world(name, cluster="new", machine=machine)
+    net.advance(3000)
+
+
+def move_and_write(net: Net, to: str) -> None:
+    """Move the counter's slot to a shard, and increment it there."""
+    client = net.worlds[to].client()
+    move(net, client, str(slot_of(b"k")))
+    net.advance(2000)
+    assert client("INCR", "k") > 0
+    net.advance(100)
+
+
+def counts(watcher: Watcher) -> list[int]:
+    watcher.read()
+    return [int(event.value or b"") for event in watcher.events]
+
+
+def remove_b(net: Net) -> None:
+    assert net.worlds["a"].client()("CLUSTER", "REMOVE", shard(net, "b").shard_id.hex()) == OK
+    net.advance(100)
+
+
+@pytest.mark.parametrize("steps", ["bBab", "baBba", "bBaBba", "BbAa", "bABab"])
+def test_a_feed_delivers_each_change_once_across_recoveries(net: Net, steps: str) -> None:
+    """A small letter moves the counter to that shard, and a capital recovers the shard."""
+    prompt, late = Watcher(net, "a"), Watcher(net, "a")
+    assert counts(prompt) == counts(late) == []
+    written: list[int] = []
+    for step in steps:
+        if step.isupper():
+            recover_shard(net, step.lower())
+        else:
+            move_and_write(net, step)
+            written.append(len(written) + 1)
+        assert counts(prompt) == written
+    assert counts(late) == written
+    assert prompt.position.count(":") == late.position.count(":") == 2
+    for event in prompt.events + late.events:
+        assert counts(Watcher(net, "a", event.position)) == written[int(event.value or b"") :]
+
+
+def test_a_feed_does_not_wait_for_changes_that_a_recovery_has_lost(net: Net) -> None:
+    watcher = Watcher(net, "a")
+    watcher.read()
+    move_and_write(net, "b")
+    survivor = net.worlds["b"].machine.crash_clone(1.0, 1)
+    for _ in range(30):
+        net.worlds["b"].client()("INCR", "k")
+    move_and_write(net, "a")
+    recover_shard(net, "b", survivor)
+    assert counts(watcher) == [1, 32]
+
+
+def test_a_feed_goes_on_without_a_recovered_shard_that_was_removed(net: Net) -> None:
+    watcher = Watcher(net, "a")
+    watcher.read()
+    move_and_write(net, "b")
+    recover_shard(net, "b")
+    move_and_write(net, "a")
+    assert counts(watcher) == [1, 2]
+    remove_b(net)
+    for _ in range(2):  # as when a shard is unreachable
+        watcher._feeds._refresh()
+        watcher.read()
+    net.worlds["a"].client()("INCR", "k")
+    net.advance(100)
+    assert counts(watcher) == [1, 2, 3]
+
+
+def test_a_move_that_names_a_former_id_of_a_removed_shard_raises(net: Net) -> None:
+    watcher = Watcher(net, "a")
+    watcher.read()
+    without_b = watcher.position.split(",")[0]
+    move_and_write(net, "b")
+    move_and_write(net, "a")
+    recover_shard(net, "b")
+    remove_b(net)
+    with pytest.raises(LogGone, match="removed"):
+        Watcher(net, "a", without_b).read()
