@@ -111,3 +111,12 @@ def test_a_move_that_names_a_former_id_of_a_removed_shard_raises(net: Net) -> No
     remove_b(net)
     with pytest.raises(LogGone, match="removed"):
         Watcher(net, "a", without_b).read()
+
+
+def test_a_feed_may_be_opened_at_a_removed_shard_that_still_runs(net: Net) -> None:
+    remove_b(net)
+    watcher = Watcher(net, "b")
+    watcher.read()
+    net.worlds["a"].client()("INCR", "k")
+    net.advance(100)
+    assert counts(watcher) == [1]

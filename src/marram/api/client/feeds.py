@@ -341,6 +341,8 @@ class Feeds:
     def _start(self) -> None:
         """Create the feeds, once all shards have reported their status."""
         statuses = self._statuses
+        for name in statuses.keys() - self._routes.keys():  # it still answers, but was removed
+            del statuses[name]
         if self._keyspace and len(statuses) > 1:
             raise Unsupported("a cluster of several shards has only keyspace 0")
         if self._after is None and self._copies:
