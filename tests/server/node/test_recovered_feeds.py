@@ -120,3 +120,11 @@ def test_a_feed_may_be_opened_at_a_removed_shard_that_still_runs(net: Net) -> No
     net.worlds["a"].client()("INCR", "k")
     net.advance(100)
     assert counts(watcher) == [1]
+
+
+def test_a_feed_does_not_ask_a_removed_shard_again(net: Net) -> None:
+    remove_b(net)
+    watcher = Watcher(net, "b")
+    watcher.read()
+    watcher._feeds._refresh()  # as when a shard is unreachable
+    assert [question.route.target.host for question in watcher._feeds.questions(0)] == ["a"]

@@ -38,7 +38,15 @@ from marram.api.client.leader import LOST, Member, Route
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards, cover_all_slots, slots_in, uncovered_slots_error
-from marram.errors import Error, InvalidArgument, InvalidType, LogGone, ProtocolError, Unsupported
+from marram.errors import (
+    ConnectionLost,
+    Error,
+    InvalidArgument,
+    InvalidType,
+    LogGone,
+    ProtocolError,
+    Unsupported,
+)
 from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
 from marram.foundation.coding.position import PartPosition, Position, Positions
 from marram.foundation.coding.slots import ALL_SLOTS, Slots
@@ -250,7 +258,9 @@ class Feeds:
         )
         timeouts.lost(error)
         route.fail_over(error)
-        if question.feed is not None and question.feed.is_copying:
+        if not self._routes and isinstance(error, ConnectionLost):
+            self._wanted = {self._contact(route): None}  # it names this shard, if that still exists
+        elif question.feed is not None and question.feed.is_copying:
             self._refresh()  # a copy can't be continued on another connection
         elif question.feed and self._timeouts.now_ns() - since_ns > self._restless_ns:
             self._refresh()
@@ -292,7 +302,18 @@ class Feeds:
             self._after = {n: at for n, at in places.items() if at} if is_whole else None
         self._feeds, self._statuses, self._copied = {}, {}, None
         self._asked, self._sought = {}, set()
-        self._wanted = dict.fromkeys([self._shards.home, *self._routes.values()])
+        self._wanted = dict.fromkeys(list(self._routes.values()) or [self._contact()])
+
+    def _contact(self, lost: Route | None = None) -> Route:
+        """Return a shard to ask which shards exist. lost: the last one, if it was unreachable.
+
+        The shard that the URL names comes first, unless it owns no slots: it may have been removed.
+        """
+        home, owners = self._shards.home, self._shards.routes
+        if lost is None:
+            return home if home in owners else owners[0]
+        known = list(dict.fromkeys([home, *owners, lost]))
+        return known[(known.index(lost) + 1) % len(known)]
 
     def _restart(self, error: LogGone) -> None:
         """The log no longer has the position: start an initial copy if allowed, or else raise."""

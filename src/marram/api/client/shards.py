@@ -309,7 +309,8 @@ def owner_of(answers: Sequence[A], slots: Iterable[int | None]) -> A:
     """
     wanted = set(slots)
     for answer in answers:
-        if all(slot is not None and slot in answer.slots for slot in wanted):
+        owned = answer.slots
+        if all(owned == ALL_SLOTS if slot is None else slot in owned for slot in wanted):
             return answer
     raise cross_shard_error("these keys are in several shards, or may be")
 

@@ -250,7 +250,7 @@ class RemoteView(AsyncView):
         no remaining shard owns them all, and InvalidArgument if the snapshot is closed.
         """
         self._snapshots[0].check()
-        if self._snapshots[0].slots != ALL_SLOTS:
+        if len(self._snapshots) > 1 or self._snapshots[0].slots != ALL_SLOTS:
             chosen = owner_of(self._snapshots, slots)
             others = [snapshot for snapshot in self._snapshots if snapshot is not chosen]
             self._snapshots = [chosen]

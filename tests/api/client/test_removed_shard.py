@@ -1,0 +1,66 @@
+"""Open handles, while the shard that their URL names is drained, removed and stopped."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from marram.api.client.url import Target
+from marram.cli.cluster.status import ask
+from marram.foundation.coding.slots import SLOTS
+from tests.api.client.faces import Blocking
+from tests.api.client.spread import await_groups, await_rest, group, take
+from tests.api.client.test_shards import connected
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("face", ["blocking", "asyncio"])]
+
+LOW, HIGH = range(SLOTS // 2), range(SLOTS // 2, SLOTS)
+
+
+def jobs(db: Any) -> Any:
+    if isinstance(db, Blocking):  # which would take the queue for an iterator
+        return Blocking(db._loop, db._thing.queue("jobs"))
+    return db.queue("jobs")
+
+
+@pytest.mark.parametrize("halves", [(LOW, HIGH), (HIGH, LOW)])
+def test_a_snapshot_reads_the_shard_that_has_taken_all_slots(
+    tmp_path: Path, face: str, halves: tuple[range, range]
+) -> None:
+    with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
+        await_groups(first, 2)
+        take(second, halves[0])
+        await_rest(first, second)
+        with connected(face, first) as db:
+            db.put_many({b"a": b"1", b"b": b"2"})
+            assert jobs(db).take(timeout=0) is None
+            take(second, halves[1])
+            await_rest(first, second)
+            with db.snapshot() as snapshot:
+                assert list(snapshot.scan()) == [(b"a", b"1"), (b"b", b"2")]
+            assert jobs(db).take(timeout=0.01) is None
+
+
+def test_watches_and_queues_outlive_the_shard_that_the_url_names(tmp_path: Path, face: str) -> None:
+    with ExitStack() as stack, ExitStack() as running:
+        first = running.enter_context(group(tmp_path / "one"))
+        second = stack.enter_context(group(tmp_path / "two", first))
+        await_groups(first, 2)
+        take(second, LOW)
+        await_rest(first, second)
+        idle, busy = (stack.enter_context(connected(face, first)) for _ in range(2))
+        assert idle.count() == busy.count() == 0
+        take(second, HIGH)
+        await_rest(first, second)
+        busy.put(b"a", b"0")  # only this handle's slot map is updated
+        shard = first.call(lambda server: server.node.replication.membership.shard.shard_id)
+        ask(Target(*second.address()), b"CLUSTER", b"REMOVE", shard.hex().encode())
+        running.close()
+        for db in idle, busy:
+            watch = db.watch(timeout=0)
+            db.put(b"a", b"1")
+            assert [event.value for event in watch] == [b"1"]
+            assert jobs(db).take(timeout=0.01) is None
