@@ -8,14 +8,17 @@ from typing import Any
 
 import pytest
 
+import marram
 from marram.api.client.url import Target
+from marram.api.recipes import steps
 from marram.cli.cluster.status import ask
 from marram.foundation.coding.slots import SLOTS
-from tests.api.client.faces import Blocking
+from tests.api.client.faces import Blocking, url_of
 from tests.api.client.spread import await_groups, await_rest, group, take
 from tests.api.client.test_shards import connected
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("face", ["blocking", "asyncio"])]
+pytestmark = pytest.mark.slow
+both_faces = pytest.mark.parametrize("face", ["blocking", "asyncio"])
 
 LOW, HIGH = range(SLOTS // 2), range(SLOTS // 2, SLOTS)
 
@@ -27,6 +30,7 @@ def jobs(db: Any) -> Any:
 
 
 @pytest.mark.parametrize("halves", [(LOW, HIGH), (HIGH, LOW)])
+@both_faces
 def test_a_snapshot_reads_the_shard_that_has_taken_all_slots(
     tmp_path: Path, face: str, halves: tuple[range, range]
 ) -> None:
@@ -44,6 +48,7 @@ def test_a_snapshot_reads_the_shard_that_has_taken_all_slots(
             assert jobs(db).take(timeout=0.01) is None
 
 
+@both_faces
 def test_watches_and_queues_outlive_the_shard_that_the_url_names(tmp_path: Path, face: str) -> None:
     with ExitStack() as stack, ExitStack() as running:
         first = running.enter_context(group(tmp_path / "one"))
@@ -64,3 +69,25 @@ def test_watches_and_queues_outlive_the_shard_that_the_url_names(tmp_path: Path,
             db.put(b"a", b"1")
             assert [event.value for event in watch] == [b"1"]
             assert jobs(db).take(timeout=0.01) is None
+
+
+def test_a_wait_polls_once_its_position_is_not_the_first_shards(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first shard's feed would miss changes after that position, or repeat old ones."""
+    pauses: list[float] = []
+
+    async def pause(_db: object, seconds: float) -> None:
+        pauses.append(seconds)
+
+    monkeypatch.setattr(steps, "pause", pause)
+    with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
+        await_groups(first, 2)
+        with marram.connect(url_of(first)) as db:
+            steps.finished(steps.changed(db, b"", db.position, 0.01))
+            assert not pauses
+            take(second, range(SLOTS))
+            await_rest(first, second)
+            db.put(b"a", b"1")
+            steps.finished(steps.changed(db, b"", db.position, 0.01))
+            assert pauses == [0.01]

@@ -48,12 +48,13 @@ from marram.errors import (
     Unsupported,
 )
 from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
-from marram.foundation.coding.position import PartPosition, Position, Positions
+from marram.foundation.coding.position import PartPosition, Position, Positions, RecentPosition
 from marram.foundation.coding.slots import ALL_SLOTS, Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 _DIGITS: Final = 12  # of a shard's id, in a position
 _FIRST: Final = FeedPosition(0, 0)
+_RECENT: Final = ","  # the name for a RecentPosition's place; no position's text can have it
 _RESTLESS_S: Final = 3.0  # if a shard is unreachable for so long, check whether it was removed
 
 Places = Mapping[str, FeedPosition]
@@ -384,7 +385,8 @@ class Feeds:
     def _feed_at(self, name: str, place: FeedPosition) -> Feed:
         """Return a feed that resumes from one place of a position. Raises LogGone."""
         for own, status in self._statuses.items():
-            is_first = not name and status.origin == _FIRST
+            is_unnamed = not name or (name == _RECENT and status.slots == ALL_SLOTS)
+            is_first = is_unnamed and status.origin == _FIRST
             if is_first or name == own or any(name == each for each in status.ids):
                 return Feed(own, self._routes[own], place)
         feed = Feed(name, None, place)
@@ -572,6 +574,8 @@ def places_of(after: str | Position | None) -> Places | None:
         return None
     if isinstance(after, PartPosition):
         raise Unsupported("this position covers one shard, not all; start from db.position")
+    if isinstance(after, RecentPosition):
+        return {_RECENT: FeedPosition(after.epoch, after.sequence)}
     if isinstance(after, Positions):
         after = after.text
     elif isinstance(after, tuple) and len(after) == 2:

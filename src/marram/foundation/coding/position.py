@@ -26,6 +26,16 @@ class PartPosition(Position):
     __slots__ = ()
 
 
+class RecentPosition(Position):
+    """A position that was just read, from whichever shard owned all slots.
+
+    watch() takes a position without a shard's id for the first shard's. For this one it raises
+    LogGone unless that shard owns all slots.
+    """
+
+    __slots__ = ()
+
+
 class Positions(Position):
     """A position in each shard of a cluster, as text. Its only use is watch(after=...).
 
