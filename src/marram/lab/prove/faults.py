@@ -48,6 +48,8 @@ HOW: Final = {
 
 _LASTS_S: Final = (0.0, 0.3, 1.5, 2.5, 4.0)
 _OPERATION_S: Final = 0.0003  # about the least that each operation adds to a burst
+_STALL_MS: Final = 200  # how long a sync takes before half of the power cuts
+_AFTER_STALL_S: Final = 0.1  # such a cut comes this long into a burst, during its first syncs
 _CLOCK_STEPS_S: Final = (-86_400, -60, -5, 5, 60, 86_400)
 _ENDS_A_NODE: Final = ("kill", "stop", "power", "failover")
 
@@ -174,10 +176,15 @@ class Faults:
 
     def _power(self, machine: Machine) -> Iterator[None]:
         hit = self._one_or_all(machine)
+        if self._random.random() < 0.5:  # a quick disk is rarely caught with unsynced writes
+            for each in hit:
+                each.set_slow(_STALL_MS)
+            time.sleep(until_burst_s() + _AFTER_STALL_S)
         for each in hit:
             each.send_signal(signal.SIGSTOP)  # so that all fail at the same moment
         for each in hit:
             each.kill()
+            each.set_slow(0)
         undone = sum(each.lose_unsynced(self._random) for each in hit)
         self.undone_writes += undone
         self._note(f"{undone} writes undone on {', '.join(each.name for each in hit)}")
