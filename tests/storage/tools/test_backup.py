@@ -272,6 +272,22 @@ def test_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Writte
         choose(machine, "/backups", None)
 
 
+def test_an_ambiguous_restore_names_the_newest_backup_of_each_store(written: Written) -> None:
+    machine = written.machine
+    written.write(1, every_ms=1000)
+    BackupSeries(written.store, "/backups", keep_s=9 * DAY_MS).run()
+    restore(machine, "/backups/" + machine.list_dir("/backups")[0], "/copy")
+    copy = Written(machine, machine, Options(), "/copy")
+    for each in [copy, *[written] * 20]:
+        each.write(1, every_ms=DAY_MS // 8)
+        BackupSeries(each.store, "/backups", keep_s=9 * DAY_MS).run()
+    copy.store.close()
+    *_, original, copied = backups_in(machine, "/backups")
+    assert original.stop == written.store.last
+    with pytest.raises(InvalidArgument, match=f"restore {original.path} or {copied.path}"):
+        choose(machine, "/backups", None)
+
+
 def test_restore_picks_the_newest_state_and_not_the_newest_copy(written: Written) -> None:
     # Once: a copy made by hand hid what was written after it.
     series = BackupSeries(written.store, "/backups", keep_s=DAY_MS)

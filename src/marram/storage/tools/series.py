@@ -184,10 +184,7 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
     if not found:
         raise NotAStore(f"{root} holds neither a store nor backups")
     if to is None:
-        newest = max(
-            (each for each in found if each.history == found[-1].history),
-            key=lambda each: (each.stop, each.begun_ms),
-        )
+        newest = _newest_like(found[-1], found)
         _check_unambiguous(newest, found, to)
         _check_none_later(env, root, newest, found)
         return newest
@@ -212,6 +209,12 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
     raise InvalidArgument(f"no backup in {root} holds {to}; the newest hold {ranges}")
 
 
+def _newest_like(backup: Backup, found: Sequence[Backup]) -> Backup:
+    """Return the backup of the same history that ends last."""
+    same = (each for each in found if each.history == backup.history)
+    return max(same, key=lambda each: (each.stop, each.begun_ms))
+
+
 def _check_none_later(env: Env, root: str, newest: Backup, found: Sequence[Backup]) -> None:
     """Raise Corruption if a backup that cannot be read was begun after `newest`."""
     for name in set(env.list_dir(root)) - {each.name for each in found}:
@@ -233,8 +236,9 @@ def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint
         else:  # a position's epoch tells the original from a restored copy
             is_rival = each.holds(to) and (to.time_ms > 0 or each.store_id != chosen.store_id)
         if is_rival:
+            rival = _newest_like(each, found) if to is None else each
             raise InvalidArgument(
-                f"there are backups of two stores: restore {each.path} or {chosen.path}"
+                f"there are backups of two stores: restore {rival.path} or {chosen.path}"
             )
 
 
