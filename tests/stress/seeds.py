@@ -15,6 +15,7 @@ OF_FAULTS = (
     21546,  # slots paused for longer than the docs said, because their copy started over
     21670,  # the test did not expect an election during an import
     30421,  # a small, full lsm store looked up 8,000 random rows for each eviction
+    30970,  # the test knew the error Locked only from handles
 )
 """Those that have found a fault."""
 

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 import marram
+from marram.foundation.arguments import WRITE_LOCKED
 from tests.e2e.process import Replies, command
 from tests.stress.handles import LONG_TTL_S
 from tests.stress.operations import TIMED_FIELD
@@ -62,6 +63,8 @@ class Address(NamedTuple):
 
 
 def _error(code: str, message: object) -> Exception:
+    if WRITE_LOCKED in str(message):  # its code is LOCKED, EXECABORT or busy
+        return marram.Locked(str(message))
     if code.upper() == "BUSY":
         return marram.ServerError(f"BUSY {message}")
     return _ERRORS.get(code, AssertionError)(f"{code}: {message}")
