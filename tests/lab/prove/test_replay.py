@@ -74,6 +74,13 @@ def test_a_node_may_forget_an_epoch_until_it_has_acted_in_it(then: str) -> None:
     assert finding.evidence.startswith("c: it has forgotten its epoch")
 
 
+def test_a_late_answer_to_an_older_heartbeat_does_not_undo_a_newer_one() -> None:
+    sent = RIGHT[: RIGHT.index("b answer")] + "a heartbeat 1 1,71 - 2\n"
+    rest = "b answer 1 1,70 a 1\na read 1 1,71 - 9.5"
+    assert not replayed(f"{sent}b answer 1 1,70 a 2\n{rest}").findings
+    assert replayed(sent + rest).findings
+
+
 def test_a_leader_may_lose_a_batch_that_it_sent_ahead_and_did_not_commit() -> None:
     ahead = RIGHT[: RIGHT.index("a heartbeat")] + "b ack 1 1,71 - 1 71\n"
     assert not replayed(f"{ahead}a start 1 1,70 a 1").findings

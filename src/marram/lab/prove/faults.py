@@ -48,7 +48,7 @@ HOW: Final = {
 
 _LASTS_S: Final = (0.0, 0.3, 1.5, 2.5, 4.0)
 _OPERATION_S: Final = 0.0003  # about the least that each operation adds to a burst
-_STALL_MS: Final = 200  # how long a sync takes before half of the power cuts
+_STALL_MS: Final = 200  # half of the power cuts first delay every sync by this much
 _AFTER_STALL_S: Final = 0.1  # such a cut comes this long into a burst, during its first syncs
 _CLOCK_STEPS_S: Final = (-86_400, -60, -5, 5, 60, 86_400)
 _ENDS_A_NODE: Final = ("kill", "stop", "power", "failover")

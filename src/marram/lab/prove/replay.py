@@ -210,7 +210,9 @@ class Replay:
             self._lead(other, event.epoch)
             if not self._model.may_answer(self._world.members[me], self._world.members[other]):
                 raise _NotAllowed("it answers the heartbeat of a node that does not lead")
-            self._answered[other, event.epoch, me] = sent
+            # The first answer in an epoch waits for the disk, so later ones may overtake it.
+            newest = self._answered.get((other, event.epoch, me), 0.0)
+            self._answered[other, event.epoch, me] = max(newest, sent)
 
     def _read(self, me: int, event: Event) -> None:
         newest = [self._answered.get((me, event.epoch, node), 0.0) for node in MEMBERS]
