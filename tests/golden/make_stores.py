@@ -77,6 +77,17 @@ def fill_collections(db: Any) -> None:
     square(7)
 
 
+def fill_recipes(db: Any) -> None:
+    """What is promised since 0.4: a dead letter, a job that waits for its retry, a lock's token."""
+    jobs = db.queue("failed", attempts=2)
+    jobs.put("dead", attempts=1)
+    jobs.take().retry(reason="it failed")
+    jobs.put("retried")
+    jobs.take().retry(delay=1e8)
+    with db.lock("used"):
+        pass
+
+
 def fill_server(address: tuple[str, int]) -> None:
     """What servers add since 0.2."""
     import redis
@@ -119,6 +130,8 @@ def make(root: Path, engine: str) -> None:
         fill(db)
         if hasattr(db, "queue"):
             fill_collections(db)
+        if marram.__version__ >= "0.4":
+            fill_recipes(db)
     if hasattr(marram.DB, "queue"):
         served(home, fill_server)
     with marram.open(str(home), **OPTIONS) as db:
@@ -140,12 +153,12 @@ def make(root: Path, engine: str) -> None:
 
 def aside() -> Any:
     """The module that writes files of diverged batches."""
-    for name in ("marram.storage.store.diverged", "marram.storage.aside"):
+    for name in ("store.history.diverged", "store.diverged", "aside"):
         try:
-            return importlib.import_module(name)
+            return importlib.import_module(f"marram.storage.{name}")
         except ImportError:
             continue
-    raise SystemExit("which module has set_aside() now?")
+    raise SystemExit("which module has save_diverged() now?")
 
 
 def main() -> None:

@@ -128,7 +128,7 @@ def signature(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def line(name: str, function: Callable[..., Any] | None) -> str:
-    """A name as the list has it."""
+    """A name as the list has it. An argument that is given only by place is "/"."""
     if function is None:
         return name
     words: list[str] = []
@@ -136,7 +136,8 @@ def line(name: str, function: Callable[..., Any] | None) -> str:
         if each.kind is Parameter.KEYWORD_ONLY and not any(word[0] == "*" for word in words):
             words.append("*")
         stars = {Parameter.VAR_POSITIONAL: "*", Parameter.VAR_KEYWORD: "**"}.get(each.kind, "")
-        words.append(stars + each.name + ("" if each.default is Parameter.empty else "="))
+        word = "/" if each.kind is Parameter.POSITIONAL_ONLY else stars + each.name
+        words.append(word + ("" if each.default is Parameter.empty else "="))
     return f"{name}({', '.join(words)})"
 
 
@@ -145,15 +146,16 @@ def takes(function: Callable[..., Any], arguments: str) -> bool:
     words = [word for word in arguments.split(", ") if word and word[:2] != "**"]
     stars = [at for at, word in enumerate(words) if word[0] == "*"]
     places, named = (words[: stars[0]], words[stars[0] + 1 :]) if stars else (words, [])
-    now = signature(function)
+    unnamed = [None for word in places if word[0] == "/"]
+    places, now = places[len(unnamed) :], signature(function)
 
     def given(words: list[str]) -> dict[str, str]:
         return {word.rstrip("="): word.rstrip("=") for word in words}
 
     try:
-        now.bind(**given(places + named))
-        now.bind(**given([word for word in places + named if word[-1] != "="]))
-        found = now.bind(*given(places), **given(named)).arguments
+        now.bind(*unnamed, **given(places + named))
+        now.bind(*unnamed, **given([word for word in places + named if word[-1] != "="]))
+        found = now.bind(*unnamed, *given(places), **given(named)).arguments
     except TypeError:
         return False
     given_as = {name: old for name, old in found.items() if isinstance(old, str)}

@@ -46,8 +46,8 @@ FOLDER: Final = Path(__file__).parents[1] / "golden/handshakes"
 RELEASES: Final = sorted(path.name for path in FOLDER.iterdir())
 
 # Kinds that come whenever something is to be told: how many there are is up to time.
-_ACK, _REQUEST, _RESPONSE = 4, 72, 73
-_AT_ANY_TIME: Final = {_ACK, 5, 20, 68, 69, 74}
+_ACK, _PULSE, _REQUEST, _RESPONSE = 4, 68, 72, 73
+_AT_ANY_TIME: Final = {_ACK, 5, 20, _PULSE, 69, 74}
 
 Frames = list[tuple[str, bytes]]
 
@@ -181,7 +181,8 @@ def moved_to(frame: bytes, port: int) -> bytes:
 @pytest.mark.parametrize("release", RELEASES)
 def test_members_of_an_earlier_release_and_of_today_meet(tmp_path: Path, release: str) -> None:
     knows, frames = known_to(release), recorded(release, "members")[0]
-    hello, challenge, introduction, reception, pulse, _ = frames[:6]
+    hello, challenge, introduction, reception = frames[:4]
+    pulse = next((arrow, frame) for arrow, frame in frames if frame[4] == _PULSE)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(DEADLINE_S)
         port = listener.getsockname()[1]

@@ -174,17 +174,37 @@ def test_damage_in_an_earlier_store_is_corruption_and_changes_nothing(store: Rel
     assert found > deep(100)
 
 
+def unpacked(release: str, engine: str, scratch: str) -> Path:
+    """The directory `data` in `scratch`, with a store that the release has closed."""
+    directory = Path(scratch) / "data"
+    for path, data in files_of(release).items():
+        if path.startswith(f"{engine}/"):
+            target = directory / path.removeprefix(f"{engine}/")
+            target.parent.mkdir(exist_ok=True)
+            target.write_bytes(data)
+    return directory
+
+
+@for_each(["memory", "lsm"])
+def test_a_released_store_has_its_failed_jobs_and_its_tokens(engine: str) -> None:
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        marram.open(unpacked("0.4.0", engine, scratch)) as db,
+    ):
+        assert [entry[1:] for entry in db.queue("failed").entries()] == [
+            ("delayed", "retried", 1, ""),
+            ("dead", "dead", 1, "it failed"),
+        ]
+        last = int(db[b"marram-locks/{used}"])
+        with db.lock("used") as lock:
+            assert lock.token > last
+
+
 @for_each(["memory", "lsm"])
 def test_a_released_store_has_what_libraries_and_servers_kept(engine: str) -> None:
     """Of 0.2: jobs, typed views, memoized results; groups of streams, functions, users."""
     with tempfile.TemporaryDirectory() as scratch:
-        directory = Path(scratch) / "data"
-        for path, data in files_of("0.2.0").items():
-            if path.startswith(f"{engine}/"):
-                target = directory / path.removeprefix(f"{engine}/")
-                target.parent.mkdir(exist_ok=True)
-                target.write_bytes(data)
-        with marram.open(directory) as db:
+        with marram.open(unpacked("0.2.0", engine, scratch)) as db:
             assert db.typed(str, User, prefix="users/")["ada"] == User("Ada", 36)
             job = db.queue("mails").take(timeout_s=5)
             assert job is not None
