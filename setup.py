@@ -64,16 +64,32 @@ _DIRECTIVES = {
 # or a scan, for a fifteenth of the time. What Python's API has is called without a jump in between,
 # as all of it is found when a module is loaded anyway. -w: warnings about generated C are noise.
 _GCC_FLAGS = [
-    "-O1", "-fstrict-aliasing", "-finline-small-functions", "-finline-functions-called-once",
-    "-fexpensive-optimizations", "-foptimize-sibling-calls", "-fcaller-saves", "-fpeephole2",
-    "-fthread-jumps", "-fcrossjumping", "-fcse-follow-jumps", "-fipa-ra", "-freorder-functions",
-    "-fno-tree-dominator-opts", "-fno-plt",
-    '-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "-g0", "-w",
-]  # fmt: skip
+    "-O1",
+    "-fstrict-aliasing",
+    "-finline-small-functions",
+    "-finline-functions-called-once",
+    "-fexpensive-optimizations",
+    "-foptimize-sibling-calls",
+    "-fcaller-saves",
+    "-fpeephole2",
+    "-fthread-jumps",
+    "-fcrossjumping",
+    "-fcse-follow-jumps",
+    "-fipa-ra",
+    "-freorder-functions",
+    "-fno-tree-dominator-opts",
+    "-fno-plt",
+    '-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))',
+    "-g0",
+    "-w",
+]
 # clang refuses some of these.
 _OTHER_FLAGS = [
-    "-O2", "-DCYTHON_SMALL_CODE=__attribute__((cold, optnone, noinline))", "-g0", "-w",
-]  # fmt: skip
+    "-O2",
+    "-DCYTHON_SMALL_CODE=__attribute__((cold, optnone, noinline))",
+    "-g0",
+    "-w",
+]
 
 
 # Unpacking each module's strings would take a thirtieth of a short program's time.

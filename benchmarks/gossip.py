@@ -116,8 +116,9 @@ def map_of(known: SlotMap) -> list[Any]:
     }
     return [
         [first, last, *nodes[group]]
-        for group in known.groups for first, last in known.slots_of(group).runs
-    ]  # fmt: skip
+        for group in known.groups
+        for first, last in known.slots_of(group).runs
+    ]
 
 
 def cost_ms(call: Callable[[], object]) -> float:

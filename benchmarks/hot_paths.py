@@ -71,10 +71,25 @@ def served(counter: Counter, python: str, directory: str) -> Iterator[tuple[str,
         for name in ("SET", "GET"):
             for depth, requests in reversed(_REQUESTS.items()):
                 command = [
-                    "redis-benchmark", "-h", HOST, "-p", str(server.port), "-c", "1", "-q",
-                    "-P", str(depth), "-n", str(requests), "-r", str(_KEYS), "-d", "100",
-                    "-t", name,
-                ]  # fmt: skip
+                    "redis-benchmark",
+                    "-h",
+                    HOST,
+                    "-p",
+                    str(server.port),
+                    "-c",
+                    "1",
+                    "-q",
+                    "-P",
+                    str(depth),
+                    "-n",
+                    str(requests),
+                    "-r",
+                    str(_KEYS),
+                    "-d",
+                    "100",
+                    "-t",
+                    name,
+                ]
                 subprocess.run(command, capture_output=True, check=True)
                 yield f"{name} -P {depth}", 1000 * counter.measure(server, command, requests)
 

@@ -39,8 +39,10 @@ def main() -> None:
             times = 500_000 // (len(data) + 50)
             encode_us = microseconds(codec.encode, value, times)
             decode_us = microseconds(codec.decode, data, times)
-            print(f"{what:17} {name:7} {len(data):6} bytes, "
-                  f"encode {encode_us:7.2f} us, decode {decode_us:7.2f} us")  # fmt: skip
+            print(
+                f"{what:17} {name:7} {len(data):6} bytes, "
+                f"encode {encode_us:7.2f} us, decode {decode_us:7.2f} us"
+            )
 
 
 if __name__ == "__main__":

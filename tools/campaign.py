@@ -24,10 +24,20 @@ from marram.lab.prove.report import describe_coverage
 from marram.lab.prove.run import plan_of
 
 ROTATION = [
-    "embedded", "shared --engine lsm", "server", "cluster --engine lsm", "shards", "etcd",
-    "cluster --lease", "postgres", "embedded --engine lsm", "shared", "server --engine lsm",
-    "cluster", "shards --engine lsm",
-]  # fmt: skip
+    "embedded",
+    "shared --engine lsm",
+    "server",
+    "cluster --engine lsm",
+    "shards",
+    "etcd",
+    "cluster --lease",
+    "postgres",
+    "embedded --engine lsm",
+    "shared",
+    "server --engine lsm",
+    "cluster",
+    "shards --engine lsm",
+]
 """What seed N runs is entry N of this, counted round."""
 
 Json = dict[str, Any]

@@ -89,8 +89,19 @@ class Target:
             raise Missing(f"there is no {python}: put a Python there{how}")
         subdir = "linux-64" if self.machine == "x86_64" else f"linux-{self.machine}"
         try:
-            run(conda, "create", "--quiet", "--yes", "--prefix", prefix, "--override-channels",
-                "-c", "conda-forge", f"python={self.version}", CONDA_SUBDIR=subdir)  # fmt: skip
+            run(
+                conda,
+                "create",
+                "--quiet",
+                "--yes",
+                "--prefix",
+                prefix,
+                "--override-channels",
+                "-c",
+                "conda-forge",
+                f"python={self.version}",
+                CONDA_SUBDIR=subdir,
+            )
         except subprocess.CalledProcessError:
             raise Missing(f"{conda} could not fetch its Python") from None
         return python
@@ -118,9 +129,14 @@ def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> str:
     # auditwheel looks for patchelf on PATH.
     inherited["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     done = subprocess.run(
-        command, cwd=cwd, env=inherited | variables, text=True, check=False,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-    )  # fmt: skip
+        command,
+        cwd=cwd,
+        env=inherited | variables,
+        text=True,
+        check=False,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
     if done.returncode:
         print(done.stdout[-4000:], file=sys.stderr)
     done.check_returncode()
@@ -137,8 +153,18 @@ def build_sdist(work: Path) -> Path:
 
 
 def build_wheel(sdist: Path, work: Path, **variables: str) -> Path:
-    module("pip", "wheel", "--no-deps", "--no-build-isolation", "--no-cache-dir", "--no-index",
-           "--wheel-dir", work, sdist, **variables)  # fmt: skip
+    module(
+        "pip",
+        "wheel",
+        "--no-deps",
+        "--no-build-isolation",
+        "--no-cache-dir",
+        "--no-index",
+        "--wheel-dir",
+        work,
+        sdist,
+        **variables,
+    )
     return next(work.glob("*.whl"))
 
 
@@ -148,12 +174,27 @@ def build_compiled(sdist: Path, work: Path, target: Target) -> Path:
     ask = "from sysconfig import *; print(get_path('include')); print(get_config_var('EXT_SUFFIX'))"
     headers, suffix = run(*emulator, python, "-c", ask).splitlines()[-2:]
     build_wheel(
-        sdist, work, MARRAM_REQUIRE_COMPILED="1", CC=compiler, LDSHARED=f"{compiler} -shared -s",
-        CFLAGS=f"-DNDEBUG -fwrapv -I{headers}", SETUPTOOLS_EXT_SUFFIX=suffix,
-    )  # fmt: skip
+        sdist,
+        work,
+        MARRAM_REQUIRE_COMPILED="1",
+        CC=compiler,
+        LDSHARED=f"{compiler} -shared -s",
+        CFLAGS=f"-DNDEBUG -fwrapv -I{headers}",
+        SETUPTOOLS_EXT_SUFFIX=suffix,
+    )
     system = "musllinux_1_2" if target.policy == "musllinux" else "linux"
-    module("wheel", "tags", "--remove", "--python-tag", target.tag, "--abi-tag", target.tag,
-           "--platform-tag", f"{system}_{target.machine}", *work.glob("*.whl"))  # fmt: skip
+    module(
+        "wheel",
+        "tags",
+        "--remove",
+        "--python-tag",
+        target.tag,
+        "--abi-tag",
+        target.tag,
+        "--platform-tag",
+        f"{system}_{target.machine}",
+        *work.glob("*.whl"),
+    )
     if target.policy == "musllinux":  # auditwheel can't find musl on a glibc system
         return next(work.glob("*.whl"))
     # auditwheel finds the oldest C library that the modules run with, and names the wheel by it.
@@ -170,8 +211,17 @@ def try_wheel(wheel: Path, work: Path, python: Path, emulator: list[str], state:
     if emulator:  # pip would start the other processor's Python, which only binfmt_misc allows
         tag, _, system = wheel.stem.split("-")[-3:]
         packages = next((work / "venv" / "lib").glob("python3*/site-packages"))
-        module("pip", *install, "--target", packages, "--python-version", tag.removeprefix("cp"),
-               "--platform", system.split(".")[0], "--no-deps")  # fmt: skip
+        module(
+            "pip",
+            *install,
+            "--target",
+            packages,
+            "--python-version",
+            tag.removeprefix("cp"),
+            "--platform",
+            system.split(".")[0],
+            "--no-deps",
+        )
     else:
         module("pip", "--python", python, *install)
     seconds = time.monotonic() - started

@@ -40,9 +40,14 @@ class Client(Protocol):
 
 
 def requests_a_second(
-    kind: Callable[[socket.socket, bool], Client], port: int, rows: Iterator[Pair], *,
-    clients: int, seconds: float, writes: bool,
-) -> float:  # fmt: skip
+    kind: Callable[[socket.socket, bool], Client],
+    port: int,
+    rows: Iterator[Pair],
+    *,
+    clients: int,
+    seconds: float,
+    writes: bool,
+) -> float:
     """Keep so many clients busy, until the time is over or the rows run out. Raises Failed."""
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
         for _ in range(clients):

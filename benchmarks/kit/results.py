@@ -48,9 +48,15 @@ def result_of(run: Run, seconds: float) -> Result:
         f"{facts['file_system'].partition(' on ')[0]}, Python {facts['python']}"
     )
     return Result(
-        facts["commit"], facts["marram"], machine, facts["started"].partition("T")[0],
-        round(seconds), run.is_tiny, run.versions, run.figures,
-    )  # fmt: skip
+        facts["commit"],
+        facts["marram"],
+        machine,
+        facts["started"].partition("T")[0],
+        round(seconds),
+        run.is_tiny,
+        run.versions,
+        run.figures,
+    )
 
 
 def keep(result: Result, folder: Path, part: str) -> None:

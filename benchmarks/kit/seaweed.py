@@ -42,16 +42,30 @@ def seaweed(directory: Path) -> Iterator[None]:
     flags = [f"-{name}.port{suffix}" for name in _LISTENERS for suffix in ("", ".grpc")]
     ports = dict(zip(flags, free_ports(len(flags)), strict=True))
     command = [
-        weed, "server", "-dir=.", f"-ip={HOST}", f"-ip.bind={HOST}", "-master.telemetry=false",
-        "-master.volumeSizeLimitMB=1024", "-volume.max=100", "-volume.preStopSeconds=0", "-filer",
-        "-filer.localSocket=filer.sock", "-s3", "-s3.localSocket=s3.sock", "-s3.port.iceberg=0",
-        "-s3.iam=false", "-s3.config=s3.json", *(f"{flag}={port}" for flag, port in ports.items()),
-    ]  # fmt: skip
+        weed,
+        "server",
+        "-dir=.",
+        f"-ip={HOST}",
+        f"-ip.bind={HOST}",
+        "-master.telemetry=false",
+        "-master.volumeSizeLimitMB=1024",
+        "-volume.max=100",
+        "-volume.preStopSeconds=0",
+        "-filer",
+        "-filer.localSocket=filer.sock",
+        "-s3",
+        "-s3.localSocket=s3.sock",
+        "-s3.port.iceberg=0",
+        "-s3.iam=false",
+        "-s3.config=s3.json",
+        *(f"{flag}={port}" for flag, port in ports.items()),
+    ]
     variables = {name: text for name, text in os.environ.items() if not name.startswith("AWS_")}
     variables |= {
-        "AWS_ENDPOINT_URL": f"http://{HOST}:{ports['-s3.port']}", "AWS_REGION": "us-east-1",
+        "AWS_ENDPOINT_URL": f"http://{HOST}:{ports['-s3.port']}",
+        "AWS_REGION": "us-east-1",
         "AWS_EC2_METADATA_DISABLED": "true",
-    }  # fmt: skip
+    }
     with (
         (directory / "weed.log").open("wb") as log,
         subprocess.Popen(command, cwd=directory, env=variables, stdout=log, stderr=log) as server,

@@ -136,9 +136,13 @@ def _marram(directory: str, settings: Settings, *, engine: str) -> Store:
 
 def _lmdb(directory: str, settings: Settings, *, writemap: bool) -> Store:
     env = import_module("lmdb").open(
-        directory, map_size=16 << 30, sync=settings.is_synced, writemap=writemap,
-        readahead=settings.fits_in_memory, max_spare_txns=1,
-    )  # fmt: skip
+        directory,
+        map_size=16 << 30,
+        sync=settings.is_synced,
+        writemap=writemap,
+        readahead=settings.fits_in_memory,
+        max_spare_txns=1,
+    )
     begin = env.begin
 
     def put(key: bytes, value: bytes) -> None:
@@ -200,9 +204,13 @@ def _sqlite(directory: str, settings: Settings) -> Store:
 
 def _leveldb(directory: str, settings: Settings) -> Store:
     db = import_module("plyvel").DB(
-        directory, create_if_missing=True, compression=None, bloom_filter_bits=10,
-        write_buffer_size=settings.memtable_bytes, lru_cache_size=settings.cache_bytes,
-    )  # fmt: skip
+        directory,
+        create_if_missing=True,
+        compression=None,
+        bloom_filter_bits=10,
+        write_buffer_size=settings.memtable_bytes,
+        lru_cache_size=settings.cache_bytes,
+    )
 
     def put_many(rows: list[Pair]) -> None:
         with db.write_batch() as batch:

@@ -89,6 +89,9 @@ def _table(engine: str, ours: str, also: str) -> Table:
 
 
 PART = Part(
-    "embedded", "One process", _TEXT,
-    [_table("memory", "marram", ""), _table("lsm", "marram lsm", "RocksDB")], measure,
-)  # fmt: skip
+    "embedded",
+    "One process",
+    _TEXT,
+    [_table("memory", "marram", ""), _table("lsm", "marram lsm", "RocksDB")],
+    measure,
+)

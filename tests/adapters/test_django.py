@@ -63,9 +63,11 @@ class TestMarramCache(BaseCacheTests, TestCase):
     def test_a_counter_that_is_missing_is_not_created(self) -> None:
         name = cache._location.view.key(":1:count")
         for count, total in (
-            (cache.incr, 4), (cache.decr, -2),
-            (async_to_sync(cache.aincr), 4), (async_to_sync(cache.adecr), -2),
-        ):  # fmt: skip
+            (cache.incr, 4),
+            (cache.decr, -2),
+            (async_to_sync(cache.aincr), 4),
+            (async_to_sync(cache.adecr), -2),
+        ):
             cache.set("count", 1, timeout=100)
             assert count("count", 3) == total
             assert 99 < cache._location.db.ttl(name) <= 100  # not the default timeout

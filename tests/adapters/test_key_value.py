@@ -27,9 +27,12 @@ def store(place: str) -> MarramStore:
 
 def test_it_is_what_the_protocols_ask_for(store: MarramStore) -> None:
     for protocol in (
-        AsyncKeyValueProtocol, AsyncEnumerateKeysProtocol, AsyncEnumerateCollectionsProtocol,
-        AsyncDestroyCollectionProtocol, AsyncDestroyStoreProtocol,
-    ):  # fmt: skip
+        AsyncKeyValueProtocol,
+        AsyncEnumerateKeysProtocol,
+        AsyncEnumerateCollectionsProtocol,
+        AsyncDestroyCollectionProtocol,
+        AsyncDestroyStoreProtocol,
+    ):
         assert isinstance(store, protocol)
 
 

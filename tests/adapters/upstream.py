@@ -26,8 +26,10 @@ def sources(package: str) -> Path:
             command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps"]
             run = subprocess.run(
                 [*command, "--no-binary", package, "--dest", fetched, wanted],
-                capture_output=True, text=True, check=False,
-            )  # fmt: skip
+                capture_output=True,
+                text=True,
+                check=False,
+            )
             if run.returncode:
                 last = run.stderr.strip().splitlines()[-1:]
                 pytest.skip(f"no sources of {wanted}: {last}", allow_module_level=True)

@@ -32,12 +32,16 @@ def replication_sample() -> dict[str, Any]:
     rounds = [
         {
             set_up.name: {
-                "requests_per_s": speed, "p50_ms": 1.5, "p99_ms": 4.5, "caught_up_ms": 3.0,
-                "primary_cpu_ms": 2e4 / speed, "replica_cpu_ms": 7.25,
+                "requests_per_s": speed,
+                "p50_ms": 1.5,
+                "p99_ms": 4.5,
+                "caught_up_ms": 3.0,
+                "primary_cpu_ms": 2e4 / speed,
+                "replica_cpu_ms": 7.25,
             }
             for set_up, speed in speeds.items()
         }
-    ] * 3  # fmt: skip
+    ] * 3
     lags = Histogram()
     for number in range(100):
         lags.record(1_000_000 * number)
@@ -46,15 +50,36 @@ def replication_sample() -> dict[str, Any]:
         one_on_disk: [Failover(5.0, 8.0, 9.5, 21.5, 4000, 0)] * 3,
     }
     return envelope(
-        "replication", about(), {"quick": False, "replicas": 2, "rounds": 3, "clients": 50,
-                                 "size_bytes": 100, "parts": list(Plan().parts)},
+        "replication",
+        about(),
+        {
+            "quick": False,
+            "replicas": 2,
+            "rounds": 3,
+            "clients": 50,
+            "size_bytes": 100,
+            "parts": list(Plan().parts),
+        },
         set_ups=[_row(one, rounds, SetUp(0).name, SetUp(2).name) for one in speeds],
         lag={
-            "rate_per_s": 5000.0, "requests_per_s": 4999.0, "unsent": 0, "samples": 100,
-            "seen_ms": latency_ms(lags), "reported_ms": latency_ms(lags),
+            "rate_per_s": 5000.0,
+            "requests_per_s": 4999.0,
+            "unsent": 0,
+            "samples": 100,
+            "seen_ms": latency_ms(lags),
+            "reported_ms": latency_ms(lags),
             "histograms": {"seen": lags.as_json(), "reported": lags.as_json()},
         },
         failover=[_failover_row(level, found) for level, found in failovers.items()],
-        catch_up=[{"writes": 300_000, "size_bytes": 100, "by": "the log", "mb": 40.8,
-                   "seconds": 1.25, "mb_per_s": 51.5, "writes_per_s": 378_000.0}],
-    )  # fmt: skip
+        catch_up=[
+            {
+                "writes": 300_000,
+                "size_bytes": 100,
+                "by": "the log",
+                "mb": 40.8,
+                "seconds": 1.25,
+                "mb_per_s": 51.5,
+                "writes_per_s": 378_000.0,
+            }
+        ],
+    )

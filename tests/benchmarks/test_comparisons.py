@@ -54,9 +54,20 @@ def test_bad_usage_is_reported(cli, words, message):
 def test_stores_are_compared_and_the_result_kept_and_drawn(cli, tmp_path, hasty):
     kept = tmp_path / "e.json"
     done = cli(
-        "embedded", "--keys", "1000", "--quick", "--engines", "marram-memory,sqlite3,dict",
-        "--dir", tmp_path, "--output", kept, "--plot", tmp_path / "e.png", "--json",
-    )  # fmt: skip
+        "embedded",
+        "--keys",
+        "1000",
+        "--quick",
+        "--engines",
+        "marram-memory,sqlite3,dict",
+        "--dir",
+        tmp_path,
+        "--output",
+        kept,
+        "--plot",
+        tmp_path / "e.png",
+        "--json",
+    )
     assert done.code == 0
     result = check(json.loads(done.text))
     assert set(result["stores"]) == {"marram-memory", "sqlite3", "dict"}
@@ -79,10 +90,28 @@ def test_servers_are_compared_in_alternating_pairs(cli, tmp_path, hasty, monkeyp
     monkeypatch.setattr("marram.lab.bench.comparisons.compare_servers._LATENCY_S", 15.0)
     peer = peers()[0][0].name
     done = cli(
-        "server", "--quick", "--pairs", "2", "--against", peer, "--only", "set-50",
-        "--only", "incr-50", "--only", "mixed-50", "--only", "latency", "--only", "memory",
-        "--dir", tmp_path, "--plot", tmp_path / "s.png", "--json",
-    )  # fmt: skip
+        "server",
+        "--quick",
+        "--pairs",
+        "2",
+        "--against",
+        peer,
+        "--only",
+        "set-50",
+        "--only",
+        "incr-50",
+        "--only",
+        "mixed-50",
+        "--only",
+        "latency",
+        "--only",
+        "memory",
+        "--dir",
+        tmp_path,
+        "--plot",
+        tmp_path / "s.png",
+        "--json",
+    )
     assert done.code == 0, done
     result = check(json.loads(done.text))
     rows = {row["name"]: row for row in result["rows"]}
@@ -110,16 +139,37 @@ def test_servers_are_compared_in_alternating_pairs(cli, tmp_path, hasty, monkeyp
 def test_replication_is_measured_kept_and_drawn(cli, tmp_path, hasty):
     kept, drawn = tmp_path / "r.json", tmp_path / "r.png"
     done = cli(
-        "replication", "--quick", "--replicas", "1", "--clients", "4", "--seconds", "2",
-        "--rate", "500", "--lag-seconds", "3", "--catch-up", "20000", "--dir", tmp_path,
-        "--output", kept, "--plot", drawn, "--json",
-    )  # fmt: skip
+        "replication",
+        "--quick",
+        "--replicas",
+        "1",
+        "--clients",
+        "4",
+        "--seconds",
+        "2",
+        "--rate",
+        "500",
+        "--lag-seconds",
+        "3",
+        "--catch-up",
+        "20000",
+        "--dir",
+        tmp_path,
+        "--output",
+        kept,
+        "--plot",
+        drawn,
+        "--json",
+    )
     assert done.code == 0, done
     result = check(json.loads(done.text))
     assert read_result(str(kept)) == result
     assert [row["name"] for row in result["set_ups"]] == [
-        "alone", "1 replica", "1 replica, 1 received", "1 replica, 1 on disk",
-    ]  # fmt: skip
+        "alone",
+        "1 replica",
+        "1 replica, 1 received",
+        "1 replica, 1 on disk",
+    ]
     for row in result["set_ups"]:
         assert row["medians"]["requests_per_s"] > 0
         assert row["medians"]["primary_cpu_ms"] > 0
@@ -130,8 +180,9 @@ def test_replication_is_measured_kept_and_drawn(cli, tmp_path, hasty):
     assert result["failover"][1]["lost"] == 0
     assert all(row["acknowledged"] > 0 and row["written_ms"] for row in result["failover"])
     assert [(row["writes"], row["by"]) for row in result["catch_up"]] == [
-        (2000, "the log"), (125, "the log"),
-    ]  # fmt: skip
+        (2000, "the log"),
+        (125, "the log"),
+    ]
     assert drawn.read_bytes().startswith(b"\x89PNG")
     assert {one.name for one in tmp_path.iterdir()} == {"r.json", "r.png"}
 
@@ -144,9 +195,19 @@ def test_parts_of_replication_can_be_left_out_and_lost_writes_fail(
         "marram.lab.bench.comparisons.measure_replication.lost_writes", lambda result: ["2 lost"]
     )
     done = cli(
-        "replication", "--quick", "--replicas", "1", "--clients", "2", "--only",
-        "throughput", "--durability", "none", "--dir", tmp_path,
-    )  # fmt: skip
+        "replication",
+        "--quick",
+        "--replicas",
+        "1",
+        "--clients",
+        "2",
+        "--only",
+        "throughput",
+        "--durability",
+        "none",
+        "--dir",
+        tmp_path,
+    )
     assert done.code == 1
     assert done.err.decode().splitlines()[-1] == "Error: 2 lost"
     assert "1 replica" in done.text
@@ -168,9 +229,20 @@ def test_without_a_peer_there_is_nothing_to_compare_with(cli, monkeypatch):
 
 def test_interrupted_it_leaves_nothing_behind(tmp_path):
     command = [
-        sys.executable, "-m", "marram", "bench", "embedded", "--keys", "100", "--rounds",
-        "1000", "--engines", "dict", "--dir", str(tmp_path),
-    ]  # fmt: skip
+        sys.executable,
+        "-m",
+        "marram",
+        "bench",
+        "embedded",
+        "--keys",
+        "100",
+        "--rounds",
+        "1000",
+        "--engines",
+        "dict",
+        "--dir",
+        str(tmp_path),
+    ]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stderr is not None
         while not process.stderr.readline().startswith(b"round 1 "):

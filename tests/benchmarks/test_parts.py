@@ -47,9 +47,12 @@ def test_a_tiny_run_measures_every_row_and_leaves_no_files(part, tmp_path):
         os.chmod(scratch, 0o711)  # PostgreSQL may run as another user
         done = subprocess.run(
             [sys.executable, "-m", "benchmarks", part.name, "--tiny", "--output", tmp_path],
-            cwd=ROOT, env={**os.environ, "TMPDIR": scratch}, capture_output=True, text=True,
+            cwd=ROOT,
+            env={**os.environ, "TMPDIR": scratch},
+            capture_output=True,
+            text=True,
             check=False,
-        )  # fmt: skip
+        )
         assert done.returncode == 0, done.stderr
         assert os.listdir(scratch) == []
     result = results.kept(tmp_path)[part.name]

@@ -114,17 +114,20 @@ def test_redis_benchmarks_figures_are_read_from_its_last_line(monkeypatch):
     assert redis_benchmark(1, "set", 10, 1, 1, 10, 100) == (1234.5, 0.75)
     reported = ""
     monkeypatch.setattr(
-        subprocess, "run",
+        subprocess,
+        "run",
         lambda command, **_: subprocess.CompletedProcess(command, 1, "", "Could not connect"),
-    )  # fmt: skip
+    )
     with pytest.raises(Error, match="redis-benchmark failed: Could not connect"):
         redis_benchmark(1, "set", 10, 1, 1, 10, 100)
 
 
 def test_rows_are_chosen_by_pattern():
     assert [work.name for work in chosen_work(["get-*", "memory"])] == [
-        "get-50", "get-50-p16", "memory",
-    ]  # fmt: skip
+        "get-50",
+        "get-50-p16",
+        "memory",
+    ]
     assert chosen_work([]) == WORK
     with pytest.raises(InvalidArgument, match="there is no row 'put'"):
         chosen_work(["put"])

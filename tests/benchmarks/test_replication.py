@@ -166,19 +166,36 @@ def test_the_replica_with_the_newest_position_is_promoted(monkeypatch):
     [
         (1, ["local", "1 received", "1 on disk"]),
         (2, ["local", "1 received", "1 on disk", "2 received", "2 on disk"]),
-        (4, ["local", "1 received", "1 on disk", "2 received", "2 on disk", "4 received",
-             "4 on disk"]),
+        (
+            4,
+            [
+                "local",
+                "1 received",
+                "1 on disk",
+                "2 received",
+                "2 on disk",
+                "4 received",
+                "4 on disk",
+            ],
+        ),
     ],
-)  # fmt: skip
+)
 def test_the_levels_are_none_one_a_majority_and_all(replicas, names):
     assert [level.name for level in Plan(replicas=replicas).levels] == names
 
 
 @pytest.mark.parametrize(
     "options",
-    [{"replicas": 0}, {"replicas": 9}, {"rounds": 0}, {"rate": 0}, {"seconds": 0},
-     {"catch_up": 0}, {"parts": ("throughput", "nonsense")}],
-)  # fmt: skip
+    [
+        {"replicas": 0},
+        {"replicas": 9},
+        {"rounds": 0},
+        {"rate": 0},
+        {"seconds": 0},
+        {"catch_up": 0},
+        {"parts": ("throughput", "nonsense")},
+    ],
+)
 def test_an_impossible_measurement_is_refused(options):
     with pytest.raises(InvalidArgument):
         Plan(**options)
@@ -189,11 +206,17 @@ def test_ratios_are_taken_round_by_round_against_the_primary_alone_and_the_local
         return {"requests_per_s": speed, "primary_cpu_ms": cpu}
 
     rounds = [
-        {"alone": run(100.0, 10.0), "2 replicas": run(90.0, 11.0), "2 replicas, 1 on disk":
-         run(45.0, 22.0)},
-        {"alone": run(10.0, 1.0), "2 replicas": run(5.0, 2.0), "2 replicas, 1 on disk":
-         run(5.0, 3.0)},
-    ]  # fmt: skip
+        {
+            "alone": run(100.0, 10.0),
+            "2 replicas": run(90.0, 11.0),
+            "2 replicas, 1 on disk": run(45.0, 22.0),
+        },
+        {
+            "alone": run(10.0, 1.0),
+            "2 replicas": run(5.0, 2.0),
+            "2 replicas, 1 on disk": run(5.0, 3.0),
+        },
+    ]
     row = _row(SetUp(2, replica_set.Level(1)), rounds, "alone", "2 replicas")
     assert row["ratios"]["alone"]["requests_per_s"] == {"median": 0.475, "min": 0.45, "max": 0.5}
     assert row["ratios"]["local"]["requests_per_s"] == {"median": 0.75, "min": 0.5, "max": 1.0}

@@ -29,11 +29,14 @@ def embedded_sample() -> dict[str, Any]:
     }
     rounds = [one, {**one, "lmdb": {"fillrandom": 250.0, "open": 1.0, "settle": 0.1}}]
     return envelope(
-        "embedded", about(versions={"lmdb": "1.6", "dict": ""}),
+        "embedded",
+        about(versions={"lmdb": "1.6", "dict": ""}),
         {"keys": 100, "rounds": 2, "memory_mb": 16},
         stores={name: {"version": "1", "note": "single puts"} for name in one},
-        units={"fillrandom": "1/s"}, rounds=rounds, ratios=all_ratios(rounds, list(one)),
-    )  # fmt: skip
+        units={"fillrandom": "1/s"},
+        rounds=rounds,
+        ratios=all_ratios(rounds, list(one)),
+    )
 
 
 SAMPLES = {
@@ -194,8 +197,16 @@ def test_a_picture_follows_from_the_figures(tmp_path):
 
 def test_a_pictures_footer_has_what_is_needed_to_repeat_the_run():
     lines = "\n".join(footer([server_sample()]))
-    for word in ("2 x Some CPU", "8 GiB", "ext4", "Linux 6.1", "redis-server 1.2.3", "abc1234",
-                 "durability: sync", "$ marram bench --connect marram://***@"):  # fmt: skip
+    for word in (
+        "2 x Some CPU",
+        "8 GiB",
+        "ext4",
+        "Linux 6.1",
+        "redis-server 1.2.3",
+        "abc1234",
+        "durability: sync",
+        "$ marram bench --connect marram://***@",
+    ):
         assert word in lines
 
 

@@ -59,8 +59,9 @@ def test_a_store_that_answers_wrong_is_no_result(tmp_path, monkeypatch, method, 
 def test_rounds_alternate_and_ratios_are_theirs(tmp_path):
     said: list[str] = []
     chosen, _ = make_stores(64 * MIB, ["marram-memory", "sqlite3", "dict"])
-    plan = Plan(keys=200, rounds=2, directory=str(tmp_path), reads=50, cold_reads=5, seeks=2,
-                sync_puts=16)  # fmt: skip
+    plan = Plan(
+        keys=200, rounds=2, directory=str(tmp_path), reads=50, cold_reads=5, seeks=2, sync_puts=16
+    )
     result = compare(plan, chosen, "marram bench embedded", said.append)
     turns = [line.split(": ")[1].split(",")[0] for line in said if line.startswith("round")]
     assert turns == ["marram-memory", "sqlite3", "dict"] * 2

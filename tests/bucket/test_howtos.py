@@ -49,17 +49,26 @@ class Machine:
         self.folder, self.url = folder, f"s3://bucket/{folder.parent.name}"
         self.variables = {
             **{name: text for name, text in os.environ.items() if not name.startswith("MARRAM_")},
-            **key_variables(keys), "KEY": keys[0], "SECRET": keys[1],
-            "ENDPOINT": os.environ["AWS_ENDPOINT_URL"], "MARRAM_RESP_PORT": "0",
-            "MARRAM_HTTP_PORT": "off", "MARRAM_FRAME_PORT": "off", "MARRAM_GRPC_PORT": "off",
-        }  # fmt: skip
+            **key_variables(keys),
+            "KEY": keys[0],
+            "SECRET": keys[1],
+            "ENDPOINT": os.environ["AWS_ENDPOINT_URL"],
+            "MARRAM_RESP_PORT": "0",
+            "MARRAM_HTTP_PORT": "off",
+            "MARRAM_FRAME_PORT": "off",
+            "MARRAM_GRPC_PORT": "off",
+        }
 
     def start(self, line: str) -> subprocess.Popen[str]:
         lines = [_MARRAM, *steps("Backups to a bucket"), line.replace("s3://bucket/app", self.url)]
         return subprocess.Popen(
-            ["bash", "-c", "\n".join(lines)], cwd=self.folder, env=self.variables, text=True,
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        )  # fmt: skip
+            ["bash", "-c", "\n".join(lines)],
+            cwd=self.folder,
+            env=self.variables,
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
 
     def run(self, line: str, code: int = 0) -> str:
         with self.start(line) as process:

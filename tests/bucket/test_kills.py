@@ -43,10 +43,11 @@ LEAST_UPLOAD_S = 0.25
 
 # The server, with a copy every few seconds instead of once a day, so that kills hit those too.
 PROGRAM = (
-    sys.executable, "-c",
+    sys.executable,
+    "-c",
     "import sys, marram.storage.bucket.uploader as u, marram.cli.main as m;"
     "u.LONG_LOG = 100_000; del sys.argv[1:3]; sys.exit(m.main())",
-)  # fmt: skip
+)
 
 
 def key(number: int) -> bytes:

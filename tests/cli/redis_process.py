@@ -45,16 +45,32 @@ def redis_process(
     path = directory / "redis.sock"
     port, tls_port = free_port(), free_port() if certificates else 0
     command = [
-        server, "--port", str(port), "--bind", "127.0.0.1", "--unixsocket", str(path),
-        "--save", "", "--dir", str(directory), *options,
-    ]  # fmt: skip
+        server,
+        "--port",
+        str(port),
+        "--bind",
+        "127.0.0.1",
+        "--unixsocket",
+        str(path),
+        "--save",
+        "",
+        "--dir",
+        str(directory),
+        *options,
+    ]
     if certificates is not None:
         command += [
-            "--tls-port", str(tls_port), "--tls-auth-clients", "optional",
-            "--tls-cert-file", str(certificates / "server.pem"),
-            "--tls-key-file", str(certificates / "server.key"),
-            "--tls-ca-cert-file", str(certificates / "ca.pem"),
-        ]  # fmt: skip
+            "--tls-port",
+            str(tls_port),
+            "--tls-auth-clients",
+            "optional",
+            "--tls-cert-file",
+            str(certificates / "server.pem"),
+            "--tls-key-file",
+            str(certificates / "server.key"),
+            "--tls-ca-cert-file",
+            str(certificates / "ca.pem"),
+        ]
     client = redis.Redis(unix_socket_path=str(path))
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process, client:
         try:
@@ -85,13 +101,35 @@ def certificates(directory: Path) -> Path:
 
     new = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2")
     run(
-        "req", "-x509", *new, "-subj", "/CN=test authority", "-keyout", "ca.key", "-out", "ca.pem",
-        "-addext", "keyUsage=critical,keyCertSign",  # Python requires it from 3.13 on
-    )  # fmt: skip
+        "req",
+        "-x509",
+        *new,
+        "-subj",
+        "/CN=test authority",
+        "-keyout",
+        "ca.key",
+        "-out",
+        "ca.pem",
+        "-addext",
+        "keyUsage=critical,keyCertSign",  # Python requires it from 3.13 on
+    )
     run("req", *new, "-subj", "/CN=test server", "-keyout", "server.key", "-out", "server.csr")
     (directory / "names").write_text("subjectAltName=IP:127.0.0.1,DNS:localhost\n")
     run(
-        "x509", "-req", "-in", "server.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-days", "2",
-        "-CAcreateserial", "-extfile", "names", "-out", "server.pem",
-    )  # fmt: skip
+        "x509",
+        "-req",
+        "-in",
+        "server.csr",
+        "-CA",
+        "ca.pem",
+        "-CAkey",
+        "ca.key",
+        "-days",
+        "2",
+        "-CAcreateserial",
+        "-extfile",
+        "names",
+        "-out",
+        "server.pem",
+    )
     return directory

@@ -64,7 +64,10 @@ def process(*arguments: object, stdin: bytes = b"", **environment: str) -> Done:
     """Run the command line as a process."""
     done = subprocess.run(
         [sys.executable, "-W", "error", "-m", "marram.cli.main", *map(str, arguments)],
-        input=stdin, capture_output=True, timeout=DEADLINE_S, check=False,
+        input=stdin,
+        capture_output=True,
+        timeout=DEADLINE_S,
+        check=False,
         env={**os.environ, **environment},
-    )  # fmt: skip
+    )
     return Done(done.returncode, done.stdout, done.stderr)

@@ -228,8 +228,11 @@ def test_diverged_writes_are_listed_shown_and_replayed(cli: Cli, tmp_path: Path)
     lines = cli.ok("diverged", path, each["file"]).splitlines()
     assert lines == ["2  put both new", "3  put lost \\\\xff2", "4  delete kept"]
     assert json.loads(cli.ok("diverged", path, each["file"], "--json").splitlines()[0]) == {
-        "sequence": 2, "kind": "put", "key": "both", "value": "new",
-    }  # fmt: skip
+        "sequence": 2,
+        "kind": "put",
+        "key": "both",
+        "value": "new",
+    }
     with serving(tmp_path / "db") as server, server.connect() as client:
         at = "{}:{}".format(*server.address())
         client.ask(b"SET", b"both", b"newest")
@@ -246,10 +249,22 @@ def test_a_replay_writes_the_whole_values_and_fails_for_the_others(
     cli: Cli, tmp_path: Path
 ) -> None:
     commands = [
-        "SET first v", "SET plain v", "HSET h f v", "SET text a", "APPEND text b", "SET timed v",
-        "EXPIRE timed 1000", "HSET replaced f v", "SET replaced v", "SELECT 2", "SET flushed v",
-        "FLUSHDB", "SELECT 3", "SET swapped v", "SWAPDB 3 4",
-    ]  # fmt: skip
+        "SET first v",
+        "SET plain v",
+        "HSET h f v",
+        "SET text a",
+        "APPEND text b",
+        "SET timed v",
+        "EXPIRE timed 1000",
+        "HSET replaced f v",
+        "SET replaced v",
+        "SELECT 2",
+        "SET flushed v",
+        "FLUSHDB",
+        "SELECT 3",
+        "SET swapped v",
+        "SWAPDB 3 4",
+    ]
     with serving(tmp_path / "old") as server, server.connect() as client:
         for command in commands:
             client.ask(*command.encode().split())

@@ -151,17 +151,23 @@ MEMBER = {"role": "voter", "node": "ab", "lag": 0, "connected": True, "address":
         ({"machine": {"code": "interpreted"}}, "interpreted"),
         ({"machine": {"outdated_modules": 3}}, "outdated code"),
         ({"machine": {"exposed_file": "logfile.0"}}, "readable by everyone"),
-        ({"machine": {"certificate_expires": 86400}, "server": {"server_time_usec": 1}},
-         "certificate"),
+        (
+            {"machine": {"certificate_expires": 86400}, "server": {"server_time_usec": 1}},
+            "certificate",
+        ),
     ],
-)  # fmt: skip
+)
 def test_what_takes_several_machines_or_a_real_one_is_named(figures: Figures, name: str) -> None:
     assert [finding.name for finding in examine(figures)] == [name]
 
 
 def test_the_worst_comes_first() -> None:
-    found = examine({"marram": {"durability": "interval", "store_failure": "gone"},
-                     "machine": {"swapped_bytes": 1 << 30}})  # fmt: skip
+    found = examine(
+        {
+            "marram": {"durability": "interval", "store_failure": "gone"},
+            "machine": {"swapped_bytes": 1 << 30},
+        }
+    )
     assert [each.level for each in found] == [Level.NOW, Level.SOON, Level.ADVICE]
 
 
@@ -211,11 +217,27 @@ def test_files_that_others_can_read_are_found(tmp_path: Path) -> None:
 
 def test_a_certificate_says_when_it_expires(tmp_path: Path) -> None:
     subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
-         "-nodes", "-subj", "/CN=localhost", "-days", "10", "-keyout", tmp_path / "key", "-out",
-         tmp_path / "cert"],
-        check=True, capture_output=True,
-    )  # fmt: skip
+        [
+            "openssl",
+            "req",
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:prime256v1",
+            "-nodes",
+            "-subj",
+            "/CN=localhost",
+            "-days",
+            "10",
+            "-keyout",
+            tmp_path / "key",
+            "-out",
+            tmp_path / "cert",
+        ],
+        check=True,
+        capture_output=True,
+    )
     days = expiry_of((tmp_path / "cert").read_text()) / 86400
     assert days == pytest.approx(datetime.datetime.now().timestamp() / 86400 + 10, abs=0.1)
     assert expiry_of("no certificate") == 0

@@ -23,10 +23,16 @@ LSM: dict[str, Any] = {
     "compaction_debt_bytes": 3 << 20,
     "throttle": 0.5,
     "compaction": {
-        "running": "merge level 0", "paused": False, "merges": 2, "moves": 1, "drops": 0,
-        "read_bytes": 2048, "written_bytes": 1024, "error": "",
+        "running": "merge level 0",
+        "paused": False,
+        "merges": 2,
+        "moves": 1,
+        "drops": 0,
+        "read_bytes": 2048,
+        "written_bytes": 1024,
+        "error": "",
     },
-}  # fmt: skip
+}
 
 
 def test_bars_are_in_proportion_and_columns_line_up() -> None:

@@ -48,14 +48,22 @@ def stored(directory: str = "data", prefix: str = "") -> dict[str, Any]:
 @pytest.mark.slow
 def test_every_form_of_a_file_gives_the_same_records(cli):
     texts = [
-        TABLE, GERMAN, GERMAN.replace(";", "\t"), GERMAN.replace(";", "|"), f"sep=;\n{GERMAN}",
-        f"Users, by id, 2026;\n;\n{GERMAN}\n;\n\n", TABLE.replace('"\n', '",,\n\n') + "id,name",
+        TABLE,
+        GERMAN,
+        GERMAN.replace(";", "\t"),
+        GERMAN.replace(";", "|"),
+        f"sep=;\n{GERMAN}",
+        f"Users, by id, 2026;\n;\n{GERMAN}\n;\n\n",
+        TABLE.replace('"\n', '",,\n\n') + "id,name",
         'id, name\n007, "Müller, A."\n8, "B ""b""\r\nb"',
         ';id;name\r;007;Müller, A.\r;8;"B ""b""\r\nb"',
-        ARRAY, ARRAY.replace("\n", "\r\n"), f"{json.dumps(ADA)}\n\n{json.dumps(BOB)}",
-        json.dumps(ADA, indent=1) + json.dumps(BOB, indent=1), json.dumps({"a": ADA, "b": BOB}),
+        ARRAY,
+        ARRAY.replace("\n", "\r\n"),
+        f"{json.dumps(ADA)}\n\n{json.dumps(BOB)}",
+        json.dumps(ADA, indent=1) + json.dumps(BOB, indent=1),
+        json.dumps({"a": ADA, "b": BOB}),
         f'{{"meta": {{"id": 1}}, "data": {{"tags": [1], "users": {ARRAY}}}, "total": 2}}',
-    ]  # fmt: skip
+    ]
     files = [text.encode() for text in texts]
     for encoding in ("utf-8-sig", "utf-16", "utf-16-be", "cp1252"):
         files += [GERMAN.encode(encoding), gzip.compress(ARRAY.encode(encoding))]
@@ -141,15 +149,23 @@ def test_another_encoding_is_refused_until_it_is_named(cli, name, encoding):
 @pytest.mark.slow
 def test_a_refusal_shows_a_command_that_works_and_leaves_no_store(cli):
     cases = [
-        (TABLE, "", USERS), (f"Users, all, 2026\n{GERMAN}", "", USERS), (TABLE, "--key no", USERS),
-        (TABLE, "--by-name", USERS), (ARRAY, "", USERS), (ARRAY, "--key no", USERS),
-        (ARRAY, "--by-name", USERS), (json.dumps(USERS), "", USERS),
+        (TABLE, "", USERS),
+        (f"Users, all, 2026\n{GERMAN}", "", USERS),
+        (TABLE, "--key no", USERS),
+        (TABLE, "--by-name", USERS),
+        (ARRAY, "", USERS),
+        (ARRAY, "--key no", USERS),
+        (ARRAY, "--by-name", USERS),
+        (json.dumps(USERS), "", USERS),
         (f"{json.dumps(ADA)}\n{json.dumps(BOB)}", "", USERS),
-        ('{"user:1": "Ada"}', "", {"user:1": "Ada"}), ('{"a": 1}', "--key id", {"a": 1}),
+        ('{"user:1": "Ada"}', "", {"user:1": "Ada"}),
+        ('{"a": 1}', "--key id", {"a": 1}),
         ('{"key": "a", "value": {}}', "", {"a": {"key": "a", "value": {}}}),
-        *((f'{{"a": {ARRAY}, "b": [{{"id": 1}}]}}', given, USERS)
-          for given in ("", "--key id", "--key no", "--key id --in c")),
-    ]  # fmt: skip
+        *(
+            (f'{{"a": {ARRAY}, "b": [{{"id": 1}}]}}', given, USERS)
+            for given in ("", "--key id", "--key no", "--key id --in c")
+        ),
+    ]
     for number, (text, given, expected) in enumerate(cases):
         Path("my file").write_bytes(text.encode())
         error = cli("load", "my file", "--dir", f"{number}/d", *given.split()).err.decode()
@@ -160,15 +176,23 @@ def test_a_refusal_shows_a_command_that_works_and_leaves_no_store(cli):
 
 def test_a_file_that_cannot_be_read_is_refused_with_the_cause_and_leaves_no_store(cli):
     causes = {
-        b"PK\x03\x04": "save it as CSV", b"REDIS0011": "marram import", b"\0" * 9: "not text",
-        b"": "no header", b"id,a,a\n1,2,3": "2 columns are named 'a'",
-        b'id,a\n1,x\n2,"y\n3,z': "line 3: not CSV", gzip.compress(TABLE.encode())[:-9]: "cut short",
-        b'[{"id": 1},\n{"id": 2,}]': "line 2: not JSON", b'[{"id": 1}': "the end of the file",
-        b'{"id": 1, "n": NaN}': "NaN is not JSON", b"// note\n[{}]": "line 1: not JSON",
+        b"PK\x03\x04": "save it as CSV",
+        b"REDIS0011": "marram import",
+        b"\0" * 9: "not text",
+        b"": "no header",
+        b"id,a,a\n1,2,3": "2 columns are named 'a'",
+        b'id,a\n1,x\n2,"y\n3,z': "line 3: not CSV",
+        gzip.compress(TABLE.encode())[:-9]: "cut short",
+        b'[{"id": 1},\n{"id": 2,}]': "line 2: not JSON",
+        b'[{"id": 1}': "the end of the file",
+        b'{"id": 1, "n": NaN}': "NaN is not JSON",
+        b"// note\n[{}]": "line 1: not JSON",
         b"[" * 200_000: "nested too deeply",
-        "id\né".encode() + b"\xe9": "line 2: not UTF-8", b"id,a\n,1": "1 record skipped",
-        b"id\n" + b"k" * 70_000: "too long", b"id,column 3,,x": "named 'column 3'",
-    }  # fmt: skip
+        "id\né".encode() + b"\xe9": "line 2: not UTF-8",
+        b"id,a\n,1": "1 record skipped",
+        b"id\n" + b"k" * 70_000: "too long",
+        b"id,column 3,,x": "named 'column 3'",
+    }
     for data, cause in causes.items():
         done = cli("load", "--key", "id", stdin=data)
         assert (done.code, cause in done.err.decode(), os.listdir()) == (1, True, []), done

@@ -99,12 +99,16 @@ def test_a_diskcache_comes_with_its_files_and_deadlines(cli, tmp_path):
     assert (done.code, report["ok"], report["source"]) == (1, False, "diskcache")
     assert (report["copied"], report["expired"]) == (5, 1)
     assert {reason: left["keys"] for reason, left in report["left"].items()} == {
-        "with a pickled key": 1, "pickled, see --allow-pickle": 1
-    }  # fmt: skip
+        "with a pickled key": 1,
+        "pickled, see --allow-pickle": 1,
+    }
     assert contents(tmp_path / "d") == {
-        b"\xff": b"\0", b"text": "é".encode(), b"7": b"3.5",
-        b"large": b"x" * 50_000, b"long": ("é" * 50_000).encode(),
-    }  # fmt: skip
+        b"\xff": b"\0",
+        b"text": "é".encode(),
+        b"7": b"3.5",
+        b"large": b"x" * 50_000,
+        b"long": ("é" * 50_000).encode(),
+    }
     with marram.open(tmp_path / "d") as db:
         assert 900 < db.ttl(b"text") <= 1000
     diskcache(tmp_path / "bad", [("x", 1, None, 2, "../cache/000/a.val", None)])
@@ -132,9 +136,13 @@ def test_what_jsondisk_has_packed_is_unpacked(cli, tmp_path):
     done = cli("migrate", cache, "--dir", tmp_path / "plain")
     assert done.err == b"Error: 1 key skipped: 1 with a key that is not text (\\ud800)\n"
     assert contents(tmp_path / "plain") == {
-        b"user": '{"name":"é","tags":[1,null]}'.encode(), b"text": "é".encode(), b"7": b"3.5",
-        b'["a",1]': b"x" * 50_000, b"file": b"\x89PNG", b"queue-500000000000000": b"true",
-    }  # fmt: skip
+        b"user": '{"name":"é","tags":[1,null]}'.encode(),
+        b"text": "é".encode(),
+        b"7": b"3.5",
+        b'["a",1]': b"x" * 50_000,
+        b"file": b"\x89PNG",
+        b"queue-500000000000000": b"true",
+    }
     cli("migrate", cache, "--dir", tmp_path / "json", "--value", "json")
     with marram.open(tmp_path / "json") as db:
         assert db.typed(str, "json")["text"] == "é"

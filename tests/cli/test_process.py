@@ -40,9 +40,14 @@ def test_without_an_extra_one_line_says_which(tmp_path, module, arguments, extra
             + RUN
         )
     done = subprocess.run(
-        [sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True,
-        timeout=DEADLINE_S, check=False, stdin=subprocess.DEVNULL,
-    )  # fmt: skip
+        [sys.executable, "-c", code],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE_S,
+        check=False,
+        stdin=subprocess.DEVNULL,
+    )
     assert done.returncode == 1
     assert done.stderr.count("\n") == 1, done.stderr
     assert f"marram[{extra}]" in done.stderr
@@ -51,9 +56,12 @@ def test_without_an_extra_one_line_says_which(tmp_path, module, arguments, extra
 
 def test_the_version_needs_no_package():
     done = subprocess.run(
-        [sys.executable, "-S", "-m", "marram", "--version"], capture_output=True, text=True,
-        env={**os.environ, "PYTHONPATH": str(SOURCE)}, check=True,
-    )  # fmt: skip
+        [sys.executable, "-S", "-m", "marram", "--version"],
+        capture_output=True,
+        text=True,
+        env={**os.environ, "PYTHONPATH": str(SOURCE)},
+        check=True,
+    )
     assert done.stdout == f"{marram.__version__}\n"
 
 
@@ -61,11 +69,24 @@ def test_the_version_needs_no_package():
 def test_serve_needs_no_package(tmp_path):
     with subprocess.Popen(
         # -S: nothing that was installed
-        [sys.executable, "-S", "-m", "marram", "serve", "--dir", str(tmp_path / "d"),
-         "--resp-port", "0", "--frame-port", "0"],
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
+        [
+            sys.executable,
+            "-S",
+            "-m",
+            "marram",
+            "serve",
+            "--dir",
+            str(tmp_path / "d"),
+            "--resp-port",
+            "0",
+            "--frame-port",
+            "0",
+        ],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
         env={**os.environ, "PYTHONPATH": str(SOURCE), "MARRAM_LOG_LEVEL": "warning"},
-    ) as running:  # fmt: skip
+    ) as running:
         assert running.stdout is not None
         ready = dict(word.split("=", 1) for word in running.stdout.readline().split()[2:])
         assert {"resp", "frame"} <= set(ready)
@@ -95,9 +116,16 @@ def test_get_loads_neither_an_event_loop_nor_a_server(tmp_path):
     assert done.stdout == "v"
     loaded = {name.split(".")[0] for name in done.stderr.split()}
     assert not loaded & {
-        "asyncio", "socket", "ssl", "http", "rich", "prompt_toolkit", "starlette", "uvicorn",
+        "asyncio",
+        "socket",
+        "ssl",
+        "http",
+        "rich",
+        "prompt_toolkit",
+        "starlette",
+        "uvicorn",
         "uvloop",
-    }  # fmt: skip
+    }
     assert not {name for name in done.stderr.split() if name.startswith("marram.server")}
 
 
@@ -134,9 +162,12 @@ def test_a_full_output_is_reported_once(tmp_path, unbuffered):
         with open("/dev/full", "wb") as full:
             done = subprocess.run(
                 [sys.executable, "-m", "marram.cli.main", *words],
-                stdout=full, stderr=subprocess.PIPE, timeout=DEADLINE_S, check=False,
+                stdout=full,
+                stderr=subprocess.PIPE,
+                timeout=DEADLINE_S,
+                check=False,
                 env={**os.environ, "PYTHONUNBUFFERED": unbuffered},
-            )  # fmt: skip
+            )
         assert (done.returncode, done.stderr) == (1, b"Error: No space left on device\n")
 
 
@@ -145,8 +176,9 @@ def test_a_reader_that_stops_reading_is_no_error_message(tmp_path):
         db.put_many({b"%06d" % number: b"v" * 100 for number in range(20_000)})
     with subprocess.Popen(
         [sys.executable, "-m", "marram.cli.main", "scan", "--dir", str(tmp_path / "d")],
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-    ) as running:  # fmt: skip
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+    ) as running:
         assert running.stdout is not None
         assert running.stderr is not None
         assert running.stdout.readline().startswith(b"000000\t")
@@ -160,10 +192,14 @@ def test_a_reader_that_stops_reading_is_no_error_message(tmp_path):
 def test_the_shell_works_with_a_closed_standard_stream(tmp_path, closed):
     line = f'exec "$0" -m marram shell --dir d {closed}'
     done = subprocess.run(
-        ["sh", "-c", line, sys.executable], cwd=tmp_path, input=b"SET k v\nGET k\n",
-        env={**os.environ, "PYTHONPATH": str(SOURCE)}, capture_output=True, timeout=DEADLINE_S,
+        ["sh", "-c", line, sys.executable],
+        cwd=tmp_path,
+        input=b"SET k v\nGET k\n",
+        env={**os.environ, "PYTHONPATH": str(SOURCE)},
+        capture_output=True,
+        timeout=DEADLINE_S,
         check=False,
-    )  # fmt: skip
+    )
     assert (done.returncode, done.stderr) == (0, b"")
 
 
@@ -171,8 +207,10 @@ def test_the_shell_works_with_a_closed_standard_stream(tmp_path, closed):
 def test_an_interrupt_ends_a_piped_shell_quietly(tmp_path):
     with subprocess.Popen(
         [sys.executable, "-m", "marram.cli.main", "shell", "--dir", str(tmp_path / "d")],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-    ) as running:  # fmt: skip
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+    ) as running:
         assert running.stdin is not None
         assert running.stdout is not None
         assert running.stderr is not None
@@ -190,8 +228,9 @@ def test_an_interrupt_ends_a_piped_shell_quietly(tmp_path):
 def test_what_was_put_survives_sigkill(tmp_path):
     with subprocess.Popen(
         [sys.executable, "-m", "marram.cli.main", "shell", "--dir", str(tmp_path / "d")],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-    ) as running:  # fmt: skip
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as running:
         assert running.stdin is not None
         assert running.stdout is not None
         running.stdin.write(b"PUT foo bar\n")
@@ -204,18 +243,46 @@ def test_what_was_put_survives_sigkill(tmp_path):
 @pytest.mark.slow
 def test_serve_prints_its_address_and_stops_on_a_signal(tmp_path):
     with subprocess.Popen(
-        [sys.executable, "-m", "marram.cli.main", "serve", "--dir", str(tmp_path / "d"),
-         "--resp-port", "0", "--http-port", "off", "--frame-port", "off", "--grpc-port", "off"],
-        stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
+        [
+            sys.executable,
+            "-m",
+            "marram.cli.main",
+            "serve",
+            "--dir",
+            str(tmp_path / "d"),
+            "--resp-port",
+            "0",
+            "--http-port",
+            "off",
+            "--frame-port",
+            "off",
+            "--grpc-port",
+            "off",
+        ],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        text=True,
         env={**os.environ, "MARRAM_LOG_LEVEL": "error"},
-    ) as running:  # fmt: skip
+    ) as running:
         assert running.stdout is not None
         ready = running.stdout.readline().split()
         assert ready[:2] == ["marram", "ready"]
         address = dict(word.split("=", 1) for word in ready[2:])["resp"]
         assert process("put", "--connect", address, "k", "v").code == 0
-        done = process("bench", "--connect", address, "--requests", "500", "--clients", "5",
-                       "--pipeline", "4", "--keys", "50", "--json")  # fmt: skip
+        done = process(
+            "bench",
+            "--connect",
+            address,
+            "--requests",
+            "500",
+            "--clients",
+            "5",
+            "--pipeline",
+            "4",
+            "--keys",
+            "50",
+            "--json",
+        )
         assert done.code == 0, done
         figures = json.loads(done.out)
         assert (figures["requests"], figures["errors"]) == (500, 0)
@@ -228,9 +295,12 @@ def test_help_and_version_need_no_extra():
     def bare(*words: str) -> tuple[int, str]:
         done = subprocess.run(
             [sys.executable, "-S", "-m", "marram", *words],  # -S: without installed packages
-            capture_output=True, text=True, timeout=DEADLINE_S, check=False,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
             env={**os.environ, "PYTHONPATH": os.path.dirname(marram.__path__[0])},
-        )  # fmt: skip
+        )
         return done.returncode, done.stdout + done.stderr
 
     code, text = bare("--help")

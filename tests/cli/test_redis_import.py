@@ -105,10 +105,15 @@ def test_from_a_marram_to_a_marram(cli, tmp_path, mode):
         there = ":".join(map(str, two.address()))
         done = cli.ok("import", f"redis://127.0.0.1:{port}", "--connect", there, "--json", mode)
         assert json.loads(done) == {
-            "ok": True, "copied": len(pairs) + 1,
+            "ok": True,
+            "copied": len(pairs) + 1,
             "copied_bytes": sum(len(k) + len(v) for k, v in pairs.items()) + 5,
-            "kept": 0, "gone": 0, "other_types": {}, "unfit": {}, "cluster": False,
-        }  # fmt: skip
+            "kept": 0,
+            "gone": 0,
+            "other_types": {},
+            "unfit": {},
+            "cluster": False,
+        }
         with marram.connect(f"marram://{there}") as db:
             assert dict(db.scan()) == pairs
             assert 0 < db.keyspace(5).ttl(b"five") <= DAY_MS / 1000
@@ -264,10 +269,19 @@ def test_messages_that_xnack_released_stay_pending():
     """What Redis 8.8 answers to XINFO STREAM s FULL: 1-1 and 2-1 are of no consumer."""
     consumer = [b"name", b"c1", b"seen-time", 9, b"pel-count", 1, b"pending", [[b"3-1", 9, 1]]]
     group = [
-        b"name", b"g", b"last-delivered-id", b"3-1", b"entries-read", 3, b"nacked-count", 2,
-        b"pending", [[b"1-1", b"", 0, 0], [b"2-1", b"", 0, 1], [b"3-1", b"c1", 9, 1]],
-        b"consumers", [consumer],
-    ]  # fmt: skip
+        b"name",
+        b"g",
+        b"last-delivered-id",
+        b"3-1",
+        b"entries-read",
+        3,
+        b"nacked-count",
+        2,
+        b"pending",
+        [[b"1-1", b"", 0, 0], [b"2-1", b"", 0, 1], [b"3-1", b"c1", 9, 1]],
+        b"consumers",
+        [consumer],
+    ]
     entries = [[b"%d-1" % number, [b"f", b"v"]] for number in (1, 2, 3)]
     reply = [b"last-generated-id", b"3-1", b"entries", entries, b"groups", [group]]
     value = value_of(STREAM, reply)
@@ -310,8 +324,10 @@ def test_skipping_other_types_succeeds_and_still_names_them(cli, mixed, tmp_path
     report = json.loads(done.text)
     assert (done.code, report["ok"], report["copied"]) == (1, False, 2)
     assert {name: left["keys"] for name, left in report["other_types"].items()} == {
-        "hash": 5, "list": 1, "stream": 1,
-    }  # fmt: skip
+        "hash": 5,
+        "list": 1,
+        "stream": 1,
+    }
     assert report["other_types"]["list"]["examples"] == [{"database": 0, "key": "a list"}]
 
 
@@ -476,8 +492,13 @@ def test_large_values_are_fetched_in_batches_of_bounded_size(cli, source, tmp_pa
 @pytest.fixture
 def guarded(source: RedisProcess) -> Iterator[RedisProcess]:
     source.client.set("k", "v")
-    source.client.acl_setuser("bob", enabled=True, passwords=["+p@ss/w:rd"], keys=["*"],
-                              commands=["+@all", "-info", "-dbsize", "-client"])  # fmt: skip
+    source.client.acl_setuser(
+        "bob",
+        enabled=True,
+        passwords=["+p@ss/w:rd"],
+        keys=["*"],
+        commands=["+@all", "-info", "-dbsize", "-client"],
+    )
     source.client.config_set("requirepass", "secret")
     yield source
     source.client.config_set("requirepass", "")
@@ -628,7 +649,7 @@ START = (b"+OK\r\n", INFO, b"+OK\r\n", b":1\r\n")
         ((*START, b"*2\r\n$1\r\n0\r\n*1\r\n:1\r\n"), "answered SCAN in a way that Redis does not"),
         ((*START, b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n", b":1\r\n"), "answered TYPE in a way"),
     ],
-)  # fmt: skip
+)
 def test_a_server_that_is_not_redis_is_reported_in_one_line(cli, tmp_path, answers, said):
     with answering(*answers) as url:
         done = cli("import", url, "--dir", tmp_path / "d")
@@ -647,7 +668,7 @@ def test_a_server_that_is_not_redis_is_reported_in_one_line(cli, tmp_path, answe
         (b"+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n:1\r\n:-1\r\n$-1\r\n", "GETRANGE in a"),
         (b"+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n-ERR x\r\n:-1\r\n$1\r\nv\r\n", "ERR x"),
     ],
-)  # fmt: skip
+)
 def test_a_read_that_is_refused_or_odd_copies_nothing(cli, tmp_path, answer, said):
     scan, types = b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n", b"+string\r\n"
     with answering(*START, scan, types, answer) as url:
@@ -704,7 +725,7 @@ def test_an_unreachable_server_is_reported_in_one_line(cli, tmp_path):
         (["redis://h", "--batch", "10001"], "--batch"),
         (["redis://h", "--connect", "h:1", "--engine", "lsm"], "--engine is for a directory"),
     ],
-)  # fmt: skip
+)
 def test_bad_usage_is_reported_before_connecting(cli, arguments, said):
     done = cli("import", *arguments)
     assert done.code == 2

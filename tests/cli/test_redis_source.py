@@ -101,5 +101,6 @@ def test_a_key_that_changes_between_two_commands_is_read_before_or_after(
         assert process.client.get("k") == b"mortal!"
     assert found is not None
     assert (found.size_bytes, found.left_ms > 0, found.value) in (
-        (8, False, b"immortal"), (7, True, b"mortal!"),
-    )  # fmt: skip
+        (8, False, b"immortal"),
+        (7, True, b"mortal!"),
+    )

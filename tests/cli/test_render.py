@@ -150,12 +150,22 @@ def test_replies_as_json(reply, value):
 
 def test_sizes_are_for_people():
     assert [size_text(n) for n in (0, 1, 1023, 1024, 10**7, 10**15)] == [
-        "0 bytes", "1 byte", "1023 bytes", "1.0 KiB", "9.5 MiB", "909.5 TiB",
-    ]  # fmt: skip
+        "0 bytes",
+        "1 byte",
+        "1023 bytes",
+        "1.0 KiB",
+        "9.5 MiB",
+        "909.5 TiB",
+    ]
 
 
 def test_figures_are_indented_lines_what_is_flat_first():
     figures = {"sub": {"x": 1, "deep": {}}, "num_keys": 2, "on": True, "no": None, "l": [1, "a"]}
     assert list(figures_lines(figures)) == [
-        "  num_keys: 2", "  on: true", "  no: -", "  l: 1, a", "  sub:", "    x: 1",
-    ]  # fmt: skip
+        "  num_keys: 2",
+        "  on: true",
+        "  no: -",
+        "  l: 1, a",
+        "  sub:",
+        "    x: 1",
+    ]

@@ -236,8 +236,11 @@ def test_subscribing_shows_the_confirmation_in_a_directory(tmp_path):
     talk = Talk(backend)
     assert talk("SUBSCRIBE news") == ["1) subscribe", "2) news", "3) (integer) 1"]
     assert talk("PUBLISH news hello") == [
-        "1) message", "2) news", "3) hello", "(integer) 1",
-    ]  # fmt: skip
+        "1) message",
+        "2) news",
+        "3) hello",
+        "(integer) 1",
+    ]
     backend.close()
 
 

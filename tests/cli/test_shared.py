@@ -50,8 +50,10 @@ def serve(data: Path) -> Iterator[Serve]:
             command = [sys.executable, "-m", "marram", "serve", "--dir", str(data), *PORTS]
             server = subprocess.Popen(
                 [*command, "--log-level", "warning", *arguments],
-                stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-            )  # fmt: skip
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                text=True,
+            )
             stack.enter_context(server)
             stack.callback(server.kill)
             return server

@@ -39,8 +39,9 @@ def rows(directory: Path) -> int:
 def test_every_command_that_makes_a_store_takes_its_engine(cli: Cli, tmp_path: Path) -> None:
     cli.ok("put", "--dir", tmp_path / "put", "--engine", "lsm", "k", "v")
     cli.ok("shell", "--dir", tmp_path / "shell", "--engine", "lsm", "-c", "PUT k v")
-    cli.ok("load", "--dir", tmp_path / "load", "--engine", "lsm",
-           stdin=b'{"key":"k","value":"v"}\n')  # fmt: skip
+    cli.ok(
+        "load", "--dir", tmp_path / "load", "--engine", "lsm", stdin=b'{"key":"k","value":"v"}\n'
+    )
     for name in ("put", "shell", "load"):
         assert cli.ok("scan", "--dir", tmp_path / name) == "k\tv\n"
         figures = json.loads(cli.ok("stats", "--dir", tmp_path / name, "--json"))
@@ -113,9 +114,13 @@ def test_convert_there_and_back(cli: Cli, store: Path, tmp_path: Path) -> None:
         cli.ok("convert", "--dir", there, "--to", back, "--engine", "lsm", "--json")
     )
     assert reported == {
-        "ok": True, "target": str(back), "engine": "lsm", "keys": 101, "compression": "none",
+        "ok": True,
+        "target": str(back),
+        "engine": "lsm",
+        "keys": 101,
+        "compression": "none",
         "position": {"epoch": 1, "sequence": 4},
-    }  # fmt: skip
+    }
     assert cli.ok("dump", "--dir", there) == cli.ok("dump", "--dir", back) == dump
     assert cli("convert", "--dir", there, "--to", back, "--engine", "lsm").code == 1
     small = tmp_path / "small"

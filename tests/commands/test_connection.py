@@ -229,10 +229,38 @@ def lines(reply: Any) -> list[dict[str, str]]:
 
 
 FIELDS = (
-    "id", "addr", "laddr", "fd", "name", "age", "idle", "flags", "db", "sub", "psub", "ssub",
-    "multi", "watch", "qbuf", "qbuf-free", "argv-mem", "multi-mem", "rbs", "rbp", "obl", "oll",
-    "omem", "tot-mem", "events", "cmd", "user", "redir", "resp", "lib-name", "lib-ver",
-)  # fmt: skip
+    "id",
+    "addr",
+    "laddr",
+    "fd",
+    "name",
+    "age",
+    "idle",
+    "flags",
+    "db",
+    "sub",
+    "psub",
+    "ssub",
+    "multi",
+    "watch",
+    "qbuf",
+    "qbuf-free",
+    "argv-mem",
+    "multi-mem",
+    "rbs",
+    "rbp",
+    "obl",
+    "oll",
+    "omem",
+    "tot-mem",
+    "events",
+    "cmd",
+    "user",
+    "redir",
+    "resp",
+    "lib-name",
+    "lib-ver",
+)
 
 
 def test_client_list_has_all_fields_in_their_order(client: Client) -> None:
@@ -255,10 +283,22 @@ def test_client_info_shows_the_sessions_state(world: World) -> None:
     world.advance(3000)
     (line,) = lines(client("CLIENT", "INFO"))
     expected = {
-        "name": "me", "lib-name": "py", "lib-ver": "1.2", "db": "5", "sub": "2", "psub": "1",
-        "watch": "1", "age": "3", "idle": "0", "flags": "P", "resp": "3", "qbuf": "10",
-        "omem": "20", "multi": "-1", "addr": client.session.address,
-    }  # fmt: skip
+        "name": "me",
+        "lib-name": "py",
+        "lib-ver": "1.2",
+        "db": "5",
+        "sub": "2",
+        "psub": "1",
+        "watch": "1",
+        "age": "3",
+        "idle": "0",
+        "flags": "P",
+        "resp": "3",
+        "qbuf": "10",
+        "omem": "20",
+        "multi": "-1",
+        "addr": client.session.address,
+    }
     assert {name: line[name] for name in expected} == expected
     client("MULTI")
     client("GET", "k")
@@ -570,9 +610,22 @@ def test_command_getkeys_finds_keys(client: Client) -> None:
 
 
 @pytest.mark.parametrize(
-    "container", ["CLIENT", "COMMAND", "CONFIG", "PUBSUB", "SLOWLOG", "LATENCY", "MEMORY", "ACL",
-                  "FUNCTION", "MODULE", "CLUSTER", "SNAPSHOT"]
-)  # fmt: skip
+    "container",
+    [
+        "CLIENT",
+        "COMMAND",
+        "CONFIG",
+        "PUBSUB",
+        "SLOWLOG",
+        "LATENCY",
+        "MEMORY",
+        "ACL",
+        "FUNCTION",
+        "MODULE",
+        "CLUSTER",
+        "SNAPSHOT",
+    ],
+)
 def test_help_names_every_subcommand(client: Client, container: str) -> None:
     shown = [line.text for line in client(container, "HELP")]
     assert shown[0] == (f"{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")

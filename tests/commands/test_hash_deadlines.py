@@ -86,22 +86,28 @@ def test_values_come_with_deadlines(server: InProcess) -> None:
         ("HEXPIRE h -1 FIELDS 1 a", "invalid expire time, must be >= 0"),
         ("HEXPIRE h 70368744178 FIELDS 1 a", "invalid expire time in 'hexpire' command"),
         ("HPEXPIREAT h 70368744177664 FIELDS 1 a", "invalid expire time in 'hpexpireat' command"),
-        ("HEXPIRE h 1 FOO FIELDS 1 a",
-         "Mandatory argument FIELDS is missing or not at the right position"),
+        (
+            "HEXPIRE h 1 FOO FIELDS 1 a",
+            "Mandatory argument FIELDS is missing or not at the right position",
+        ),
         ("HEXPIRE h 1 FIELDS 0 a", "Parameter `numFields` should be greater than 0"),
         ("HEXPIRE h 1 FIELDS 2 a", "The `numfields` parameter must match the number of arguments"),
         ("HTTL h FIELDS 0 a", "Number of fields must be a positive integer"),
-        ("HGETEX h EX 1 PERSIST 1 a",
-         "Mandatory argument FIELDS is missing or not at the right position"),
+        (
+            "HGETEX h EX 1 PERSIST 1 a",
+            "Mandatory argument FIELDS is missing or not at the right position",
+        ),
         ("HSETEX h FIELDS 2 a 1", "wrong number of arguments for 'hsetex' command"),
         ("HSETEX h FIELDS 0 a 1", "invalid number of fields"),
         ("HSETEX h FNX FXX FIELDS 1 a 1", "Only one of FXX or FNX arguments can be specified"),
-        ("HSETEX h EX 1 KEEPTTL FIELDS 1 a 1",
-         "Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"),
+        (
+            "HSETEX h EX 1 KEEPTTL FIELDS 1 a 1",
+            "Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
+        ),
         ("HSETEX h NX FIELDS 1 a 1", "unknown argument: NX"),
         ("HSETEX h FNX 1 2 EX", "unknown argument: 1"),
     ],
-)  # fmt: skip
+)
 def test_refusals_are_redis_s(server: InProcess, line: str, text: str) -> None:
     assert says(server, line) == "ERR " + text
     assert server.changes == []
@@ -111,9 +117,12 @@ def test_who_sets_a_field_takes_its_deadline_and_who_counts_leaves_it(
     server: InProcess,
 ) -> None:
     for line, left in {
-        "HSET h a 5": -1, "HMSET h a 5": -1, "HINCRBY h a 5": 9, "HINCRBYFLOAT h a 1.5": 9,
+        "HSET h a 5": -1,
+        "HMSET h a 5": -1,
+        "HINCRBY h a 5": 9,
+        "HINCRBYFLOAT h a 1.5": 9,
         "HSETEX h FIELDS 1 a 5": -1,
-    }.items():  # fmt: skip
+    }.items():
         says(server, "HEXPIRE h 9 FIELDS 1 a")
         says(server, line)
         assert says(server, "HTTL h FIELDS 1 a") == [left], line

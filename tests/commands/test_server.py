@@ -42,12 +42,24 @@ def test_info_has_what_clients_look_for(world: World, client: Client) -> None:
     client("GET", "missing")
     fields = info(client)
     expected = {
-        "redis_version": "7.4.0", "redis_mode": "standalone", "arch_bits": "64", "loading": "0",
-        "role": "master", "cluster_enabled": "0", "connected_clients": "1", "maxmemory": "0",
-        "keyspace_hits": "1", "keyspace_misses": "1", "total_commands_processed": "5",
-        "db0": "keys=2,expires=1,avg_ttl=0", "durability": "sync", "aof_enabled": "1",
-        "master_repl_offset": "0", "last_sequence": "2", "expired_keys": "0",
-    }  # fmt: skip
+        "redis_version": "7.4.0",
+        "redis_mode": "standalone",
+        "arch_bits": "64",
+        "loading": "0",
+        "role": "master",
+        "cluster_enabled": "0",
+        "connected_clients": "1",
+        "maxmemory": "0",
+        "keyspace_hits": "1",
+        "keyspace_misses": "1",
+        "total_commands_processed": "5",
+        "db0": "keys=2,expires=1,avg_ttl=0",
+        "durability": "sync",
+        "aof_enabled": "1",
+        "master_repl_offset": "0",
+        "last_sequence": "2",
+        "expired_keys": "0",
+    }
     assert {name: fields[name] for name in expected} == expected
     assert int(fields["used_memory"]) > 0
     assert fields["used_memory_human"].endswith("B")
@@ -251,8 +263,10 @@ def test_config_get_tells_how_the_server_was_started() -> None:
     world = World(settings=config.node_settings(None, "sesame"))
     found = world.client()("CONFIG", "GET", "*")
     assert [found[name] for name in (b"loglevel", b"tcp-backlog", b"protected-mode")] == [
-        b"warning", b"7", b"yes",
-    ]  # fmt: skip
+        b"warning",
+        b"7",
+        b"yes",
+    ]
     assert found[b"masterauth"] == b"(hidden)"
     assert "sesame" not in repr(world.settings.started_with)
 
@@ -262,10 +276,12 @@ def test_the_thresholds_of_encodings_take_effect(client: Client) -> None:
     client("ZADD", "z", 1, "a", 2, "b")
     client("SADD", "s", 1, 2)
     for key, name, value in (
-        ("h", "hash-max-listpack-entries", 2), ("h", "hash-max-listpack-value", 4),
-        ("z", "zset-max-listpack-entries", 2), ("z", "zset-max-listpack-value", 1),
+        ("h", "hash-max-listpack-entries", 2),
+        ("h", "hash-max-listpack-value", 4),
+        ("z", "zset-max-listpack-entries", 2),
+        ("z", "zset-max-listpack-value", 1),
         ("s", "set-max-intset-entries", 2),
-    ):  # fmt: skip
+    ):
         client("CONFIG", "SET", name, value - 1)
         assert client("OBJECT", "ENCODING", key) in (b"hashtable", b"skiplist"), name
         client("CONFIG", "SET", name, value)

@@ -126,10 +126,27 @@ def test_a_commit_is_one_batch(world: World, client: Client) -> None:
     at = opened(client)
     last = world.store.last
     reply = client(
-        "COMMITAT", at, "READS", "1", "a", "WRITES", "4",
-        "PUT", "a", "new", "0", "DEL", "b", "DELRANGE", "c", "d",
-        "PUT", "ttl", "v", world.store.now_ms() + 1000,
-    )  # fmt: skip
+        "COMMITAT",
+        at,
+        "READS",
+        "1",
+        "a",
+        "WRITES",
+        "4",
+        "PUT",
+        "a",
+        "new",
+        "0",
+        "DEL",
+        "b",
+        "DELRANGE",
+        "c",
+        "d",
+        "PUT",
+        "ttl",
+        "v",
+        world.store.now_ms() + 1000,
+    )
     assert reply == [world.store.epoch, last + 1]
     assert client.reply_position == world.store.last == last + 1
     assert client("MGET", "a", "b", "c1", "c2", "ttl") == [b"new", None, None, None, b"v"]

@@ -24,10 +24,11 @@ def edit(page: Any, text: str | None) -> None:
 
 def test_an_edit_keeps_the_expiry_of_the_key(page: Any, server: Client) -> None:
     for make, read, there in (
-        (b"SADD k 1", b"SMEMBERS k", [b"2"]), (b"HSET k f 1", b"HVALS k", [b"2"]),
+        (b"SADD k 1", b"SMEMBERS k", [b"2"]),
+        (b"HSET k f 1", b"HVALS k", [b"2"]),
         (b"RPUSH k 1", b"LRANGE k 0 -1", [b"2"]),
         (b"ZADD k 12345678901234567890 m", b"ZSCORE k m", b"2"),
-    ):  # fmt: skip
+    ):
         server.ask(b"DEL", b"k")
         server.ask(*make.split())
         server.ask(b"PEXPIREAT", b"k", LATER)

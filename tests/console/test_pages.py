@@ -25,10 +25,14 @@ def test_every_view_is_accessible_logs_no_error_and_loads_nothing_external(
     page.on("pageerror", lambda error: heard.append(str(error)))
     page.on("request", lambda request: heard.append(request.url) if _is_foreign(request) else None)
     for place, scheme, there in (
-        ("overview", "dark", "figure"), ("keys?key=cart:1", "light", "td"),
-        ("keys?key=product:1", "dark", "pre"), ("activity", "dark", "table"),
-        ("nodes", "light", "h2"), ("storage", "light", "table"), ("console", "light", "input"),
-    ):  # fmt: skip
+        ("overview", "dark", "figure"),
+        ("keys?key=cart:1", "light", "td"),
+        ("keys?key=product:1", "dark", "pre"),
+        ("activity", "dark", "table"),
+        ("nodes", "light", "h2"),
+        ("storage", "light", "table"),
+        ("console", "light", "input"),
+    ):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size({"width": 1280, "height": 800})  # a narrow page hides the list
         visit(page, place)

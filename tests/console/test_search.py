@@ -19,9 +19,11 @@ def test_keys_are_found_by_pattern_and_by_type(page: Any, server: Client) -> Non
     page.goto("/#/keys")
     for text, summary, found in (
         ("user:*", "3 keys", ["user:1", "user:2:cart", "user:3"]),
-        ("*:cart", "1 key", ["user:2:cart"]), ("*ser:[13]", "2 keys", ["user:1", "user:3"]),
-        ("a[1]?", "1 key", ["a[1]?"]), ("*nothing", "No key matches.", []),
-    ):  # fmt: skip
+        ("*:cart", "1 key", ["user:2:cart"]),
+        ("*ser:[13]", "2 keys", ["user:1", "user:3"]),
+        ("a[1]?", "1 key", ["a[1]?"]),
+        ("*nothing", "No key matches.", []),
+    ):
         page.get_by_label("Search keys").fill(text)
         assert listed(page, summary) == found
     page.get_by_label("Search keys").fill("")
@@ -44,10 +46,12 @@ def test_an_element_is_found_in_a_large_collection(page: Any, server: Client) ->
         server.command(b"XADD", b"stream", b"*", b"f", word)
     server.replies(len(words))
     for key, text, found in (
-        (b"hash", "ITEM-2499", "item-2499"), (b"set", "m-0007", "item-0007"),
-        (b"zset", "0000", "2500\t1\titem-0000"), (b"stream", "i*0001", "item-0001"),
+        (b"hash", "ITEM-2499", "item-2499"),
+        (b"set", "m-0007", "item-0007"),
+        (b"zset", "0000", "2500\t1\titem-0000"),
+        (b"stream", "i*0001", "item-0001"),
         (b"list", "2499", "2499\titem-2499"),
-    ):  # fmt: skip
+    ):
         show(page, key)
         page.get_by_label("Search the elements").fill(text)
         page.get_by_text("1 of 2,500", exact=True).wait_for()

@@ -154,9 +154,12 @@ def test_a_pickle_is_never_loaded(page: Any, server: Client, tmp_path: Path) -> 
 def test_markup_stays_text_everywhere(page: Any, server: Client) -> None:
     text = MARKUP.encode()
     for command in (
-        [b"HSET", text, text, b'["%b"]' % text], [b"ZADD", text, b"1", text], [b"SADD", text, text],
-        [b"RPUSH", text, marram.PlainCodec().encode([MARKUP])], [b"XADD", text, b"*", text, text],
-    ):  # fmt: skip
+        [b"HSET", text, text, b'["%b"]' % text],
+        [b"ZADD", text, b"1", text],
+        [b"SADD", text, text],
+        [b"RPUSH", text, marram.PlainCodec().encode([MARKUP])],
+        [b"XADD", text, b"*", text, text],
+    ):
         server.ask(b"DEL", text)
         server.ask(*command)
         show(page, text)

@@ -96,8 +96,11 @@ def test_count_tells_the_types_apart(db, face):
     sets = int(face.removeprefix("Async") not in FOREIGN)
 
     assert [db.count(b"k", type=name) for name in (None, "string", "set", "hash")] == [
-        1 + sets, 1, sets, 0,
-    ]  # fmt: skip
+        1 + sets,
+        1,
+        sets,
+        0,
+    ]
     with pytest.raises(marram.InvalidArgument, match="choose from: string"):
         db.count(type="text")
 

@@ -120,10 +120,22 @@ class History:
     def step(self) -> str:
         """One random operation; returns its name."""
         name = self.random.choices(
-            ["put", "batch", "delete", "checkpoint", "busy", "reopen", "other", "big", "clear",
-             "delete_range", "background", "edit"],
+            [
+                "put",
+                "batch",
+                "delete",
+                "checkpoint",
+                "busy",
+                "reopen",
+                "other",
+                "big",
+                "clear",
+                "delete_range",
+                "background",
+                "edit",
+            ],
             [40, 15, 12, 3, 3, 2, 12, 3, 1, 2, 4, 15],
-        )[0]  # fmt: skip
+        )[0]
         getattr(self, f"_{name}")()
         return name
 

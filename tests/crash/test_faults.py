@@ -18,8 +18,21 @@ from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import open_store, put, read_all, rows_of
 from tests.storage.store.replicas import state_of as state_of_store
 
-OPERATIONS = ["write", "sync", "sync_data", "allocate", "truncate", "rename", "remove", "sync_dir",
-              "open", "close", "read", "list_dir", "make_dir"]  # fmt: skip
+OPERATIONS = [
+    "write",
+    "sync",
+    "sync_data",
+    "allocate",
+    "truncate",
+    "rename",
+    "remove",
+    "sync_dir",
+    "open",
+    "close",
+    "read",
+    "list_dir",
+    "make_dir",
+]
 CODES = (errno.EIO, errno.ENOSPC)
 """In turns: another TEST_SEED gives each call the other one."""
 
@@ -211,8 +224,19 @@ def test_p4_any_error_on_a_durable_file_stops_the_store(
     db.close()
 
 
-REPLICA_OPERATIONS = ["write", "sync", "sync_data", "allocate", "truncate", "rename", "remove",
-                      "sync_dir", "open", "close", "read"]  # fmt: skip
+REPLICA_OPERATIONS = [
+    "write",
+    "sync",
+    "sync_data",
+    "allocate",
+    "truncate",
+    "rename",
+    "remove",
+    "sync_dir",
+    "open",
+    "close",
+    "read",
+]
 
 
 @pytest.mark.slow

@@ -94,7 +94,7 @@ def test_acl_permits_and_denies_the_same_commands_as_redis(tmp_path: Path) -> No
     get a1;set a1 1;set a1 1 get;get b1;set b1 1;set b1 1 get;get c1;set c1 1;set c1 1 get;mget a1
     b1 mget a1 c1;mset a1 1 c1 1;incr a1;decr a1;del a1;append c1 x;getrange c1 0 1;strlen c1;get x
     publish news 1;publish other 1;acl whoami;config get x;multi;get x;set a1 2;exec;bitcount a1
-    """.replace(b"\n", b";").split(b";")  # fmt: skip
+    """.replace(b"\n", b";").split(b";")
     with redis_server(tmp_path) as redis, serving(tmp_path) as running:
         (_, port) = redis.ask(b"CONFIG", b"GET", b"port")
         replies = []

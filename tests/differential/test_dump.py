@@ -18,8 +18,12 @@ pytestmark = [
 
 WORDS = [
     *b"a -1 0 127 -128 4095 -4097 70000 -9000000 2147483648 -9223372036854775808 007".split(),
-    b"", b"x" * 63, b"y" * 100, b"z" * 5000, bytes(range(256)),
-]  # fmt: skip
+    b"",
+    b"x" * 63,
+    b"y" * 100,
+    b"z" * 5000,
+    bytes(range(256)),
+]
 MANY = [b"%d" % n for n in range(700)]
 
 

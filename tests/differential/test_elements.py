@@ -35,10 +35,13 @@ def comparable(command: Command, reply: Any) -> Any:
 def contents(server: Connection) -> dict[bytes, Any]:
     """All keys with what they hold."""
     read = {
-        "string": [b"GET"], "hash": [b"HGETALL"], "set": [b"SMEMBERS"],
+        "string": [b"GET"],
+        "hash": [b"HGETALL"],
+        "set": [b"SMEMBERS"],
         "list": [b"LRANGE", b"0", b"-1"],
-        "zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"], "stream": [b"XRANGE", b"-", b"+"],
-    }  # fmt: skip
+        "zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
+        "stream": [b"XRANGE", b"-", b"+"],
+    }
     found = {}
     for key in sorted(server.ask(b"KEYS", b"*")):
         type_ = server.ask(b"TYPE", key).text

@@ -58,12 +58,17 @@ class Draw:
                 [b"HPEXPIRETIME", key, *self.fields()],
                 [b"HGETDEL", key, *self.fields()],
                 [b"HGETEX", key, *self.until(b"PERSIST"), *self.fields()],
-                [b"HSETEX", key, *self.maybe(b"FNX", b"FXX"), *self.until(b"KEEPTTL"),
-                 *self.fields(with_values=True)],
+                [
+                    b"HSETEX",
+                    key,
+                    *self.maybe(b"FNX", b"FXX"),
+                    *self.until(b"KEEPTTL"),
+                    *self.fields(with_values=True),
+                ],
                 [b"HGETALL", key],
                 [b"HLEN", key],
             )
-        )  # fmt: skip
+        )
 
 
 def pairs(reply: list[bytes]) -> list[tuple[bytes, bytes]]:

@@ -21,16 +21,21 @@ pytestmark = [
 
 # K, L and M stand for keys. What is left out: which misses BITFIELD and XREAD tell, and any command
 # that is refused.
-COMMANDS = """
+COMMANDS = (
+    """
 SET K 1;SET K 5 EX 100;SETEX K 100 7;SET K 2 KEEPTTL;SETNX K 1;SET K 3 XX;GETSET K 2;APPEND K 1
 INCR K;DECRBY K 2;INCRBYFLOAT K 1.5;SETRANGE K 2 x;SETBIT K 3 1;BITFIELD K SET u8 0 5
 BITOP OR K L M;MSET K 1 L 2;MSETNX K 1 L 2;DEL K L;UNLINK K;EXPIRE K 100;EXPIRE K -1;PERSIST K
 RENAME K L;RENAMENX K L;MOVE K 3;GETDEL K;GETEX K EX 50;GETEX K PERSIST;FLUSHDB;GET K;MGET K L
 STRLEN K;TTL K;EXISTS K;TYPE K;GETRANGE K 0 1;OBJECT ENCODING K;TOUCH K;GETBIT K 1;BITCOUNT K
 PFADD K a;PFADD K a b c;PFCOUNT K;PFCOUNT K L;PFMERGE K L M;DEL K;DEL L;SETEX K 100 keepttl
-""".replace("\n", ";").strip(";").split(";")  # fmt: skip
+""".replace("\n", ";")
+    .strip(";")
+    .split(";")
+)
 
-ELEMENTS = """
+ELEMENTS = (
+    """
 HSET K f 1;HSET K f 2 g 3;HMSET K f 1;HSETNX K f 1;HINCRBY K f 2;HINCRBYFLOAT K f 1.5;HDEL K f
 HDEL K f g;LPUSH K a b;RPUSH K c;LPUSHX K d;RPUSHX K e;LPOP K;RPOP K 2;LSET K 0 x;LTRIM K 1 -1
 LTRIM K 5 6;LREM K 0 a;LINSERT K BEFORE a b;LMOVE K L LEFT RIGHT;RPOPLPUSH K L;RPOPLPUSH K K
@@ -49,9 +54,13 @@ COPY K L REPLACE;RENAME K L;MOVE K 3;DEL K;DEL L;EXPIRE K 100;SET K 1;SET K x;HG
 GEOADD K 1 2 a;GEOADD K 1 2 a 3 4 b;GEORADIUS K 1 2 9 km STORE L;GEORADIUS K 50 50 9 km STORE L
 GEOSEARCHSTORE K L FROMLONLAT 1 2 BYRADIUS 9 m STOREDIST;GEORADIUSBYMEMBER K a 9 km;GEOPOS K a
 SCARD K;ZSCORE K a;XLEN K;DEL K;DEL K;DEL L;DEL M;FLUSHDB
-""".replace("\n", ";").strip(";").split(";")  # fmt: skip
+""".replace("\n", ";")
+    .strip(";")
+    .split(";")
+)
 
-STREAMS = """
+STREAMS = (
+    """
 XADD K * f v;XADD K * f v;XADD K MAXLEN 3 * f v;XGROUP CREATE K g 0 MKSTREAM;XGROUP CREATE K g 0
 XREADGROUP GROUP g ann STREAMS K >;XREADGROUP GROUP g bob COUNT 1 STREAMS K >;XTRIM K MAXLEN 2
 XREADGROUP GROUP g cid STREAMS K 0;XCLAIM K g dan 0 1-1;XAUTOCLAIM K g eve 0 0;XACK K g 1-1
@@ -59,7 +68,10 @@ XCLAIM K g fay 0 1-1 FORCE;XADD K 1-1 f v;XGROUP DELCONSUMER K g ann;XGROUP SETI
 XGROUP DELCONSUMER K g bob;XGROUP DESTROY K g;XSETID K 9999999999999-1
 XREADGROUP GROUP g ann NOACK STREAMS K >;DEL K;XAUTOCLAIM K g ann 0 0
 XCLAIM K g ann 0 1-1 LASTID 9-9
-""".replace("\n", ";").strip(";").split(";")  # fmt: skip
+""".replace("\n", ";")
+    .strip(";")
+    .split(";")
+)
 
 
 def heard(port: int, commands: list[list[bytes]], classes: bytes) -> list[list[Any]]:

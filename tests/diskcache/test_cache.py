@@ -52,16 +52,27 @@ def some_call(pick: random.Random) -> tuple[str, tuple[Any, ...], dict[str, Any]
     key, value, tag = pick.choice(KEYS), pick.choice(VALUES), pick.choice(TAGS)
     expire, side = pick.choice([None, None, 1.25, 7.25, -1.25]), pick.choice(["front", "back"])
     shape = {"expire_time": pick.random() < 0.5, "tag": pick.random() < 0.5}
-    return pick.choice([
-        *[("set", (key, value, expire, False, tag), {})] * 4,
-        ("add", (key, value, expire, False, tag), {}), ("touch", (key, expire), {}),
-        ("incr", ("counter", 3, pick.choice([0, None])), {}), ("touch", ("counter", expire), {}),
-        ("get", (key, "none"), shape), ("pop", (key, "none"), shape), ("delete", (key,), {}),
-        ("__contains__", (key,), {}), ("evict", (tag,), {}), ("expire", (), {}), ("stats", (), {}),
-        ("push", (value, "q", side, expire, False, tag), {}), ("pull", ("q", 0, side), shape),
-        ("peek", ("q", 0, side), shape), ("peekitem", (side == "back",), shape),
-        ("add", (f"q-{5 * 10**14 + pick.randint(-4, 4)}", value), {}),
-    ])  # fmt: skip
+    return pick.choice(
+        [
+            *[("set", (key, value, expire, False, tag), {})] * 4,
+            ("add", (key, value, expire, False, tag), {}),
+            ("touch", (key, expire), {}),
+            ("incr", ("counter", 3, pick.choice([0, None])), {}),
+            ("touch", ("counter", expire), {}),
+            ("get", (key, "none"), shape),
+            ("pop", (key, "none"), shape),
+            ("delete", (key,), {}),
+            ("__contains__", (key,), {}),
+            ("evict", (tag,), {}),
+            ("expire", (), {}),
+            ("stats", (), {}),
+            ("push", (value, "q", side, expire, False, tag), {}),
+            ("pull", ("q", 0, side), shape),
+            ("peek", ("q", 0, side), shape),
+            ("peekitem", (side == "back",), shape),
+            ("add", (f"q-{5 * 10**14 + pick.randint(-4, 4)}", value), {}),
+        ]
+    )
 
 
 def outcome(cache: Any, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
@@ -341,11 +352,23 @@ def test_a_deque_does_what_pythons_does(cache: Cache) -> None:
     deque = Deque.fromcache(cache, maxlen=6)
     for step in range(150):
         index = pick.randint(-7, 7)
-        name, *args = pick.choice([
-            ("append", step), ("appendleft", step), ("extend", [1, 2]), ("extendleft", [1, 2]),
-            ("pop",), ("popleft",), ("rotate", index), ("reverse",), ("remove", 1), ("count", 2),
-            ("__getitem__", index), ("__setitem__", index, step), ("__delitem__", index),
-        ])  # fmt: skip
+        name, *args = pick.choice(
+            [
+                ("append", step),
+                ("appendleft", step),
+                ("extend", [1, 2]),
+                ("extendleft", [1, 2]),
+                ("pop",),
+                ("popleft",),
+                ("rotate", index),
+                ("reverse",),
+                ("remove", 1),
+                ("count", 2),
+                ("__getitem__", index),
+                ("__setitem__", index, step),
+                ("__delitem__", index),
+            ]
+        )
         results = []
         for each in (deque, model):
             try:
@@ -402,12 +425,18 @@ def test_a_read_only_cache_changes_nothing(tmp_path: Path) -> None:
         before = cache.stats(), sorted(tmp_path.glob("*/*/*.val"))
         with Cache(tmp_path, read_only=True, cull_limit=3) as reader:
             writes = [
-                lambda: reader.set("long", b"x" * 100_000), lambda: reader.add("new", 1),
-                lambda: reader.incr("n"), lambda: reader.pop("n"), lambda: reader.delete("n"),
-                lambda: reader.touch("n", 5), lambda: reader.push(1), lambda: reader.evict("t"),
-                reader.clear, lambda: reader.reset("cull_limit", 1),
+                lambda: reader.set("long", b"x" * 100_000),
+                lambda: reader.add("new", 1),
+                lambda: reader.incr("n"),
+                lambda: reader.pop("n"),
+                lambda: reader.delete("n"),
+                lambda: reader.touch("n", 5),
+                lambda: reader.push(1),
+                lambda: reader.evict("t"),
+                reader.clear,
+                lambda: reader.reset("cull_limit", 1),
                 lambda: pickle.loads(pickle.dumps(reader)).set("n", 2),
-            ]  # fmt: skip
+            ]
             for write in writes:
                 with pytest.raises(marram.ReadOnly, match="read_only=True"):
                     write()

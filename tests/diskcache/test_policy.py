@@ -86,9 +86,12 @@ def test_plain_data_comes_back_exactly_and_the_rest_is_refused(cache: Cache) -> 
 
 def test_a_value_is_loaded_only_by_a_cache_that_allows_it(tmp_path: Path) -> None:
     ways: dict[str, dict[str, Any]] = {
-        "types": {"types": [Answer]}, "any": {"allow_pickle": True}, "signed": {"pickle_key": KEY},
-        "other key": {"pickle_key": KEY[::-1], "allow_pickle": True}, "default": {},
-    }  # fmt: skip
+        "types": {"types": [Answer]},
+        "any": {"allow_pickle": True},
+        "signed": {"pickle_key": KEY},
+        "other key": {"pickle_key": KEY[::-1], "allow_pickle": True},
+        "default": {},
+    }
     with Cache(tmp_path):
         caches = {name: Cache(tmp_path, **options) for name, options in ways.items()}
         caches["types"]["types"] = Answer("yes")

@@ -77,11 +77,18 @@ class Group:
         first = f"{self._announced or HOST}:{self._ports[NAMES[0]][1]}"
         joins = "new" if name == NAMES[0] else first
         server = ServerProcess(
-            self._directory / name, "--resp-port", str(resp), "--frame-port", str(frame),
-            "--cluster", joins,
-            "--announce", self._announced,
-            *self._arguments, **self.program,
-        )  # fmt: skip
+            self._directory / name,
+            "--resp-port",
+            str(resp),
+            "--frame-port",
+            str(frame),
+            "--cluster",
+            joins,
+            "--announce",
+            self._announced,
+            *self._arguments,
+            **self.program,
+        )
         self.servers[name] = server.start()
 
     def address(self, name: str) -> tuple[str, int]:

@@ -47,10 +47,22 @@ class ServerProcess:
     def start(self) -> Self:
         """Start it and wait until it accepts."""
         command = [
-            *self._program, "-m", "marram.cli.main", "serve", "--dir", self.directory,
-            "--resp-port", "0", "--http-port", "off", "--frame-port", "0", "--grpc-port", "off",
+            *self._program,
+            "-m",
+            "marram.cli.main",
+            "serve",
+            "--dir",
+            self.directory,
+            "--resp-port",
+            "0",
+            "--http-port",
+            "off",
+            "--frame-port",
+            "0",
+            "--grpc-port",
+            "off",
             *self.arguments,
-        ]  # fmt: skip
+        ]
         self._process = subprocess.Popen(
             command,
             stdout=subprocess.PIPE,

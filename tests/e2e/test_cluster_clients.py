@@ -123,35 +123,56 @@ def cluster_script(port: int) -> list[str]:
         until(lambda: all(replicas.get("a") == b"2" for _ in range(6)), "replicas to have it")
         return replicas.get("a")
 
-    found = seen({
-        "flushall": client.flushall,
-        "set": lambda: client.set("a", 1),
-        "incr": lambda: client.incr("a"),
-        "mset": lambda: client.mset({"{t}1": 1, "{t}2": 2}),
-        "mset over slots": lambda: client.mset({"x": 1, "y": 2}),
-        "mset_nonatomic": lambda: client.mset_nonatomic({"x": 1, "y": 2}),
-        "mget_nonatomic": lambda: client.mget_nonatomic(["x", "y", "a", "none"]),
-        "delete": lambda: client.delete("x", "y"),
-        "pipeline": pipeline,
-        "transaction": transaction,
-        "dbsize": client.dbsize,
-        "keys": lambda: sorted(client.keys()),
-        "scan": lambda: sorted(client.scan_iter()),
-        "keyslot": lambda: client.cluster_keyslot("{t}1"),
-        "nodes": lambda: (len(client.get_primaries()), len(client.get_replicas())),
-        "from a replica": from_replica,
-    })  # fmt: skip
+    found = seen(
+        {
+            "flushall": client.flushall,
+            "set": lambda: client.set("a", 1),
+            "incr": lambda: client.incr("a"),
+            "mset": lambda: client.mset({"{t}1": 1, "{t}2": 2}),
+            "mset over slots": lambda: client.mset({"x": 1, "y": 2}),
+            "mset_nonatomic": lambda: client.mset_nonatomic({"x": 1, "y": 2}),
+            "mget_nonatomic": lambda: client.mget_nonatomic(["x", "y", "a", "none"]),
+            "delete": lambda: client.delete("x", "y"),
+            "pipeline": pipeline,
+            "transaction": transaction,
+            "dbsize": client.dbsize,
+            "keys": lambda: sorted(client.keys()),
+            "scan": lambda: sorted(client.scan_iter()),
+            "keyslot": lambda: client.cluster_keyslot("{t}1"),
+            "nodes": lambda: (len(client.get_primaries()), len(client.get_replicas())),
+            "from a replica": from_replica,
+        }
+    )
     for node in client.get_primaries()[0], client.get_replicas()[0]:
         with redis.Redis(port=node.port, single_connection_client=True) as one:
-            found += seen({
-                words: lambda words=words, one=one: one.execute_command(*words.split())
-                for words in (
-                    "MGET a b", "GET a", "GET b", "SELECT 1", "MOVE a 1", "SWAPDB 0 1", "MULTI",
-                    "GET a", "EXEC", "MULTI", "GET a ", "GET b", "EXEC", "WATCH a b", "READONLY",
-                    "GET a  ", "READWRITE", "ASKING", "CLUSTER COUNTKEYSINSLOT 15495",
-                    "CLUSTER GETKEYSINSLOT 15495 5", "CLUSTER COUNTKEYSINSLOT 99999",
-                )
-            })  # fmt: skip
+            found += seen(
+                {
+                    words: lambda words=words, one=one: one.execute_command(*words.split())
+                    for words in (
+                        "MGET a b",
+                        "GET a",
+                        "GET b",
+                        "SELECT 1",
+                        "MOVE a 1",
+                        "SWAPDB 0 1",
+                        "MULTI",
+                        "GET a",
+                        "EXEC",
+                        "MULTI",
+                        "GET a ",
+                        "GET b",
+                        "EXEC",
+                        "WATCH a b",
+                        "READONLY",
+                        "GET a  ",
+                        "READWRITE",
+                        "ASKING",
+                        "CLUSTER COUNTKEYSINSLOT 15495",
+                        "CLUSTER GETKEYSINSLOT 15495 5",
+                        "CLUSTER COUNTKEYSINSLOT 99999",
+                    )
+                }
+            )
     found.append(f"heard: {heard(client)}")
     client.close()
     replicas.close()
@@ -245,14 +266,16 @@ def sentinel_script(port: int) -> list[str]:
     sentinel = Sentinel([("127.0.0.1", port)], socket_timeout=5)
     master, slave = sentinel.master_for("mymaster"), sentinel.slave_for("mymaster")
 
-    found = seen({
-        "master": lambda: len(sentinel.discover_master("mymaster")),
-        "slaves": lambda: len(sentinel.discover_slaves("mymaster")),
-        "set": lambda: master.set("a", 1),
-        "get": lambda: master.get("a"),
-        "from a slave": lambda: until(lambda: slave.get("a"), "a replica to have it"),
-        "role": lambda: master.role()[0],
-    })  # fmt: skip
+    found = seen(
+        {
+            "master": lambda: len(sentinel.discover_master("mymaster")),
+            "slaves": lambda: len(sentinel.discover_slaves("mymaster")),
+            "set": lambda: master.set("a", 1),
+            "get": lambda: master.get("a"),
+            "from a slave": lambda: until(lambda: slave.get("a"), "a replica to have it"),
+            "role": lambda: master.role()[0],
+        }
+    )
     master.close()
     slave.close()
     return found

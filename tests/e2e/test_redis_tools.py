@@ -113,11 +113,26 @@ def test_redis_cli_pipe_mode(server: ServerProcess) -> None:
 def test_redis_benchmark(server: ServerProcess, pipeline: str) -> None:
     done = subprocess.run(
         [
-            tool("redis-benchmark"), "-p", str(server.ports["resp"]), "-P", pipeline, "-q",
-            "-t", "ping,set,get,incr,mset", "-n", "4000", "-c", "50", "-d", "100",
+            tool("redis-benchmark"),
+            "-p",
+            str(server.ports["resp"]),
+            "-P",
+            pipeline,
+            "-q",
+            "-t",
+            "ping,set,get,incr,mset",
+            "-n",
+            "4000",
+            "-c",
+            "50",
+            "-d",
+            "100",
         ],
-        capture_output=True, text=True, timeout=60, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     assert done.returncode == 0, done.stderr
     for name in ("PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "MSET (10 keys)"):
         assert f"{name}: " in done.stdout

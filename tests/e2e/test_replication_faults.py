@@ -68,11 +68,28 @@ class Churn:
 def benchmark(server: ServerProcess, seed: int) -> Iterator[None]:
     """marram's own load generator beside all that; it may be cut off as well."""
     load = [
-        sys.executable, "-m", "marram.cli.main", "bench", "load",
-        "--connect", f"127.0.0.1:{server.ports['resp']}", "--clients", "4", "--seconds", "120",
-        "--rate", "400", "--read-ratio", "0.3", "--keys", "500", "--size", "10-2000",
-        "--seed", str(seed),
-    ]  # fmt: skip
+        sys.executable,
+        "-m",
+        "marram.cli.main",
+        "bench",
+        "load",
+        "--connect",
+        f"127.0.0.1:{server.ports['resp']}",
+        "--clients",
+        "4",
+        "--seconds",
+        "120",
+        "--rate",
+        "400",
+        "--read-ratio",
+        "0.3",
+        "--keys",
+        "500",
+        "--size",
+        "10-2000",
+        "--seed",
+        str(seed),
+    ]
     quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
     with subprocess.Popen(load, **quiet) as process:  # type: ignore[call-overload]
         try:
@@ -135,9 +152,14 @@ class Rounds:
         self.load = Load(rng.randrange(1 << 30))
         self.lost_ones: list[str] = []
         self.faults: list[Callable[[list[threading.Thread]], str]] = [
-            self.kill_replica, self.stop_replica, self.cut_link, self.hold_link, self.half_link,
-            self.kill_primary, self.stop_primary,
-        ]  # fmt: skip
+            self.kill_replica,
+            self.stop_replica,
+            self.cut_link,
+            self.hold_link,
+            self.half_link,
+            self.kill_primary,
+            self.stop_primary,
+        ]
         if has_level:
             self.faults.append(self.lose_primary)
         rng.shuffle(self.faults)

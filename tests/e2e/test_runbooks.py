@@ -51,17 +51,20 @@ class Machine:
         (folder / "secret").write_text("old\n")
         (folder / "new-secret").write_text("new one\n")
         (folder / "marram.toml").write_text(
-            f'resp_port = {resp}\nhttp_port = {self._http}\nframe_port = {frame}\n'
+            f"resp_port = {resp}\nhttp_port = {self._http}\nframe_port = {frame}\n"
             'grpc_port = "off"\npassword_file = "secret"\n'
-        )  # fmt: skip
+        )
 
     def serve(self, command: str, variables: dict[str, str]) -> None:
         line = command.replace("marram", f'exec "{sys.executable}" -m marram.cli.main', 1)
         with (self.folder.parent / f"{self.folder.name}.log").open("ab") as log:
             self.process = subprocess.Popen(
-                ["bash", "-c", line], cwd=self.folder, env=variables, stdout=subprocess.PIPE,
+                ["bash", "-c", line],
+                cwd=self.folder,
+                env=variables,
+                stdout=subprocess.PIPE,
                 stderr=log,
-            )  # fmt: skip
+            )
         assert self.process.stdout is not None
         with self.process.stdout as output:
             assert output.readline().startswith(b"marram ready")
@@ -110,9 +113,13 @@ class Site:
 
         def attempt() -> bool:
             done = subprocess.run(
-                ["bash", "-c", _MARRAM + command], cwd=machine.folder, env=variables,
-                capture_output=True, text=True, check=False,
-            )  # fmt: skip
+                ["bash", "-c", _MARRAM + command],
+                cwd=machine.folder,
+                env=variables,
+                capture_output=True,
+                text=True,
+                check=False,
+            )
             print(f"{name}$ {command}\n{done.stdout}{done.stderr}")
             assert prints or not done.returncode
             return prints in done.stdout

@@ -71,9 +71,10 @@ class Shards:
         until(self.are_whole, "all groups to know each other")
         port = f":{self._ports[group + '0'][0]} "
         self._ids[group] = next(
-            each["id"] for each in self.status()["groups"]
+            each["id"]
+            for each in self.status()["groups"]
             if any(port in member["address"] for member in each["members"])
-        )  # fmt: skip
+        )
 
     def remove(self, group: str) -> None:
         """Have the others forget a group that has no slots, and stop it."""
@@ -97,9 +98,14 @@ class Shards:
         joins = [f"127.0.0.1:{self._ports['a0' if name == first else first][1]}"]
         joins = ["new"] if name == "a0" else joins + ["--group", "new"] * (name == first)
         self.servers[name] = ServerProcess(
-            self._directory / f"{name}-{resp}", "--resp-port", str(resp), "--frame-port",
-            str(frame), "--cluster", *joins,
-        ).start()  # fmt: skip
+            self._directory / f"{name}-{resp}",
+            "--resp-port",
+            str(resp),
+            "--frame-port",
+            str(frame),
+            "--cluster",
+            *joins,
+        ).start()
 
     def address(self, name: str) -> tuple[str, int]:
         """Where clients reach a server."""

@@ -55,9 +55,13 @@ def running(command: str, variables: dict[str, str], *fds: int) -> Iterator[None
     """Run a host, and end it with all its workers by SIGKILL."""
     program, *arguments = command.split()
     host = subprocess.Popen(
-        [BIN / program, *arguments], cwd=HERE, env=variables, pass_fds=fds, process_group=0,
+        [BIN / program, *arguments],
+        cwd=HERE,
+        env=variables,
+        pass_fds=fds,
+        process_group=0,
         stdin=subprocess.DEVNULL,
-    )  # fmt: skip
+    )
     try:
         yield
     finally:

@@ -35,8 +35,11 @@ from tests.ports import free_ports
 ROOT = Path(__file__).parents[2]
 DEADLINE_S = 90
 PROGRAMS = {
-    "python": "", "marram": "-m marram.cli.main", "pytest": "-m pytest", "uvicorn": "-m uvicorn",
-}  # fmt: skip
+    "python": "",
+    "marram": "-m marram.cli.main",
+    "pytest": "-m pytest",
+    "uvicorn": "-m uvicorn",
+}
 
 _BLOCK = re.compile(r'^```(\w*)(?: title="(\S+)"|( no-run))?\n(.*?)^```$', re.DOTALL | re.MULTILINE)
 _PRINTED = re.compile(r"(?:print\(.*\)  # |# prints: )(.+)")
@@ -90,9 +93,14 @@ class Reader:
         for step, name in enumerate(("RESP", "HTTP", "FRAME", "GRPC")):
             variables[f"MARRAM_{name}_PORT"] = str(first + step)
         self._shell = subprocess.Popen(
-            ["bash"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0, cwd=folder,
-            env=variables, start_new_session=True,
-        )  # fmt: skip
+            ["bash"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            bufsize=0,
+            cwd=folder,
+            env=variables,
+            start_new_session=True,
+        )
         self._type("set -o pipefail; trap 'echo \"this has failed: $BASH_COMMAND\"' ERR")
 
     def follow(self, page: str) -> None:

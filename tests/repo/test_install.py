@@ -28,9 +28,13 @@ def build(tmp_path: Path, root: Path = ROOT, **environ: str) -> subprocess.Compl
     command = [sys.executable, "setup.py", "--quiet", "build_ext", f"--build-lib={tmp_path}"]
     return subprocess.run(
         [*command, f"--build-temp={tmp_path}"],
-        cwd=root, env=kept | environ, capture_output=True, text=True, check=False,
+        cwd=root,
+        env=kept | environ,
+        capture_output=True,
+        text=True,
+        check=False,
         start_new_session=True,  # it would write to the terminal
-    )  # fmt: skip
+    )
 
 
 def test_without_a_working_compiler_it_goes_on_in_plain_python(tmp_path: Path) -> None:
@@ -61,9 +65,12 @@ def test_an_sdist_is_compiled_from_its_c_unless_it_was_patched(
 ) -> None:
     files = {
         "src/marram/compiled.py": "MODULES: Final = ('marram.a',)\nSHARED: Final = 'marram.b'",
-        "src/marram/a.py": "", "c/src/marram/a.c": "", "c/src/marram/b.c": "",
-        "src/marram/_library.c": "", "blocked/Cython.py": "raise ImportError",
-    }  # fmt: skip
+        "src/marram/a.py": "",
+        "c/src/marram/a.c": "",
+        "c/src/marram/b.c": "",
+        "src/marram/_library.c": "",
+        "blocked/Cython.py": "raise ImportError",
+    }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)

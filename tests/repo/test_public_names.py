@@ -49,9 +49,23 @@ LOST = {
 """What is not as a release had it, by the beginning of its line, and why that was accepted."""
 
 MADE_BY_PROGRAMS = {
-    "Acks", "Batch", "Codec", "PlainCodec", "Options", "Position", "AsyncCache", "Averager",
-    "BoundedSemaphore", "Cache", "Deque", "Disk", "FanoutCache", "JSONDisk", "RLock", "FakeServer",
-}  # fmt: skip
+    "Acks",
+    "Batch",
+    "Codec",
+    "PlainCodec",
+    "Options",
+    "Position",
+    "AsyncCache",
+    "Averager",
+    "BoundedSemaphore",
+    "Cache",
+    "Deque",
+    "Disk",
+    "FanoutCache",
+    "JSONDisk",
+    "RLock",
+    "FakeServer",
+}
 """Classes whose arguments are public; all others are made by functions and methods."""
 
 PROTOCOLS = re.compile(

@@ -22,8 +22,11 @@ def bare(program, *arguments):
     path = os.pathsep.join([str(Path(marram.__file__).parents[1]), *sys.path])
     return subprocess.run(
         [sys.executable, "-S", "-c", program, *map(str, arguments)],
-        env={**os.environ, "PYTHONPATH": path}, capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        env={**os.environ, "PYTHONPATH": path},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
 
 @pytest.mark.slow

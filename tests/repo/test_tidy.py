@@ -7,6 +7,7 @@ import pathlib
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -23,6 +24,15 @@ FILE_LINES_MAX = 800
 READS_PICKLES = "policy.py"  # marram.diskcache's, if the program asks; else plain data alone
 BANNED_NAMES = {"utils", "util", "common", "helpers", "core", "manager", "base", "misc"}
 NAMED_BY_OTHERS = "diskcache/core.py"  # programs import it by that name
+UNFORMATTED_TABLES = {
+    "src/marram/foundation/options.py": 1,
+    "src/marram/foundation/thresholds.py": 1,
+    "src/marram/server/config.py": 1,
+    "src/marram/server/node/settings.py": 2,
+    "tests/server/test_problems.py": 1,
+    "tests/states/calls.py": 1,
+}
+"""How many blocks of a file the formatter leaves alone. Add none."""
 
 
 def owner(path: pathlib.Path, text: str, tree: ast.Module) -> Iterator[str]:
@@ -94,6 +104,18 @@ def test_every_file_keeps_the_rules() -> None:
         found = [one for rule in rules for one in rule(path, text, tree)]
         faults += [f"{path.relative_to(ROOT)}: {one}" for one in found]
     assert not faults
+
+
+def test_the_formatter_decides_outside_a_few_tables() -> None:
+    """A statement that is exempt from it can be packed to meet a limit of lines."""
+    folders = ("src", "tests", "examples", "benchmarks", "tools", "docs")
+    paths = [ROOT / "setup.py", *(path for at in folders for path in (ROOT / at).rglob("*.py"))]
+    found = Counter(
+        (path.relative_to(ROOT).as_posix(), kind)
+        for path in paths
+        for kind in re.findall(r"# *(?:fmt|yapf): *(skip|off|disable)", path.read_text())
+    )
+    assert found == {(path, "off"): count for path, count in UNFORMATTED_TABLES.items()}
 
 
 def test_compiled_forms_are_as_short() -> None:

@@ -16,8 +16,9 @@ from typing import Any, TypeVar
 
 from marram.foundation.env import Env, File, posix_env
 from marram.foundation.protocol.resp_client import ReplyParser
-from marram.server.app import Server, _loop_factory
+from marram.server.app import Server
 from marram.server.config import OFF, ServerConfig
+from marram.server.process import _loop_factory
 
 T = TypeVar("T")
 

@@ -22,9 +22,10 @@ import marram
 from marram.errors import Locked
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import ErrorReply, Simple
-from marram.server.app import Server, StartFailed, serve
+from marram.server.app import Server, StartFailed
 from marram.server.banner import lines
 from marram.server.config import ServerConfig
+from marram.server.process import serve
 from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, config_for, serving, wire
 from tests.simulated.faulty import Fault, FaultyEnv
 
@@ -32,7 +33,7 @@ OK = Simple("OK")
 RUN = """
 import os, sys
 from marram.errors import InvalidArgument
-from marram.server.app import serve
+from marram.server.process import serve
 from marram.server.config import load
 sys.exit(serve(load(dict(word.split("=", 1) for word in sys.argv[1:]), os.environ)))
 """
@@ -45,9 +46,12 @@ class Process:
         ports = ["resp_port=0", *(f"{name}_port=off" for name in ("http", "frame", "grpc"))]
         self.child = subprocess.Popen(
             [sys.executable, "-c", RUN, *ports, *options],
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-            env={**os.environ, **(environ or {})}, **popen,
-        )  # fmt: skip
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            env={**os.environ, **(environ or {})},
+            **popen,
+        )
 
     def ready(self) -> dict[str, str]:
         """The ready line's fields."""
@@ -96,8 +100,10 @@ def test_one_ready_line_once_every_listener_accepts(tmp_path: Path) -> None:
         code, out, err = running.end()
         assert (code, out) == (0, "")
         assert [json.loads(line)["event"] for line in err.splitlines()] == [
-            "ready", "stopping", "stopped",
-        ]  # fmt: skip
+            "ready",
+            "stopping",
+            "stopped",
+        ]
 
 
 def test_a_listener_that_is_off_is_not_named(tmp_path: Path) -> None:
@@ -130,8 +136,9 @@ def test_a_failure_to_open_or_bind_is_reported_in_one_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert refused(capsys, config_for(tmp_path, create=False)) == (
-        1, f"marram: {tmp_path}/data does not exist",
-    )  # fmt: skip
+        1,
+        f"marram: {tmp_path}/data does not exist",
+    )
     foreign = tmp_path / "foreign"
     (foreign / "data").mkdir(parents=True)
     (foreign / "data" / "letters.txt").write_text("dear")
@@ -400,10 +407,16 @@ def test_the_password_is_nowhere_to_be_seen(tmp_path: Path) -> None:
             client.ask(b"AUTH", secret.encode())
             client.ask(b"HELLO", b"3", b"AUTH", b"default", secret.encode())
             client.ask(b"CONFIG", b"SET", b"requirepass", secret.encode())
-            seen = [repr(client.ask(*words)) for words in (
-                (b"SLOWLOG", b"GET"), (b"INFO", b"everything"), (b"CONFIG", b"GET", b"*"),
-                (b"CLIENT", b"LIST"), (b"ACL", b"LIST"),
-            )]  # fmt: skip
+            seen = [
+                repr(client.ask(*words))
+                for words in (
+                    (b"SLOWLOG", b"GET"),
+                    (b"INFO", b"everything"),
+                    (b"CONFIG", b"GET", b"*"),
+                    (b"CLIENT", b"LIST"),
+                    (b"ACL", b"LIST"),
+                )
+            ]
             client.send(secret.encode() + b'"\r\n')
         command = Path(f"/proc/{running.child.pid}/cmdline").read_bytes().decode()
         running.child.send_signal(signal.SIGTERM)

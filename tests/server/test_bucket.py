@@ -35,9 +35,10 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Upload and poll every 20 ms, which no option can ask for."""
     start = ContinuousBackup.__init__
     monkeypatch.setattr(
-        ContinuousBackup, "__init__",
+        ContinuousBackup,
+        "__init__",
         lambda self, store, where, _, *rest, **more: start(self, store, where, 0.02, *rest, **more),
-    )  # fmt: skip
+    )
     monkeypatch.setattr(continuous, "START_WAIT_S", DEADLINE_S)
     monkeypatch.setattr(continuous, "_WATCH_S", 0.05)
     monkeypatch.setattr("marram.server.replication.bucket_link._POLL_S", 0.02)
@@ -182,9 +183,11 @@ def test_a_permanent_error_of_the_bucket_fails_the_start(
     with serving(tmp_path / "a", backup_to=URL):
         pass
     for name, key, why in [
-        ("b", "", "another store"), ("a", "key", "not encrypted"), ("a", "short", "64 hex"),
+        ("b", "", "another store"),
+        ("a", "key", "not encrypted"),
+        ("a", "short", "64 hex"),
         ("a", "missing", "cannot read"),
-    ]:  # fmt: skip
+    ]:
         options = {"backup_to": URL, "backup_key_file": key and str(tmp_path / key)}
         before = set(threading.enumerate())
         with pytest.raises(InvalidArgument, match=why), serving(tmp_path / name, **options):

@@ -39,9 +39,19 @@ def test_a_reader_needs_nothing_but_what_it_was_last_given(running: Running, cli
     with running.connect() as another:
         onward, events = another.ask(b"CHANGES", onward)
         assert events == [
-            b"1-1", b"put", b"b", b"2", 0, b"string",
-            b"1-2", b"patch", b"a", b"xy", 1, b"string",
-        ]  # fmt: skip
+            b"1-1",
+            b"put",
+            b"b",
+            b"2",
+            0,
+            b"string",
+            b"1-2",
+            b"patch",
+            b"a",
+            b"xy",
+            1,
+            b"string",
+        ]
         assert another.ask(b"CHANGES", onward) == [b"1-2", []]
         another.ask(b"SELECT", b"1")
         assert another.ask(b"CHANGES", b"0-0") == [b"1-2", []]

@@ -10,8 +10,8 @@ import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.options import Options
-from marram.server.app import serve
 from marram.server.config import OFF, OPTIONS, ServerConfig, convert, is_loopback, load, values_of
+from marram.server.process import serve
 from tests.depth import SEED, deep
 
 EVERY_NAME = [option.name for option in OPTIONS]
@@ -211,14 +211,44 @@ def test_the_store_gets_its_options() -> None:
 FUZZ_INPUTS = deep(50_000)
 
 _LINES = [
-    b'dir = "./data"', b"resp_port = 7379", b'http_port = "off"', b'durability = "sync"',
-    b"interval_ms = 50", b'memory_limit = "64mb"', b"create = false", b'allowed_hosts = ["a", "b"]',
-    b"checkpoint_log_ratio = 1.5", b"maxclients = 0x10", b"[table]", b"a.b = 1", b"x = 1979-05-27",
-]  # fmt: skip
+    b'dir = "./data"',
+    b"resp_port = 7379",
+    b'http_port = "off"',
+    b'durability = "sync"',
+    b"interval_ms = 50",
+    b'memory_limit = "64mb"',
+    b"create = false",
+    b'allowed_hosts = ["a", "b"]',
+    b"checkpoint_log_ratio = 1.5",
+    b"maxclients = 0x10",
+    b"[table]",
+    b"a.b = 1",
+    b"x = 1979-05-27",
+]
 _PIECES = [
-    b"=", b'"', b"'", b"[", b"]", b"{", b"}", b"\n", b"#", b"\\", b"\0", b"\xff", b"nan", b"inf",
-    b"-1", b"1e400", b"99999999999999999999", b"0x" + b"f" * 40, b"'''", b'"""', b".", b",",
-]  # fmt: skip
+    b"=",
+    b'"',
+    b"'",
+    b"[",
+    b"]",
+    b"{",
+    b"}",
+    b"\n",
+    b"#",
+    b"\\",
+    b"\0",
+    b"\xff",
+    b"nan",
+    b"inf",
+    b"-1",
+    b"1e400",
+    b"99999999999999999999",
+    b"0x" + b"f" * 40,
+    b"'''",
+    b'"""',
+    b".",
+    b",",
+]
 
 
 def hostile(draw: random.Random) -> bytes:
@@ -290,8 +320,10 @@ def test_the_lsm_engine_s_options_come_from_all_three_places(toml) -> None:  # t
     config = load({"max_open_tables": "50", "compression": "zlib"}, environ, file)
     options = config.store_options()
     assert (options.engine, options.memtable_bytes, options.filter_bits_per_key) == (
-        "lsm", 4 << 20, 12,
-    )  # fmt: skip
+        "lsm",
+        4 << 20,
+        12,
+    )
     assert (options.compaction_rate, options.max_open_tables) == (10 << 20, 50)
     assert options.compression == "zlib"
 

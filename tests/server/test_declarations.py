@@ -57,9 +57,13 @@ def test_the_node_has_the_same_defaults_with_and_without_a_server() -> None:
 
 def test_values_reach_the_node_under_its_names_and_in_its_units() -> None:
     flags = {
-        "idle_timeout_s": "9", "backup_dir": "/a/../b", "backup_every": "15m",
-        "backup_keep_days": "2", "ack_level": "received", "ack_timeout_s": "0.25",
-    }  # fmt: skip
+        "idle_timeout_s": "9",
+        "backup_dir": "/a/../b",
+        "backup_every": "15m",
+        "backup_keep_days": "2",
+        "ack_level": "received",
+        "ack_timeout_s": "0.25",
+    }
     settings = load(flags, {}).node_settings(None, "")
     assert (settings.timeout_s, settings.backup_dir) == (9, "/b")
     assert (settings.backup_every_s, settings.backup_keep_s) == (900, 2 * 86_400)

@@ -22,11 +22,15 @@ from tests.server.serving import Client, Running, serving, wire
 
 WAITS = {
     "RPUSH k v": (
-        "BLPOP k 0", "BRPOP k 0", "BLMOVE k j LEFT LEFT 0", "BRPOPLPUSH k j 0", "BLMPOP 0 1 k LEFT",
+        "BLPOP k 0",
+        "BRPOP k 0",
+        "BLMOVE k j LEFT LEFT 0",
+        "BRPOPLPUSH k j 0",
+        "BLMPOP 0 1 k LEFT",
     ),
     "ZADD k 1 v": ("BZPOPMIN k 0", "BZPOPMAX k 0", "BZMPOP 0 1 k MIN"),
     "XADD s * f v": ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >",),
-}  # fmt: skip
+}
 """By what ends the wait: the commands that take the element away."""
 
 

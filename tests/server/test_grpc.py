@@ -84,8 +84,12 @@ def test_put_get_and_delete_work_on_a_key(kv: KVStub) -> None:
 
 def test_a_batch_is_all_or_nothing(kv: KVStub) -> None:
     assert kv.Batch(BatchRequest(changes=[put(b"a", b"1"), put(b"b", b"2")])).committed
-    for check in (Check(key=b"a", value=b"2"), Check(key=b"a", exists=False),
-                  Check(key=b"c", exists=True), Check(key=b"c", value=b"")):  # fmt: skip
+    for check in (
+        Check(key=b"a", value=b"2"),
+        Check(key=b"a", exists=False),
+        Check(key=b"c", exists=True),
+        Check(key=b"c", value=b""),
+    ):
         changes = [put(b"d"), Change(delete=DeleteRequest(key=b"a"))]
         assert not kv.Batch(BatchRequest(checks=[check], changes=changes)).committed
     checks = [Check(key=b"a", value=b"1"), Check(key=b"c", exists=False)]

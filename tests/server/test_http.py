@@ -173,8 +173,8 @@ def test_large_values_pass_and_may_be_chunked(quick: Web) -> None:
     chunked = (
         b"PUT /v1/kv/c HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
         b"Connection: close\r\nTransfer-Encoding: chunked\r\n\r\n"
-        b"6\r\n{\"valu\r\n9\r\ne\": \"eA==\r\n2\r\n\"}\r\n0\r\n\r\n"
-    )  # fmt: skip
+        b'6\r\n{"valu\r\n9\r\ne": "eA==\r\n2\r\n"}\r\n0\r\n\r\n'
+    )
     assert raw(quick.running, chunked).startswith(b"HTTP/1.1 200 ")
     assert quick.ask("GET", "/v1/kv/c").body["value"] == "eA=="
 
@@ -253,8 +253,12 @@ NO_OPS = b'{"ops": []}'
         ("PUT", "/v1/kv/" + "k" * 65537, b'{"value": ""}', {}, 400, "bad_request"),
         ("PUT", "/v1/kv/k", b'{"value": ""}', {"Content-Type": "text/plain"}, 415, None),
         (
-            "PUT", "/v1/kv/k", b'{"value": ""}',
-            {"Content-Type": "application/x-www-form-urlencoded"}, 415, "unsupported_media_type",
+            "PUT",
+            "/v1/kv/k",
+            b'{"value": ""}',
+            {"Content-Type": "application/x-www-form-urlencoded"},
+            415,
+            "unsupported_media_type",
         ),
         ("POST", BATCH, b'{"ops": 1}', {}, 400, "bad_request"),
         ("POST", BATCH, NO_OPS, {"Content-Type": "multipart/form-data"}, 415, None),
@@ -285,7 +289,7 @@ NO_OPS = b'{"ops": []}'
         ("GET", "/v1/kv?prefix=a&prefix_base64=YQ==", None, {}, 400, "bad_request"),
         ("GET", "/v1/kv?prefix_base64=@", None, {}, 400, "bad_request"),
     ],
-)  # fmt: skip
+)
 def test_what_is_refused_has_its_status_and_changes_nothing(
     quick: Web,
     method: str,
@@ -643,9 +647,10 @@ def test_a_batch_is_all_or_nothing_and_says_which_check_failed(web: Web) -> None
     assert web.ask("GET", "/v1/kv/a?encoding=utf-8").body["value"] == "1"
     with web.running.connect() as resp:
         assert 0 < resp.ask(b"TTL", b"b") <= 100
-    assert batch(
-        {"op": "check", "key": "a", "exists": True}, {"op": "delete", "key": "a"}
-    ).status == 200  # fmt: skip
+    assert (
+        batch({"op": "check", "key": "a", "exists": True}, {"op": "delete", "key": "a"}).status
+        == 200
+    )
     assert web.ask("GET", "/v1/kv/a").status == 404
     assert batch().status == 200
 

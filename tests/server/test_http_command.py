@@ -35,18 +35,41 @@ def run(web: Web, *words: Any) -> Answer:
 
 def test_replies_keep_their_types(web: Web) -> None:
     commands: list[list[Any]] = [
-        ["SET", {"base64": "/wA="}, "é", "EX", 100], ["GET", {"base64": "/wA="}], ["GET", "none"],
-        ["KEYS", "*"], ["HSET", "h", "f", 1], ["HGETALL", "h"], ["SADD", "s", "m"],
-        ["SMEMBERS", "s"], ["ZADD", "z", "1.5", "a", "inf", "b"],
-        ["ZRANGE", "z", 0, -1, "WITHSCORES"], ["GET", "h"], ["MULTI"], ["LPUSH", "l", "x"],
-        ["EXEC"], ["INCRBY", "n", 2**62],
-    ]  # fmt: skip
+        ["SET", {"base64": "/wA="}, "é", "EX", 100],
+        ["GET", {"base64": "/wA="}],
+        ["GET", "none"],
+        ["KEYS", "*"],
+        ["HSET", "h", "f", 1],
+        ["HGETALL", "h"],
+        ["SADD", "s", "m"],
+        ["SMEMBERS", "s"],
+        ["ZADD", "z", "1.5", "a", "inf", "b"],
+        ["ZRANGE", "z", 0, -1, "WITHSCORES"],
+        ["GET", "h"],
+        ["MULTI"],
+        ["LPUSH", "l", "x"],
+        ["EXEC"],
+        ["INCRBY", "n", 2**62],
+    ]
     wrong = {"code": "wrong_type"}
     wrong["message"] = "Operation against a key holding the wrong kind of value"
     assert web.ask("POST", "/v1/command", {"commands": commands}).body["replies"] == [
-        "OK", "é", None, [{"base64": "/wA="}], 1, {"map": [["f", "1"]]}, 1, {"set": ["m"]}, 2,
-        [["a", 1.5], ["b", {"double": "inf"}]], {"error": wrong}, "OK", "QUEUED", [1], 2**62,
-    ]  # fmt: skip
+        "OK",
+        "é",
+        None,
+        [{"base64": "/wA="}],
+        1,
+        {"map": [["f", "1"]]},
+        1,
+        {"set": ["m"]},
+        2,
+        [["a", 1.5], ["b", {"double": "inf"}]],
+        {"error": wrong},
+        "OK",
+        "QUEUED",
+        [1],
+        2**62,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -62,15 +85,30 @@ def test_replies_keep_their_types(web: Web) -> None:
         ({"command": ["PING"], "commands": []}, 400, "give 'command', or 'commands'"),
         ({"command": ["DEL", "text"], "database": 16}, 400, "out of range"),
         ({"command": ["DEL", "text"], "database": "0"}, 400, "integer"),
-        ({"commands": [["PING"]], "checks": [{"command": ["DEL", "text"], "reply": 1}]}, 400,
-         "only reads"),
+        (
+            {"commands": [["PING"]], "checks": [{"command": ["DEL", "text"], "reply": 1}]},
+            400,
+            "only reads",
+        ),
         ({"commands": [["PING"]], "checks": [{"command": ["GET", "text"]}]}, 400, "'reply'"),
-        ({"commands": [["DEL", "text"], ["NOPE"]],
-          "checks": [{"command": ["GET", "text"], "reply": "x"}]}, 400, "unknown command"),
-        ({"commands": [["DISCARD"], ["DEL", "text"]],
-          "checks": [{"command": ["GET", "text"], "reply": "x"}]}, 400, "one transaction"),
+        (
+            {
+                "commands": [["DEL", "text"], ["NOPE"]],
+                "checks": [{"command": ["GET", "text"], "reply": "x"}],
+            },
+            400,
+            "unknown command",
+        ),
+        (
+            {
+                "commands": [["DISCARD"], ["DEL", "text"]],
+                "checks": [{"command": ["GET", "text"], "reply": "x"}],
+            },
+            400,
+            "one transaction",
+        ),
     ],
-)  # fmt: skip
+)
 def test_a_refused_command_gives_the_reason_and_changes_nothing(
     web: Web, body: dict[str, Any], status: int, says: str
 ) -> None:
@@ -97,8 +135,10 @@ def test_commands_run_only_if_all_checks_hold(web: Web) -> None:
         return web.ask("POST", "/v1/command", {"commands": commands, "checks": checks})
 
     assert change({"map": [["f", "old"]]}).body["error"] == {
-        "code": "check_failed", "message": "checks[0] does not hold; nothing was changed", "op": 0,
-    }  # fmt: skip
+        "code": "check_failed",
+        "message": "checks[0] does not hold; nothing was changed",
+        "op": 0,
+    }
     assert change({"map": []}).body == {"replies": [1, 1]}
     assert change({"map": []}).status == 409
     assert run(web, "GET", "n").body == {"reply": "1"}
@@ -107,9 +147,11 @@ def test_commands_run_only_if_all_checks_hold(web: Web) -> None:
 def test_a_client_that_disconnects_is_unblocked(running: Running, web: Web) -> None:
     with Web(running) as other:
         other._connection.request(
-            "POST", "/v1/command", b'{"command": ["BLPOP", "l", 0]}',
+            "POST",
+            "/v1/command",
+            b'{"command": ["BLPOP", "l", 0]}',
             {"Content-Type": "application/json"},
-        )  # fmt: skip
+        )
         _await(running, 1)
     _await(running, 0)
     run(web, "RPUSH", "l", "x")

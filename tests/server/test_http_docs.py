@@ -34,9 +34,19 @@ def test_the_examples_answer_as_printed(tmp_path: Path) -> None:
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: route.name)
 def test_every_route_is_on_the_page(route: object) -> None:
     path = route.path.replace(":path", "")  # type: ignore[attr-defined]
-    assert f"`{route.method} {path}" in PAGE or f"curl '{path}" in PAGE or (path in (  # type: ignore[attr-defined]
-        "/v1/kv", "/v1/batch", "/openapi.json",
-    ) and path in PAGE)  # fmt: skip
+    assert (
+        f"`{route.method} {path}" in PAGE
+        or f"curl '{path}" in PAGE
+        or (
+            path
+            in (  # type: ignore[attr-defined]
+                "/v1/kv",
+                "/v1/batch",
+                "/openapi.json",
+            )
+            and path in PAGE
+        )
+    )
 
 
 def test_its_limits_have_the_defaults_it_says() -> None:

@@ -181,9 +181,29 @@ SEEDS = [
     '{"value":"\\ud83d\\u0000ü","encoding":"utf-8"}'.encode(),
 ]
 SPICES = [
-    b'"', b"{", b"}", b"[", b"]", b",", b":", b"\\", b"\\ud800", b"null", b"true", b"-", b"1e400",
-    b"NaN", b"\x00", b"\xff", b"\xc0\x80", b'"op"', b'"value"', b"9" * 400, b"[" * 300, b" ",
-]  # fmt: skip
+    b'"',
+    b"{",
+    b"}",
+    b"[",
+    b"]",
+    b",",
+    b":",
+    b"\\",
+    b"\\ud800",
+    b"null",
+    b"true",
+    b"-",
+    b"1e400",
+    b"NaN",
+    b"\x00",
+    b"\xff",
+    b"\xc0\x80",
+    b'"op"',
+    b'"value"',
+    b"9" * 400,
+    b"[" * 300,
+    b" ",
+]
 
 
 def mutate(draw: random.Random, body: bytes) -> bytes:

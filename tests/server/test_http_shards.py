@@ -29,9 +29,12 @@ EVE = {"Authorization": f"Basic {b64encode(b'eve:secret').decode()}"}
 
 
 def send(
-    to: Running, path: str, command: str = "", headers: dict[str, str] | None = None,
+    to: Running,
+    path: str,
+    command: str = "",
+    headers: dict[str, str] | None = None,
     tls: ssl.SSLContext | None = None,
-) -> tuple[int, Any]:  # fmt: skip
+) -> tuple[int, Any]:
     """POST a command, or GET without one. Return the response's status and JSON."""
     host, port = to.address("http")
     connection = (

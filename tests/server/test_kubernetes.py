@@ -29,9 +29,13 @@ def started_with(pod: str, directory: Path, first: int, second: int) -> str:
     script = script.replace("$other:7379", "127.0.0.1:$other").replace("exec marram serve", "echo")
     environ = {**os.environ, "PYTHON": sys.executable, "HOSTNAME": pod}
     done = subprocess.run(
-        ["sh", "-c", STAND_INS + script], env={**environ, "MARRAM_DIR": str(directory)},
-        capture_output=True, text=True, check=True, timeout=4 * DEADLINE_S,
-    )  # fmt: skip
+        ["sh", "-c", STAND_INS + script],
+        env={**environ, "MARRAM_DIR": str(directory)},
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=4 * DEADLINE_S,
+    )
     return done.stdout.removeprefix("--cluster ").split()[0]
 
 

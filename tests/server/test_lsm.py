@@ -17,7 +17,7 @@ import pytest
 import marram
 from marram.foundation.protocol.frames import Op, Status, encode_request
 from marram.foundation.protocol.replies import ErrorReply
-from marram.server.app import ready_line
+from marram.server.process import ready_line
 from tests.api.client.faces import url_of
 from tests.server.serving import Running, serving
 
@@ -68,9 +68,15 @@ def test_damage_is_an_error_reply_and_the_server_goes_on(tmp_path: Path) -> None
     key = first_key(damaged(tmp_path))
     with serving(tmp_path, http_port=0, frame_port=0) as running, running.connect() as client:
         for command in (
-            [b"GET", key], [b"MGET", b"unharmed", key], [b"APPEND", key, b"x"], [b"INCR", key],
-            [b"GETSET", key, b"x"], [b"SCANRANGE", b"", b""], [b"KEYS", b"*"], [b"TTL", key],
-        ):  # fmt: skip
+            [b"GET", key],
+            [b"MGET", b"unharmed", key],
+            [b"APPEND", key, b"x"],
+            [b"INCR", key],
+            [b"GETSET", key, b"x"],
+            [b"SCANRANGE", b"", b""],
+            [b"KEYS", b"*"],
+            [b"TTL", key],
+        ):
             reply = client.ask(*command)
             assert isinstance(reply, ErrorReply), command
             assert reply.code == "CORRUPTION", command
@@ -140,8 +146,9 @@ def test_everybody_says_which_engine_it_really_is(tmp_path: Path) -> None:
         assert b"engine:lsm\r\n" in client.ask(b"INFO", b"marram")
         assert http(running, "GET", "/v1/stats")[1]["engine"] == "lsm"
         assert http(running, "POST", "/v1/compact") == (
-            200, {"ok": True, "engine": "lsm", "message": "OK"},
-        )  # fmt: skip
+            200,
+            {"ok": True, "engine": "lsm", "message": "OK"},
+        )
         with marram.connect(url_of(running)) as db:
             db.put(b"k", b"v")
             db.compact()
@@ -155,11 +162,29 @@ def test_everybody_says_which_engine_it_really_is(tmp_path: Path) -> None:
 def test_the_wrong_engine_is_refused_in_one_line(tmp_path: Path) -> None:
     marram.open(tmp_path / "data", engine="lsm").close()
     done = subprocess.run(
-        [sys.executable, "-m", "marram.cli.main", "serve", "--dir", str(tmp_path / "data"),
-         "--engine", "memory", "--resp-port", "0", "--http-port", "off", "--frame-port", "off",
-         "--grpc-port", "off"],
-        capture_output=True, text=True, timeout=30, check=False,
-    )  # fmt: skip
+        [
+            sys.executable,
+            "-m",
+            "marram.cli.main",
+            "serve",
+            "--dir",
+            str(tmp_path / "data"),
+            "--engine",
+            "memory",
+            "--resp-port",
+            "0",
+            "--http-port",
+            "off",
+            "--frame-port",
+            "off",
+            "--grpc-port",
+            "off",
+        ],
+        capture_output=True,
+        text=True,
+        timeout=30,
+        check=False,
+    )
     assert done.returncode == 2
     assert "marram convert" in done.stderr.splitlines()[-1]
 

@@ -61,9 +61,10 @@ def test_alerts_and_board_name_metrics_that_exist(families: dict[str, tuple[str,
     queries.append((DEPLOY / "prometheus" / "alerts.yml").read_text())
     known = set(families) | {
         name + ending
-        for name, (kind, _) in families.items() if kind == "histogram"
+        for name, (kind, _) in families.items()
+        if kind == "histogram"
         for ending in _ENDINGS
-    }  # fmt: skip
+    }
     named = {name for text in queries for name in re.findall(r"\b(?:marram|process)_\w+", text)}
     assert named <= known
 
@@ -73,9 +74,12 @@ def test_alerts_fire_when_they_should() -> None:
     if promtool is None:
         pytest.skip("promtool is missing: Debian's package prometheus has it")
     done = subprocess.run(
-        [promtool, "test", "rules", "alerts_test.yml"], cwd=DEPLOY / "prometheus",
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        [promtool, "test", "rules", "alerts_test.yml"],
+        cwd=DEPLOY / "prometheus",
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert done.returncode == 0, done.stdout + done.stderr
 
 

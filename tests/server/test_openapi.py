@@ -66,10 +66,13 @@ def test_one_declaration_is_served_checked_and_described(
     echo = NamedSchema("Echo", closed_object({"text": {"type": "string"}}))
 
     @routes.add(
-        "GET", "/v1/echo", name="echo", summary="Echoes.",
+        "GET",
+        "/v1/echo",
+        name="echo",
+        summary="Echoes.",
         parameters=[query_parameter("text", "What to echo.")],
         responses={200: ("The text.", echo)},
-    )  # fmt: skip
+    )
     async def get_echo(api: Api, request: Request) -> Response:
         return json_response({"text": read_query(request)["text"].decode()})
 

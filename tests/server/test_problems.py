@@ -102,8 +102,9 @@ def shard(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> 
     monkeypatch.setattr(status, "Connection", made.connect)
     clock = SimpleNamespace(
         wait=lambda seconds: made.advance(round(seconds * 1000)),
-        monotonic_ns=lambda: made.now_ms * 10**6, wall_ms=lambda: made.now_ms,
-    )  # fmt: skip
+        monotonic_ns=lambda: made.now_ms * 10**6,
+        wall_ms=lambda: made.now_ms,
+    )
     monkeypatch.setattr("marram.cli.cluster.command.posix_env", lambda: clock)
     yield made
     for world in made.worlds.values():
@@ -277,9 +278,10 @@ def check_alerts(shard: Shard, expected: str, folder: Path) -> None:
     firing = [{"labels": f'{{alertname="Marram{each}"}}', "value": 1} for each in expected.split()]
     query = 'group by (alertname) (ALERTS{alertstate="firing"})'
     case = {
-        "interval": "1m", "input_series": series,
+        "interval": "1m",
+        "input_series": series,
         "promql_expr_test": [{"expr": query, "eval_time": "14m", "exp_samples": firing}],
-    }  # fmt: skip
+    }
     rules = str(ROOT / "deploy" / "prometheus" / "alerts.yml")
     (folder / "test.yml").write_text(json.dumps({"rule_files": [rules], "tests": [case]}))
     command = ["promtool", "test", "rules", str(folder / "test.yml")]

@@ -395,7 +395,7 @@ def test_a_put_over_frames_on_a_replica_is_refused_with_the_primarys_address(
 
 
 def test_the_ready_line_says_the_role(servers: Servers) -> None:
-    from marram.server.app import ready_line
+    from marram.server.process import ready_line
 
     primary = servers.start("p")
     replica = servers.start("r", primary)

@@ -143,9 +143,8 @@ def test_replies_before_a_held_one_leave_and_those_behind_wait(
         assert client.ask(b"SET", b"old", b"1") == OK
         env.close_gate()
         client.send(
-            wire(b"GET", b"old") + wire(b"SET", b"new", b"2") + wire(b"GET", b"old")
-            + wire(b"PING")
-        )  # fmt: skip
+            wire(b"GET", b"old") + wire(b"SET", b"new", b"2") + wire(b"GET", b"old") + wire(b"PING")
+        )
         assert client.reply() == b"1"
         client.command(b"ECHO", b"later")
         assert env.waiting.acquire(timeout=20)

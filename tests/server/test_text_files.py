@@ -16,9 +16,14 @@ from marram.storage.bucket.bucket import read_key
 from tests.server.serving import serving
 
 FORMS = [
-    ("", "utf-8"), ("\ufeff", "utf-8"), ("\ufeff", "utf-16-le"), ("\ufeff", "utf-16-be"),
-    ("", "utf-16-le"), ("", "utf-16-be"), ("\ufeff", "utf-32-le"),
-]  # fmt: skip
+    ("", "utf-8"),
+    ("\ufeff", "utf-8"),
+    ("\ufeff", "utf-16-le"),
+    ("\ufeff", "utf-16-be"),
+    ("", "utf-16-le"),
+    ("", "utf-16-be"),
+    ("\ufeff", "utf-32-le"),
+]
 
 
 @pytest.mark.parametrize(("mark", "encoding"), FORMS)
@@ -47,8 +52,9 @@ def test_a_password_with_a_byte_order_mark_still_lets_in_those_who_send_the_mark
         settings = running.call(lambda server: server.node.settings)
     secret = settings.password.secret  # a server of 0.3 proves, and expects, the marked password
     assert (secret.digest, settings.replication.password) == (
-        derive_secret(marked, secret.parameters), marked
-    )  # fmt: skip
+        derive_secret(marked, secret.parameters),
+        marked,
+    )
 
 
 def test_a_file_in_another_encoding_is_refused_with_the_remedy(tmp_path):

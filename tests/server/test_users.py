@@ -99,9 +99,13 @@ def test_a_range_needs_a_pattern_that_covers_it(running: Running, client: Client
         assert ann.ask(b"SCANRANGE", b"mine:", b"mine;") == [b"mine:1", b"a"]
         assert ann.ask(b"CHANGES", b"0-0", b"PREFIX", b"ours:")[1][2::5] == [b"ours:1"]
         for command in (
-            (b"SCANRANGE", b"", b""), (b"SCANRANGE", b"mine:", b"n"), (b"SCANRANGE", b"mine:", b""),
-            (b"CHANGES", b"0-0"), (b"CHANGES", b"0-0", b"PREFIX", b"the"), (b"SET", b"ours:1", b""),
-        ):  # fmt: skip
+            (b"SCANRANGE", b"", b""),
+            (b"SCANRANGE", b"mine:", b"n"),
+            (b"SCANRANGE", b"mine:", b""),
+            (b"CHANGES", b"0-0"),
+            (b"CHANGES", b"0-0", b"PREFIX", b"the"),
+            (b"SET", b"ours:1", b""),
+        ):
             assert ann.ask(*command).code == "NOPERM", command
 
 

@@ -119,10 +119,12 @@ def test_requests_of_any_size_in_one_turn_are_answered_before_their_connections_
         assert all(client.ask(b"ECHO", b"") == b"" for client in clients)
         values = [bytes([place]) * size for place, size in enumerate(sizes)]
         requests = [
-            wire(b"ECHO", b"a") + wire(b"SET", b"%d" % len(value), value)
-            + wire(b"GET", b"%d" % len(value)) + wire(b"QUIT")
+            wire(b"ECHO", b"a")
+            + wire(b"SET", b"%d" % len(value), value)
+            + wire(b"GET", b"%d" % len(value))
+            + wire(b"QUIT")
             for value in values
-        ]  # fmt: skip
+        ]
         running.in_one_turn(list(zip(clients, requests, strict=True)))
         for client, value in zip(clients, values, strict=True):
             assert client.rest() == b"$1\r\na\r\n+OK\r\n$%d\r\n%b\r\n+OK\r\n" % (len(value), value)

@@ -54,8 +54,10 @@ def program(data, code):
     first = "import marram, os, sys\ndb = marram.open(sys.argv[1], shared=True, linger_s=0.1)\n"
     with subprocess.Popen(
         [sys.executable, "-c", first + code, str(data)],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-    ) as process:  # fmt: skip
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as process:
         try:
             assert process.stdout.readline()
             yield process
@@ -149,9 +151,11 @@ def test_operations_begun_before_a_move_continue_after_it(data, engine):
             yield b"w/2", b"after"
 
         with (
-            db.lock("lock") as lock, jobs.take() as job, db.snapshot() as snapshot,
+            db.lock("lock") as lock,
+            jobs.take() as job,
+            db.snapshot() as snapshot,
             db.watch(b"w/", timeout_s=DEADLINE_S) as watch,
-        ):  # fmt: skip
+        ):
             db[b"w/0"] = b""
             with pytest.raises(marram.Conflict), db.transaction() as transaction:
                 transaction.put(b"t", transaction.get(b"0000"))
@@ -453,8 +457,12 @@ def test_nothing_is_lost_or_refused_as_processes_come_go_and_are_killed(
     arguments = [tmp_path / "data", engine, durability, processes, SEED]
     done = subprocess.run(
         [sys.executable, "-m", "tests.shared.crowd", *map(str, arguments)],
-        cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S + processes, check=False,
-    )  # fmt: skip
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S + processes,
+        check=False,
+    )
     assert done.returncode == 0, done.stderr
     counts = json.loads(done.stdout)
     print(engine, durability, counts)

@@ -235,8 +235,11 @@ with marram.open(sys.argv[1], shared=True) as db:
 def test_a_forked_child_that_ends_gives_back_nothing_of_its_parents(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", FORKS, str(tmp_path / "data")],
-        capture_output=True, text=True, timeout=PATIENCE_S, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
+    )
     assert done.returncode == 0, done.stderr
 
 

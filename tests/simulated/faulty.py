@@ -24,9 +24,17 @@ from typing import TypeVar
 from marram.foundation.env.api import Child, Env, File, LockedDirectory, MappedRange, Task, Timer
 
 _FILE_CALLS = [
-    "read", "size", "write", "write_back", "allocate", "window", "truncate", "sync_data", "sync",
+    "read",
+    "size",
+    "write",
+    "write_back",
+    "allocate",
+    "window",
+    "truncate",
+    "sync_data",
+    "sync",
     "close",
-]  # fmt: skip
+]
 _NAME_CALLS = ["open", "lock", "make_dir", "rename", "remove", "remove_dir", "link", "sync_dir"]
 _LOOK_CALLS = ["exists", "list_dir", "free_bytes"]
 OPERATIONS = frozenset(_FILE_CALLS + _NAME_CALLS + _LOOK_CALLS)

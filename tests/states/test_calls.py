@@ -25,11 +25,19 @@ def test_every_public_method_has_a_call(tmp_path: Path) -> None:
         scene = Scene(db, 0, "")
         scene.queue.put("work")
         things = {
-            "Handle": db, "Batch": db.batch(), "Snapshot": db.snapshot(),
-            "Transaction": db.transaction(), "Hash": scene.hash, "List": scene.list,
-            "Set": scene.set, "SortedSet": scene.ranks, "TypedDB": scene.typed,
-            "Queue": scene.queue, "Job": scene.queue.take(), "Lock": scene.lock,
-        }  # fmt: skip
+            "Handle": db,
+            "Batch": db.batch(),
+            "Snapshot": db.snapshot(),
+            "Transaction": db.transaction(),
+            "Hash": scene.hash,
+            "List": scene.list,
+            "Set": scene.set,
+            "SortedSet": scene.ranks,
+            "TypedDB": scene.typed,
+            "Queue": scene.queue,
+            "Job": scene.queue.take(),
+            "Lock": scene.lock,
+        }
         public = {
             f"{owner}.{name}"
             for owner, thing in things.items()

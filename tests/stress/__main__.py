@@ -42,10 +42,16 @@ def run_seed(plan: Plan, folder: Path, shim: Path) -> str:
     paths = [str(Path(__file__).parents[2]), os.environ.get("PYTHONPATH", "")]
     machine = Machine(folder)
     machine.command = [
-        "env", f"MARRAM_KNOBS={knobs}", f"PYTHONPATH={os.pathsep.join(filter(None, paths))}",
-        "PYTHONFAULTHANDLER=1", sys.executable, "-m", "tests.stress.run", str(plan.seed),
+        "env",
+        f"MARRAM_KNOBS={knobs}",
+        f"PYTHONPATH={os.pathsep.join(filter(None, paths))}",
+        "PYTHONFAULTHANDLER=1",
+        sys.executable,
+        "-m",
+        "tests.stress.run",
+        str(plan.seed),
         str(shim),
-    ]  # fmt: skip
+    ]
     machine.start()
     try:
         deadline = time.monotonic() + 10 * PATIENCE_S
@@ -77,8 +83,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.stress", description=__doc__)
     parser.add_argument("seeds", nargs="+", help='such as 7, 1-100 or 3,5; "ci": those of CI')
     parser.add_argument("--jobs", type=int, default=2 * (os.cpu_count() or 1))
-    parser.add_argument("--only", action="append", default=[], metavar="FEATURE",
-                        help='skip the seeds that lack this, such as "engine lsm"')  # fmt: skip
+    parser.add_argument(
+        "--only",
+        action="append",
+        default=[],
+        metavar="FEATURE",
+        help='skip the seeds that lack this, such as "engine lsm"',
+    )
     parser.add_argument("--first", action="store_true", help="stop at the first failure")
     parser.add_argument("--plans", action="store_true", help="only print what the seeds draw")
     parser.add_argument("--keep", action="store_true", help="keep the files of good runs, too")

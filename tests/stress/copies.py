@@ -29,9 +29,17 @@ from tests.stress.wires import Resp
 from tests.stress.writers import Writer, check_one_of
 
 COMMANDS = {
-    "serve", "cluster", "backup", "restore", "verify", "convert", "dump", "load", "import",
+    "serve",
+    "cluster",
+    "backup",
+    "restore",
+    "verify",
+    "convert",
+    "dump",
+    "load",
+    "import",
     "migrate",
-}  # fmt: skip
+}
 """The commands of marram's that make or check the copies."""
 
 
@@ -204,22 +212,30 @@ class Copies:
         target = self._new("migrate")
         is_whole = all(
             not writer.keyspace and entry.kind == "string"
-            for writer in self._writers for entry in writer.state.values()
-        )  # fmt: skip
+            for writer in self._writers
+            for entry in writer.state.values()
+        )
         code = run_command(["migrate", self._system.where()[1], "--dir", str(target)])
         assert code == 0 or not is_whole or "keyspaces" in self._plan.traits, "migrate has failed"
         assert code == 1 or is_whole, "migrate has left keys out, and reports success"
-        self._check(target, lambda writer, entry: (
-            entry if entry.kind == "string" and not writer.keyspace else None
-        ))  # fmt: skip
+        self._check(
+            target,
+            lambda writer, entry: entry if entry.kind == "string" and not writer.keyspace else None,
+        )
 
     def _convert(self) -> None:
         target, compression = self._new("convert"), self._random.choice(("none", "zlib", "zstd"))
         source = self._system.directories()[0]
         check_command(
-            "convert", "--dir", source, "--to", target, "--compression", compression,
+            "convert",
+            "--dir",
+            source,
+            "--to",
+            target,
+            "--compression",
+            compression,
             *self._any_engine(),
-        )  # fmt: skip
+        )
         self._check(target)
 
     def _bucket(self) -> None:
@@ -341,10 +357,15 @@ class Copies:
         kept: Callable[[Writer, Entry], Entry | None] = lambda _, entry: entry,
     ) -> None:
         """Check a copy of the final state. kept: what this kind of copy has of an entry."""
-        _check_directory(directory, {
-            writer: [{key: e for key, entry in writer.state.items() if (e := kept(writer, entry))}]
-            for writer in self._writers
-        })  # fmt: skip
+        _check_directory(
+            directory,
+            {
+                writer: [
+                    {key: e for key, entry in writer.state.items() if (e := kept(writer, entry))}
+                ]
+                for writer in self._writers
+            },
+        )
 
 
 def _check_directory(directory: Path, states: dict[Writer, list[State]]) -> None:

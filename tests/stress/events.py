@@ -225,10 +225,13 @@ class Events:
     @_at_once
     def handover(self) -> None:
         old = self._system.leader()
-        until("a handover", lambda: (
-            self._system.leader() is not old
-            or run_command(["cluster", "handover", *self._system.where()]) == 0
-        ))  # fmt: skip
+        until(
+            "a handover",
+            lambda: (
+                self._system.leader() is not old
+                or run_command(["cluster", "handover", *self._system.where()]) == 0
+            ),
+        )
 
     @_at_once
     def slots(self) -> None:

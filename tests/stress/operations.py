@@ -28,15 +28,49 @@ State = dict[bytes, Entry]
 Drawn = tuple[tuple[Any, ...], Any]
 
 COLLECTIONS = {
-    "hash_update", "hash_delete", "hash_expire", "list_extend", "list_pop", "list_trim",
-    "set_update", "set_delete", "zset_update", "zset_pop", "read",
-}  # fmt: skip
+    "hash_update",
+    "hash_delete",
+    "hash_expire",
+    "list_extend",
+    "list_pop",
+    "list_trim",
+    "set_update",
+    "set_delete",
+    "zset_update",
+    "zset_pop",
+    "read",
+}
 REDIS_ONLY = {"append", "set_range", "rename", "copy", "stream_add", "stream_read"}
-OPERATIONS = sorted(COLLECTIONS | REDIS_ONLY | {
-    "put", "get", "get_many", "delete", "pop", "put_many", "batch", "delete_range", "transaction",
-    "exclusive", "compare_and_set", "commit_if", "increment", "expire", "persist", "brief", "scan",
-    "count", "hold", "fill", "jobs", "lock", "conflict", "abandon",
-})  # fmt: skip
+OPERATIONS = sorted(
+    COLLECTIONS
+    | REDIS_ONLY
+    | {
+        "put",
+        "get",
+        "get_many",
+        "delete",
+        "pop",
+        "put_many",
+        "batch",
+        "delete_range",
+        "transaction",
+        "exclusive",
+        "compare_and_set",
+        "commit_if",
+        "increment",
+        "expire",
+        "persist",
+        "brief",
+        "scan",
+        "count",
+        "hold",
+        "fill",
+        "jobs",
+        "lock",
+        "conflict",
+        "abandon",
+    }
+)
 ONLY_FREE = {"get", "get_many", "scan", "count", "read", "hold", "delete", "pop", "delete_range"}
 """Those that must work in a store that has reached `max_bytes`."""
 

@@ -17,8 +17,14 @@ from tests.stress.operations import COLLECTIONS, OPERATIONS, REDIS_ONLY
 T = TypeVar("T")
 
 SYSTEMS = {
-    "embedded": 36, "shared": 22, "server": 26, "cluster": 6, "shards": 4, "etcd": 3, "postgres": 3,
-}  # fmt: skip
+    "embedded": 36,
+    "shared": 22,
+    "server": 26,
+    "cluster": 6,
+    "shards": 4,
+    "etcd": 3,
+    "postgres": 3,
+}
 """With their shares of the seeds: the cheap ones have most."""
 
 _LOCAL = {"embedded", "shared"}
@@ -26,37 +32,72 @@ _SERVED = {"server", "cluster", "shards"}
 _OWN = _LOCAL | _SERVED
 
 FACES = {
-    "resp": _SERVED, "multi": _SERVED, "lua": _SERVED,
-    "http": {"server"}, "grpc": {"server"}, "frames": {"server"},
-}  # fmt: skip
+    "resp": _SERVED,
+    "multi": _SERVED,
+    "lua": _SERVED,
+    "http": {"server"},
+    "grpc": {"server"},
+    "frames": {"server"},
+}
 """The ways to a store besides a handle. This and the next tables say which systems have each."""
 
 EVENTS = {
-    "checkpoint": _OWN - {"shards"}, "compact": _OWN - {"shards"}, "verify": _OWN - {"shards"},
-    "slow": _OWN, "full": _LOCAL | {"server"}, "fork": _OWN | {"postgres"},
-    "reopen": _OWN, "kill": set(SYSTEMS), "power": _OWN,
-    "visit": {"shared"}, "owner": {"shared"}, "restore": {"embedded", "server"},
-    "pause": _SERVED, "replica": {"server"}, "failover": {"server"},
-    "handover": {"cluster"}, "slots": {"shards"},
-    "hot backup": _OWN - {"shards"}, "hot dump": {"shared", "server", "cluster"},
-    "hot rdb": {"server", "cluster"}, "script": {"server"},
-}  # fmt: skip
+    "checkpoint": _OWN - {"shards"},
+    "compact": _OWN - {"shards"},
+    "verify": _OWN - {"shards"},
+    "slow": _OWN,
+    "full": _LOCAL | {"server"},
+    "fork": _OWN | {"postgres"},
+    "reopen": _OWN,
+    "kill": set(SYSTEMS),
+    "power": _OWN,
+    "visit": {"shared"},
+    "owner": {"shared"},
+    "restore": {"embedded", "server"},
+    "pause": _SERVED,
+    "replica": {"server"},
+    "failover": {"server"},
+    "handover": {"cluster"},
+    "slots": {"shards"},
+    "hot backup": _OWN - {"shards"},
+    "hot dump": {"shared", "server", "cluster"},
+    "hot rdb": {"server", "cluster"},
+    "script": {"server"},
+}
 
 COPIES = {
-    "backup": _OWN - {"shards"}, "series": _LOCAL | {"server"}, "convert": _OWN - {"shards"},
-    "bucket": {"embedded", "server", "cluster"}, "bucket replica": {"embedded", "server"},
-    "replica": {"server"}, "dump": _OWN | {"postgres"}, "rdb": {"server", "cluster"},
-    "import": {"server", "cluster"}, "migrate": _LOCAL | {"postgres"}, "feed": set(SYSTEMS),
-}  # fmt: skip
+    "backup": _OWN - {"shards"},
+    "series": _LOCAL | {"server"},
+    "convert": _OWN - {"shards"},
+    "bucket": {"embedded", "server", "cluster"},
+    "bucket replica": {"embedded", "server"},
+    "replica": {"server"},
+    "dump": _OWN | {"postgres"},
+    "rdb": {"server", "cluster"},
+    "import": {"server", "cluster"},
+    "migrate": _LOCAL | {"postgres"},
+    "feed": set(SYSTEMS),
+}
 
 TRAITS = {
-    "asyncio": set(SYSTEMS), "keyspaces": _LOCAL | {"server"}, "long keys": set(SYSTEMS),
-    "many keys": set(SYSTEMS), "long values": set(SYSTEMS), "late reader": set(SYSTEMS),
-    "password": _SERVED, "password file": _SERVED, "users file": _SERVED, "tls": _SERVED,
-    "acks": {"server"}, "lease": {"cluster"}, "lone voter": {"cluster"},
-    "encryption": {"embedded", "server", "cluster"}, "no near cache": {"shared"},
-    "resident": {"shared"}, "slow start": _SERVED,
-}  # fmt: skip
+    "asyncio": set(SYSTEMS),
+    "keyspaces": _LOCAL | {"server"},
+    "long keys": set(SYSTEMS),
+    "many keys": set(SYSTEMS),
+    "long values": set(SYSTEMS),
+    "late reader": set(SYSTEMS),
+    "password": _SERVED,
+    "password file": _SERVED,
+    "users file": _SERVED,
+    "tls": _SERVED,
+    "acks": {"server"},
+    "lease": {"cluster"},
+    "lone voter": {"cluster"},
+    "encryption": {"embedded", "server", "cluster"},
+    "no near cache": {"shared"},
+    "resident": {"shared"},
+    "slow start": _SERVED,
+}
 
 BOUNDS = {"none": 12, "refusing": 3, "evicting": 3, "roomy": 2}
 """What `max_bytes` does: refuse writes, evict keys that no model has, or only count the uses."""
@@ -130,9 +171,13 @@ class Plan:
         """All that it draws, with the options of the first opening only."""
         found = {f"system {self.system}", f"shrunk {self.is_shrunk}"}
         groups: dict[str, Iterable[str]] = {
-            "trait": self.traits, "face": self.faces, "operation": self.operations,
-            "copy": self.copies, "event": self.events, "knob": self.knobs(),
-        }  # fmt: skip
+            "trait": self.traits,
+            "face": self.faces,
+            "operation": self.operations,
+            "copy": self.copies,
+            "event": self.events,
+            "knob": self.knobs(),
+        }
         if not self.is_foreign:
             found |= {f"engine {self.engine}", f"durability {self.durability}"}
             found.add(f"bound {self.bound}")
@@ -150,11 +195,19 @@ class Plan:
 def all_features() -> set[str]:
     """All that seeds can draw."""
     groups: dict[str, Iterable[object]] = {
-        "system": SYSTEMS, "shrunk": (False, True), "engine": ("memory", "lsm"), "bound": BOUNDS,
-        "durability": ("sync", "interval", "none"), "trait": TRAITS, "face": FACES,
-        "operation": OPERATIONS, "copy": COPIES, "event": EVENTS, "knob": knobs.declared(),
+        "system": SYSTEMS,
+        "shrunk": (False, True),
+        "engine": ("memory", "lsm"),
+        "bound": BOUNDS,
+        "durability": ("sync", "interval", "none"),
+        "trait": TRAITS,
+        "face": FACES,
+        "operation": OPERATIONS,
+        "copy": COPIES,
+        "event": EVENTS,
+        "knob": knobs.declared(),
         "option": options.OF_STORES | options.OF_LSM | options.OF_SERVERS,
-    }  # fmt: skip
+    }
     return {f"{kind} {name}" for kind, names in groups.items() for name in names}
 
 
@@ -166,10 +219,11 @@ def draw(seed: int) -> Plan:
 
     def some(kind: str, table: Mapping[str, set[str]], share: float) -> set[str]:
         return {
-            name for name, systems in table.items()
+            name
+            for name, systems in table.items()
             if system in systems
             and Random(f"{seed} {kind} {name}").random() < _COSTLY.get(name, share)
-        }  # fmt: skip
+        }
 
     system = one("system", SYSTEMS)
     durability = one("durability", {"sync": 2, "interval": 1, "none": 1})
@@ -198,24 +252,33 @@ def draw(seed: int) -> Plan:
         operations = operations - {"expire", "hash_expire"} | {"fill"}
 
     events = [
-        name for name, systems in EVENTS.items()
-        if system in systems and _NEEDS.get(name, "") in copies | {""}
+        name
+        for name, systems in EVENTS.items()
+        if system in systems
+        and _NEEDS.get(name, "") in copies | {""}
         and not (name == "power" and durability != "sync")
         and not (name == "fork" and "grpc" in faces)  # grpcio cannot fork during a call
         and not (name == "handover" and "lone voter" in traits)
         and not (name in ("restore", "failover") and copies & {"bucket replica", "series"})
         and not (name == "restore" and "replica" in copies)
         and not (name == "failover" and ("bucket" in copies or "acks" not in traits))
-    ]  # fmt: skip
+    ]
     return Plan(
-        seed, system, one("engine", {"memory": 1, "lsm": 1}), durability, bound,
-        frozenset(traits), frozenset(faces), frozenset(operations), frozenset(copies),
+        seed,
+        system,
+        one("engine", {"memory": 1, "lsm": 1}),
+        durability,
+        bound,
+        frozenset(traits),
+        frozenset(faces),
+        frozenset(operations),
+        frozenset(copies),
         _draw_rounds(Random(f"{seed} rounds"), [name for name in events if name != "script"])
         + _draw_script(Random(f"{seed} script"), events),
         writers=one("writers", {1: 1, 2: 2, 3: 2, 4: 1}),
         steps=one("steps", {20: 2, 50: 2, 120: 1}),
         is_shrunk=one("shrunk", {True: 4, False: 1}),
-    )  # fmt: skip
+    )
 
 
 def _draw_rounds(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...]:

@@ -19,9 +19,15 @@ PATIENCE_S = float(os.environ.get("STRESS_PATIENCE_S", "120"))
 """How long anything may take before it counts as a hang."""
 
 OUTAGES = {
-    "Gone", "Closed", "ConnectionLost", "OutcomeUnknown", "NotLeader", "ReadOnly", "NoReplicas",
+    "Gone",
+    "Closed",
+    "ConnectionLost",
+    "OutcomeUnknown",
+    "NotLeader",
+    "ReadOnly",
+    "NoReplicas",
     "Conflict",
-}  # fmt: skip
+}
 """The errors that a caller may get from a process that ends, or loses its role."""
 
 

@@ -23,9 +23,14 @@ from tests.stress.systems import Embedded, Foreign, Shared, System
 from tests.stress.writers import Writer
 
 _SYSTEMS = {
-    "embedded": Embedded, "shared": Shared, "server": Primary, "cluster": Cluster,
-    "shards": Shards, "etcd": Foreign, "postgres": Foreign,
-}  # fmt: skip
+    "embedded": Embedded,
+    "shared": Shared,
+    "server": Primary,
+    "cluster": Cluster,
+    "shards": Shards,
+    "etcd": Foreign,
+    "postgres": Foreign,
+}
 
 
 def run(plan: Plan, system: System) -> None:

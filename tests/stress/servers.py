@@ -56,9 +56,12 @@ class Servers:
         self._host = "127.{}.{}.{}".format(*(os.getpid() + (1 << 22)).to_bytes(3))
         self._ports = free_ports(8, apart=len(PORTS))
         self._common: dict[str, Any] = {
-            "host": self._host, "announce": self._host, "ack_timeout_s": PATIENCE_S,
-            "shutdown_timeout_s": PATIENCE_S, "http_keepalive_s": 3600,
-        }  # fmt: skip
+            "host": self._host,
+            "announce": self._host,
+            "ack_timeout_s": PATIENCE_S,
+            "shutdown_timeout_s": PATIENCE_S,
+            "http_keepalive_s": 3600,
+        }
         self._password = _PASSWORD if plan.traits & {"password", "password file"} else ""
         self._certificate = self._issue_certificate() if "tls" in plan.traits else ""
         if "password file" in plan.traits:

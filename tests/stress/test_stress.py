@@ -100,10 +100,15 @@ def test_a_planted_fault_fails_a_run_which_says_how_to_repeat_it(
     tmp_path: Path, complaint: str
 ) -> None:
     seed = next(
-        plan.seed for plan in map(draw, range(1000))
-        if plan.system == "embedded" and plan.steps == 20 and not plan.copies
-        and "asyncio" not in plan.traits and plan.is_shrunk and plan.writers > 1
-    )  # fmt: skip
+        plan.seed
+        for plan in map(draw, range(1000))
+        if plan.system == "embedded"
+        and plan.steps == 20
+        and not plan.copies
+        and "asyncio" not in plan.traits
+        and plan.is_shrunk
+        and plan.writers > 1
+    )
     planted = f"""
 import sys
 if sys.orig_argv[-1] == "tests.stress.program":
@@ -113,9 +118,12 @@ if sys.orig_argv[-1] == "tests.stress.program":
     (tmp_path / "sitecustomize.py").write_text(planted)
     done = subprocess.run(
         [sys.executable, "-m", "tests.stress", str(seed), "--dir", str(tmp_path)],
-        env=os.environ | {"PYTHONPATH": str(tmp_path)}, cwd=HERE.parents[1],
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        env=os.environ | {"PYTHONPATH": str(tmp_path)},
+        cwd=HERE.parents[1],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
     assert done.returncode == 1
     assert complaint in done.stdout

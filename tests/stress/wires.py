@@ -26,14 +26,30 @@ PORTS = ("resp", "http", "frame", "grpc")
 """The order of a server's consecutive ports."""
 
 _ERRORS = {
-    "OUTCOMEUNKNOWN": marram.OutcomeUnknown, "outcome_unknown": marram.OutcomeUnknown,
-    "OOM": marram.StoreFull, "MISCONF": marram.StoreFull, "store_full": marram.StoreFull,
-    "NOREPLICAS": marram.NoReplicas, "no_replicas": marram.NoReplicas,
+    "OUTCOMEUNKNOWN": marram.OutcomeUnknown,
+    "outcome_unknown": marram.OutcomeUnknown,
+    "OOM": marram.StoreFull,
+    "MISCONF": marram.StoreFull,
+    "store_full": marram.StoreFull,
+    "NOREPLICAS": marram.NoReplicas,
+    "no_replicas": marram.NoReplicas,
     **dict.fromkeys(
-        ("READONLY", "CLUSTERDOWN", "TRYAGAIN", "MOVED", "MASTERDOWN", "LOADING", "UNBLOCKED",
-         "read_only", "not_ready", "loading", "stopping"), marram.NotLeader,
+        (
+            "READONLY",
+            "CLUSTERDOWN",
+            "TRYAGAIN",
+            "MOVED",
+            "MASTERDOWN",
+            "LOADING",
+            "UNBLOCKED",
+            "read_only",
+            "not_ready",
+            "loading",
+            "stopping",
+        ),
+        marram.NotLeader,
     ),
-}  # fmt: skip
+}
 
 
 class Address(NamedTuple):
@@ -413,5 +429,10 @@ class Grpc(_Batches):
 
 
 FACES: dict[str, type[Any]] = {
-    "resp": Resp, "multi": Multi, "lua": Lua, "frames": Frames, "http": Http, "grpc": Grpc,
-}  # fmt: skip
+    "resp": Resp,
+    "multi": Multi,
+    "lua": Lua,
+    "frames": Frames,
+    "http": Http,
+    "grpc": Grpc,
+}

@@ -135,10 +135,11 @@ class Writer:
 
     def _face(self, name: str) -> str:
         faces = [
-            face for face in sorted(self._plan.faces)
+            face
+            for face in sorted(self._plan.faces)
             if hasattr(wires.FACES[face], name)
             and (not self.keyspace or issubclass(wires.FACES[face], wires.Resp))
-        ]  # fmt: skip
+        ]
         return self._random.choice(faces + ["handle"] * (name not in REDIS_ONLY))
 
     def _ask(self, face: str, name: str, arguments: Any) -> Any:

@@ -42,12 +42,24 @@ def wait_for_blocked(client: redis.Redis) -> None:
 @pytest.mark.parametrize("decodes", [False, True])
 def test_the_shortcuts_give_what_redis_pys_own_code_does(protocol: int, decodes: bool) -> None:
     requests: list[tuple[Any, ...]] = [
-        ("SET", "k", "ü\r\n"), ("GET", b"k"), ("GET", "missing"), ("SET", "empty", ""),
-        ("GET", "empty"), ("SET", 1, 2.5), ("GET", memoryview(b"1")), ("DECR", "n"),
-        ("SET", "large", "x" * 200_000), ("MGET", "large", "k"), ("OBJECT ENCODING", "n"),
-        ("HSET", "h", "a", 1), ("HGETALL", "h"), ("GET", "h"), ("SET", "k", None), ("NOSUCH",),
+        ("SET", "k", "ü\r\n"),
+        ("GET", b"k"),
+        ("GET", "missing"),
+        ("SET", "empty", ""),
+        ("GET", "empty"),
+        ("SET", 1, 2.5),
+        ("GET", memoryview(b"1")),
+        ("DECR", "n"),
+        ("SET", "large", "x" * 200_000),
+        ("MGET", "large", "k"),
+        ("OBJECT ENCODING", "n"),
+        ("HSET", "h", "a", 1),
+        ("HGETALL", "h"),
+        ("GET", "h"),
+        ("SET", "k", None),
+        ("NOSUCH",),
         ("EVAL", "return redis.status_reply('OK')", 0),
-    ]  # fmt: skip
+    ]
 
     def outcomes(client: redis.Redis) -> list[Any]:
         found = []
@@ -209,10 +221,17 @@ def test_nothing_of_a_server_shows_in_the_next() -> None:
     def state(client: redis.Redis) -> list[Any]:
         commands = set(client.info("commandstats")) - {"cmdstat_hello", "cmdstat_client|setinfo"}
         return [
-            commands, client.info("keyspace"), client.script_exists(sha), client.function_list(),
-            client.pubsub_channels(), len(client.client_list()), client.time()[0] > time.time() + 9,
-            client.set("k", "v"), client.config_get("maxmemory"), client.acl_users(),
-        ]  # fmt: skip
+            commands,
+            client.info("keyspace"),
+            client.script_exists(sha),
+            client.function_list(),
+            client.pubsub_channels(),
+            len(client.client_list()),
+            client.time()[0] > time.time() + 9,
+            client.set("k", "v"),
+            client.config_get("maxmemory"),
+            client.acl_users(),
+        ]
 
     sha = FakeRedis().script_load("return 1")
     instance._used.clear()

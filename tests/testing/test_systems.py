@@ -67,9 +67,13 @@ def test_the_fixtures_need_nothing_that_windows_lacks(tmp_path: Path) -> None:
     env = os.environ | {"MARRAM_PURE": "1", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     env.pop("MARRAM_REQUIRE_COMPILED", None)
     done = subprocess.run(
-        [sys.executable, "-c", WITHOUT], cwd=tmp_path, env=env, capture_output=True, text=True,
+        [sys.executable, "-c", WITHOUT],
+        cwd=tmp_path,
+        env=env,
+        capture_output=True,
+        text=True,
         check=False,
-    )  # fmt: skip
+    )
     assert "2 passed" in done.stdout, done.stdout + done.stderr
 
 

@@ -34,11 +34,17 @@ class Load:
             release = NEW if name.startswith("new") else self._old
             self._workers[name] = subprocess.Popen(
                 [
-                    release.python, str(_WORKER), self._target, name, ",".join(NAMES),
+                    release.python,
+                    str(_WORKER),
+                    self._target,
+                    name,
+                    ",".join(NAMES),
                     str(self._directory),
                 ],
-                env=release.environment(), stdout=subprocess.PIPE, text=True,
-            )  # fmt: skip
+                env=release.environment(),
+                stdout=subprocess.PIPE,
+                text=True,
+            )
         self.go_on()
 
     def go_on(self, count: int = 50) -> None:

@@ -134,9 +134,12 @@ def _record_owner(release: Release, directory: Path) -> str:
         "; print('ready', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(
-        [release.python, "-c", program], env=release.environment(), text=True,
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-    ) as process:  # fmt: skip
+        [release.python, "-c", program],
+        env=release.environment(),
+        text=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "ready\n"
         with socket.socket(socket.AF_UNIX) as client:
@@ -213,15 +216,20 @@ def main(what: str = LAST) -> None:
     release = released(what)
     version = subprocess.run(
         [release.python, "-c", "import marram; print(marram.__version__)"],
-        env=release.environment(), check=True, capture_output=True, text=True,
-    ).stdout.strip()  # fmt: skip
+        env=release.environment(),
+        check=True,
+        capture_output=True,
+        text=True,
+    ).stdout.strip()
     with tempfile.TemporaryDirectory() as directory:
         folder = FOLDER / version
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "owner.json").write_text(_record_owner(release, Path(directory) / "owner"))
         for name, record in (
-            ("replica", _record_replica), ("members", _record_members), ("client", _record_client),
-        ):  # fmt: skip
+            ("replica", _record_replica),
+            ("members", _record_members),
+            ("client", _record_client),
+        ):
             text = _text(record(release, Path(directory) / name))
             (folder / f"{name}.txt").write_text(text)
             print(f"{folder}/{name}.txt: {len(text)} bytes")

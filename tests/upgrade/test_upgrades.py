@@ -157,9 +157,15 @@ def test_slots_move_between_shards_of_both_releases(tmp_path: Path, old: Release
             assert code == 0, errors
         joins = ("new",) if name == "a" else (f"127.0.0.1:{frames['a']}", "--group", "new")
         servers[name] = ServerProcess(
-            tmp_path / name, "--resp-port", str(ports[name]), "--frame-port", str(frames[name]),
-            "--cluster", *joins, **release.program,
-        ).start()  # fmt: skip
+            tmp_path / name,
+            "--resp-port",
+            str(ports[name]),
+            "--frame-port",
+            str(frames[name]),
+            "--cluster",
+            *joins,
+            **release.program,
+        ).start()
         until(lambda: ask(servers[name], b"CLUSTER", b"SHARE") is not None, f"{name} to lead")
 
     def take(name: str, slots: bytes) -> None:

@@ -41,14 +41,21 @@ SECTIONS = {
     "Redis in tests": [
         f"testing.{name}" for name in ("FakeServer", "FakeRedis", "FakeAsyncRedis", "redirected")
     ],
-}  # fmt: skip
+}
 """Names below `marram`. The errors follow them."""
 
 LIKE = {
-    "DB": "Handle", "RemoteDB": "Handle", "AsyncHandle": "Handle",
-    "AsyncDB": "DB", "AsyncRemoteDB": "RemoteDB", "AsyncTransaction": "Transaction",
-    "AsyncTypedDB": "TypedDB", "AsyncQueue": "Queue", "AsyncJob": "Job", "AsyncLock": "Lock",
-}  # fmt: skip
+    "DB": "Handle",
+    "RemoteDB": "Handle",
+    "AsyncHandle": "Handle",
+    "AsyncDB": "DB",
+    "AsyncRemoteDB": "RemoteDB",
+    "AsyncTransaction": "Transaction",
+    "AsyncTypedDB": "TypedDB",
+    "AsyncQueue": "Queue",
+    "AsyncJob": "Job",
+    "AsyncLock": "Lock",
+}
 """Classes of which only the differences from another class are described."""
 
 INTERNAL = {

@@ -82,11 +82,19 @@ class MarramBackend(BaseTaskBackend):
 
         def put(transaction: marram.Transaction) -> Any:
             found = _base.TaskResult(
-                task=task, id=queue.put(None, max(0.0, delay), on=transaction), args=[*args],
-                kwargs=kwargs, status=_Status.READY, enqueued_at=now, started_at=None,
-                finished_at=None, last_attempted_at=None, backend=self.alias, errors=[],
+                task=task,
+                id=queue.put(None, max(0.0, delay), on=transaction),
+                args=[*args],
+                kwargs=kwargs,
+                status=_Status.READY,
+                enqueued_at=now,
+                started_at=None,
+                finished_at=None,
+                last_attempted_at=None,
+                backend=self.alias,
+                errors=[],
                 worker_ids=[],
-            )  # fmt: skip
+            )
             view.on(transaction).put(found.id, _written(found))
             return found
 
@@ -152,8 +160,12 @@ class MarramBackend(BaseTaskBackend):
             if data is not None:
                 record = json.loads(data)
                 record["status"] = _Status.FAILED.value
-                record["errors"].append([f"{type(error).__module__}.{type(error).__qualname__}",
-                                         "".join(traceback.format_exception(error))])  # fmt: skip
+                record["errors"].append(
+                    [
+                        f"{type(error).__module__}.{type(error).__qualname__}",
+                        "".join(traceback.format_exception(error)),
+                    ]
+                )
                 record["times"]["finished_at"] = timezone.now().isoformat()
                 view.put(job.id, json.dumps(record).encode(), self._keep_s)
             job.done(on=transaction)
@@ -213,11 +225,17 @@ def _read(id_: str, data: bytes) -> Any:
         queue_name=record["queue_name"], backend=record["backend"], run_after=times.pop("run_after")
     )
     found = _base.TaskResult(
-        task=task, id=id_, status=_Status(record["status"]), backend=record["backend"],
-        errors=[_base.TaskError(exception_class_path=kind, traceback=text)
-                for kind, text in record["errors"]],
-        **times, **{name: record[name] for name in _PLAIN},
-    )  # fmt: skip
+        task=task,
+        id=id_,
+        status=_Status(record["status"]),
+        backend=record["backend"],
+        errors=[
+            _base.TaskError(exception_class_path=kind, traceback=text)
+            for kind, text in record["errors"]
+        ],
+        **times,
+        **{name: record[name] for name in _PLAIN},
+    )
     _set(found, _return_value=record["value"])
     return found
 

@@ -37,9 +37,13 @@ if TYPE_CHECKING:
 _DAY_S = 24 * 3600
 
 key_option = click.option(
-    "--backup-key-file", "key_file", metavar="FILE", default="", envvar="MARRAM_BACKUP_KEY_FILE",
+    "--backup-key-file",
+    "key_file",
+    metavar="FILE",
+    default="",
+    envvar="MARRAM_BACKUP_KEY_FILE",
     help="The key that encrypts the backups at a URL [MARRAM_BACKUP_KEY_FILE].",
-)  # fmt: skip
+)
 
 
 def archive_at(place: str, key_file: str) -> Archive | None:
@@ -73,17 +77,31 @@ def verify_archive(archive: Archive) -> Report:
 @store_options
 @json_option
 @click.option("--list", "lists", is_flag=True, help="Only list the backups in TARGET.")
-@click.option("--add", is_flag=True, help="Incremental: add the writes since the last backup in "
-              "TARGET. `marram serve --backup-every` does this in the background.")  # fmt: skip
-@click.option("--keep-days", type=click.IntRange(1, 36500), default=7, show_default=True,
-              help="With --add: keep what is needed to restore this many days back, and "
-              "delete older backups.")  # fmt: skip
+@click.option(
+    "--add",
+    is_flag=True,
+    help="Incremental: add the writes since the last backup in "
+    "TARGET. `marram serve --backup-every` does this in the background.",
+)
+@click.option(
+    "--keep-days",
+    type=click.IntRange(1, 36500),
+    default=7,
+    show_default=True,
+    help="With --add: keep what is needed to restore this many days back, and "
+    "delete older backups.",
+)
 @key_option
 @click.argument("target", type=UserPath(file_okay=False))
 def backup(
-    location: Location, as_json: bool, lists: bool, add: bool, keep_days: int, key_file: str,
+    location: Location,
+    as_json: bool,
+    lists: bool,
+    add: bool,
+    keep_days: int,
+    key_file: str,
     target: str,
-) -> None:  # fmt: skip
+) -> None:
     """Copy a store into the new directory TARGET, or to a URL.
 
     The copy is a consistent snapshot, and is itself a store. With --connect the server makes it
@@ -191,11 +209,15 @@ def _list_archive(archive: Archive, as_json: bool) -> None:
     found, newest = archive.series(listed)
     rows = [
         _Row(
-            f"series {end.series}", copies[0].wall_ms, end.wall_ms, copies[0].sequence,
-            end.mark.sequence, size_bytes,
+            f"series {end.series}",
+            copies[0].wall_ms,
+            end.wall_ms,
+            copies[0].sequence,
+            end.mark.sequence,
+            size_bytes,
         )
         for (copies, end), size_bytes in zip(found, archive.sizes_of(found), strict=True)
-    ]  # fmt: skip
+    ]
     _list(rows, as_json)
     if listed:
         check_copy(archive, listed[-1], newest)
@@ -209,10 +231,14 @@ def _list(backups: list[_Row], as_json: bool) -> None:
         start, stop, size = time_text(each.start_ms), time_text(each.stop_ms), each.size_bytes
         rows.append(
             {
-                "name": each.name, "from": start, "to": stop, "from_position": each.start,
-                "to_position": each.stop, "size_bytes": size,
+                "name": each.name,
+                "from": start,
+                "to": stop,
+                "from_position": each.start,
+                "to_position": each.stop,
+                "size_bytes": size,
             }
-        )  # fmt: skip
+        )
         if not as_json:
             positions = f"positions {each.start} to {each.stop}"
             click.echo(f"{each.name}: {start} to {stop}, {positions}, {size_text(size)}")
@@ -225,8 +251,13 @@ def _list(backups: list[_Row], as_json: bool) -> None:
 @click.command()
 @directory_options
 @json_option
-@click.option("--to", "moment", metavar="TIME|POSITION", help="Restore to this point in time, as in"
-              " 2026-12-20T07:30:00 (local; with Z: UTC), or 3-1234 [the latest].")  # fmt: skip
+@click.option(
+    "--to",
+    "moment",
+    metavar="TIME|POSITION",
+    help="Restore to this point in time, as in"
+    " 2026-12-20T07:30:00 (local; with Z: UTC), or 3-1234 [the latest].",
+)
 @key_option
 @click.argument("source", type=UserPath(file_okay=False))
 def restore(

@@ -40,8 +40,13 @@ _POLL_S = 0.2
 @click.command()
 @store_options
 @coding_options
-@click.option("-n", "--keyspace", "only", type=click.IntRange(0, KEYSPACES - 1),
-              help="Only this keyspace [all; 0 with --start or --stop].")  # fmt: skip
+@click.option(
+    "-n",
+    "--keyspace",
+    "only",
+    type=click.IntRange(0, KEYSPACES - 1),
+    help="Only this keyspace [all; 0 with --start or --stop].",
+)
 @click.option("--start", metavar="KEY", help="Only from this key on.")
 @click.option("--stop", metavar="KEY", help="Only up to, not including, this key.")
 @json_option
@@ -132,12 +137,26 @@ def _tables(lsm: dict[str, Any]) -> str:
 
 @click.command()
 @directory_options
-@click.option("--to", "target", required=True, metavar="NEWDIR", type=UserPath(file_okay=False),
-              help="The copy's directory, new or empty.")  # fmt: skip
-@click.option("--engine", type=click.Choice(ENGINES), metavar="|".join(ENGINES),
-              help="The copy's engine; by default the store's.")  # fmt: skip
-@click.option("--compression", type=click.Choice(COMPRESSIONS), metavar="|".join(COMPRESSIONS),
-              help="The copy's compression; by default the store's.")  # fmt: skip
+@click.option(
+    "--to",
+    "target",
+    required=True,
+    metavar="NEWDIR",
+    type=UserPath(file_okay=False),
+    help="The copy's directory, new or empty.",
+)
+@click.option(
+    "--engine",
+    type=click.Choice(ENGINES),
+    metavar="|".join(ENGINES),
+    help="The copy's engine; by default the store's.",
+)
+@click.option(
+    "--compression",
+    type=click.Choice(COMPRESSIONS),
+    metavar="|".join(COMPRESSIONS),
+    help="The copy's compression; by default the store's.",
+)
 @json_option
 def convert(
     location: Location, target: str, engine: str | None, compression: str | None, as_json: bool
@@ -158,14 +177,24 @@ def convert(
     advice = "convert a copy that `marram backup` has made"
     with needing_the_store(location.directory, advice), progress.show("convert") as on_progress:
         done = convert_store(
-            posix_env(), os.path.abspath(location.directory), path, engine, on_progress,
+            posix_env(),
+            os.path.abspath(location.directory),
+            path,
+            engine,
+            on_progress,
             compression=compression or AUTO,
-        )  # fmt: skip
+        )
     if as_json:
         print_json(
-            {"ok": True, "target": path, "engine": done.engine, "keys": done.keys,
-             "compression": done.compression, "position": done.position._asdict()}
-        )  # fmt: skip
+            {
+                "ok": True,
+                "target": path,
+                "engine": done.engine,
+                "keys": done.keys,
+                "compression": done.compression,
+                "position": done.position._asdict(),
+            }
+        )
     else:
         keys = f"{done.keys:,} key{'' if done.keys == 1 else 's'}"
         how = "" if done.compression == "none" else f", compressed with {done.compression}"

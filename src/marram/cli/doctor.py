@@ -446,11 +446,30 @@ def slow_code(figures: Figures) -> Finding | None:
 
 
 CHECKS: Final[tuple[Check, ...]] = (
-    damage, failed_store, full_disk, unreclaimed_log, backlog, held_log, weak_durability,
-    old_backup, bad_archive, backup_key, exposed_data, diverged_files, leftovers, shard_of_two,
-    lagging_replica, short_memory, few_files, expiring_certificate, wrong_clock, slow_disk, swapped,
-    small_pages, slow_code,
-)  # fmt: skip
+    damage,
+    failed_store,
+    full_disk,
+    unreclaimed_log,
+    backlog,
+    held_log,
+    weak_durability,
+    old_backup,
+    bad_archive,
+    backup_key,
+    exposed_data,
+    diverged_files,
+    leftovers,
+    shard_of_two,
+    lagging_replica,
+    short_memory,
+    few_files,
+    expiring_certificate,
+    wrong_clock,
+    slow_disk,
+    swapped,
+    small_pages,
+    slow_code,
+)
 
 
 _NAMES: Final = {
@@ -466,11 +485,14 @@ def examine(figures: Figures) -> list[Finding]:
     whole = {name: figures.get(name, {}) for name in names}
     found = [
         Finding(
-            Level.NOW, _NAMES.get(each["reason"], each["reason"].replace("_", " ")), each["text"],
-            each["advice"] or "see `marram cluster status`", each["since_ms"],
+            Level.NOW,
+            _NAMES.get(each["reason"], each["reason"].replace("_", " ")),
+            each["text"],
+            each["advice"] or "see `marram cluster status`",
+            each["since_ms"],
         )
         for each in whole["cluster"].get("details") or _problems_in(whole["problems"])
-    ]  # fmt: skip
+    ]
     reported = {finding.name for finding in found}
     reported |= {"disk nearly full"} if "disk full" in reported else set()
     found += [each for check in CHECKS if (each := check(whole)) and each.name not in reported]

@@ -72,9 +72,12 @@ def _cells(level: Mapping[str, Any]) -> tuple[str, ...]:
     if level.get("range_deletions"):
         deleted += f" + {level['range_deletions']:,} ranges"
     return (
-        str(level["level"]), f"{level['tables']:,}", size_text(level["bytes"]),
-        f"{level['rows']:,}", deleted,
-    )  # fmt: skip
+        str(level["level"]),
+        f"{level['tables']:,}",
+        size_text(level["bytes"]),
+        f"{level['rows']:,}",
+        deleted,
+    )
 
 
 def _bar(part: float, whole: float, block: str) -> str:

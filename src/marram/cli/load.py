@@ -133,21 +133,42 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | 
 @click.option("--key", metavar="FIELD", help="The column or field that is each record's key.")
 @click.option("--by-name", is_flag=True, help="Store each member of a JSON object under its name.")
 @click.option("--prefix", default="", help="A prefix to add to each record's key, such as 'user:'.")
-@click.option("--in", "within", metavar="PATH",
-              help="Where in a JSON object the records are, such as data.users.")  # fmt: skip
-@click.option("--encoding", metavar="NAME", callback=_encoding,
-              help="The file's encoding [UTF-8, UTF-16, or for records Windows-1252].")  # fmt: skip
-@click.option("-n", "--keyspace", "into", type=click.IntRange(0, KEYSPACES - 1),
-              help="The keyspace for records [0].")  # fmt: skip
+@click.option(
+    "--in",
+    "within",
+    metavar="PATH",
+    help="Where in a JSON object the records are, such as data.users.",
+)
+@click.option(
+    "--encoding",
+    metavar="NAME",
+    callback=_encoding,
+    help="The file's encoding [UTF-8, UTF-16, or for records Windows-1252].",
+)
+@click.option(
+    "-n",
+    "--keyspace",
+    "into",
+    type=click.IntRange(0, KEYSPACES - 1),
+    help="The keyspace for records [0].",
+)
 @click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
 @json_option
 @click.argument("file", default="-", type=UserPath(dir_okay=False, allow_dash=True))
 def load(
-    location: Location, key: str | None, by_name: bool, prefix: str, within: str | None,
-    encoding: str | None, into: int | None, no_create: bool, engine: str | None, as_json: bool,
+    location: Location,
+    key: str | None,
+    by_name: bool,
+    prefix: str,
+    within: str | None,
+    encoding: str | None,
+    into: int | None,
+    no_create: bool,
+    engine: str | None,
+    as_json: bool,
     file: str,
-) -> None:  # fmt: skip
+) -> None:
     """Load a CSV file, a JSON file or a dump from FILE [stdin], which may be gzipped.
 
     With --key, each row of a table (CSV, TSV) or each object of JSON (an array, JSON Lines) is

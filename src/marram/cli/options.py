@@ -116,9 +116,12 @@ class UserPath(click.Path):
 def location_options(function: Callable[Concatenate[Location, P], R]) -> Callable[..., R]:
     """Give a command --dir, --connect and --keyspace; its first argument is a Location."""
     decorated = click.option(
-        "-n", "--keyspace", type=click.IntRange(0, KEYSPACES - 1), default=0,
+        "-n",
+        "--keyspace",
+        type=click.IntRange(0, KEYSPACES - 1),
+        default=0,
         help="Which of the 16 keyspaces [0].",
-    )(_with_location(function))  # fmt: skip
+    )(_with_location(function))
     return _connect_options(_directory_option(decorated))
 
 
@@ -160,21 +163,27 @@ def _with_location(function: Callable[Concatenate[Location, P], R]) -> Callable[
 
 def _directory_option(function: Callable[..., R]) -> Callable[..., R]:
     return click.option(
-        "--dir", "directory", metavar="DIR",
+        "--dir",
+        "directory",
+        metavar="DIR",
         help="The store's directory [MARRAM_DIR, or dir in marram.toml, or ./data].",
-    )(function)  # fmt: skip
+    )(function)
 
 
 def _connect_options(function: Callable[..., R], *, required: bool = False) -> Callable[..., R]:
     which = "The server" if required else "Use a server instead of a directory"
     decorated = click.option(
-        "--connect", "address", metavar="HOST:PORT", required=required,
+        "--connect",
+        "address",
+        metavar="HOST:PORT",
+        required=required,
         help=f"{which} (or a marram:// URL).",
-    )(function)  # fmt: skip
+    )(function)
     return click.option(
-        "--ask-password", is_flag=True,
+        "--ask-password",
+        is_flag=True,
         help="Ask for the password, unless the URL has one; MARRAM_PASSWORD is used otherwise.",
-    )(decorated)  # fmt: skip
+    )(decorated)
 
 
 def make_location(
@@ -251,10 +260,12 @@ def coding_options(function: Callable[..., R]) -> Callable[..., R]:
 
 
 engine_option: Decorator = click.option(
-    "--engine", type=click.Choice(ENGINES), metavar="|".join(ENGINES),
+    "--engine",
+    type=click.Choice(ENGINES),
+    metavar="|".join(ENGINES),
     help="The storage engine of a new store: in memory, or sorted tables on disk [memory]. "
     "An existing store must already use this engine.",
-)  # fmt: skip
+)
 
 json_option: Decorator = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 

@@ -93,9 +93,12 @@ def _environment(given: Mapping[str, str], path: str, db: int) -> dict[str, str]
 
 def _parser() -> ArgumentParser:
     parser = ArgumentParser(
-        prog="marram run", usage=SUPPRESS, description=_ABOUT, allow_abbrev=False,
+        prog="marram run",
+        usage=SUPPRESS,
+        description=_ABOUT,
+        allow_abbrev=False,
         formatter_class=RawDescriptionHelpFormatter,
-    )  # fmt: skip
+    )
     parser.add_argument("directory", metavar="DIR", help="the store; created if it is missing")
     parser.add_argument("--db", type=int, default=0, help="the number of the database (0)")
     parser.add_argument("--durability", help="sync (the default), interval or none")

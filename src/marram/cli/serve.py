@@ -29,32 +29,66 @@ if TYPE_CHECKING:
 _ALIASES: Final = {"replica_of": ("--backup-of",), "group": ("--shard",)}
 
 _GROUPS: Final = {
-    "Store": ("dir", "engine", "durability", "interval_", "create", "max_key_", "max_value_",
-              "checkpoint_", "compression", "mapped_log"),
+    "Store": (
+        "dir",
+        "engine",
+        "durability",
+        "interval_",
+        "create",
+        "max_key_",
+        "max_value_",
+        "checkpoint_",
+        "compression",
+        "mapped_log",
+    ),
     "Memory and eviction": ("max_bytes", "memory_", "evict", "lfu_"),
     "The lsm engine": ("memtable_", "filter_", "blob_", "compaction_", "max_open_tables"),
     "Network": ("host", "resp_port", "http_port", "frame_port", "grpc_port", "tcp_", "announce"),
     "Security": ("password", "allow", "tls_", "users_", "debug_"),
-    "Clients": ("maxclients", "max_request_", "handshake_", "idle_", "output_", "pubsub_", "http_",
-                "notify_"),
+    "Clients": (
+        "maxclients",
+        "max_request_",
+        "handshake_",
+        "idle_",
+        "output_",
+        "pubsub_",
+        "http_",
+        "notify_",
+    ),
     "Backups": ("backup_", "restore_"),
     "Cluster": ("cluster", "group", "election_", "read_lease_"),
     "Replication": ("replica_", "primary_", "min_acks", "ack_", "max_replicas", "sync_rate"),
     "Logging": ("log_", "slowlog_"),
     "Process": ("",),
-}  # fmt: skip
+}
 """The headings of the help. An option is under the first one that has a prefix of its name."""
 
 _PLACEHOLDERS: Final = {
-    "dir": "DIR", "backup_dir": "DIR", "host": "ADDRESS", "announce": "ADDRESS",
-    "allowed_hosts": "NAME,...", "cluster": "new|HOST:FRAMEPORT",
-    "replica_of": "HOST:FRAMEPORT|URL|none", "backup_to": "URL", "restore_from": "URL",
-}  # fmt: skip
+    "dir": "DIR",
+    "backup_dir": "DIR",
+    "host": "ADDRESS",
+    "announce": "ADDRESS",
+    "allowed_hosts": "NAME,...",
+    "cluster": "new|HOST:FRAMEPORT",
+    "replica_of": "HOST:FRAMEPORT|URL|none",
+    "backup_to": "URL",
+    "restore_from": "URL",
+}
 
 _USUAL: Final = (
-    "dir", "engine", "durability", "max_bytes", "host", "resp_port", "http_port", "password_file",
-    "tls_cert", "tls_key", "backup_to", "cluster",
-)  # fmt: skip
+    "dir",
+    "engine",
+    "durability",
+    "max_bytes",
+    "host",
+    "resp_port",
+    "http_port",
+    "password_file",
+    "tls_cert",
+    "tls_key",
+    "backup_to",
+    "cluster",
+)
 """The options that --help describes; it only names the others. --help-all describes every one."""
 
 _ABOUT: Final = """Usage: marram serve [OPTIONS]
@@ -129,11 +163,17 @@ def _serve_local_cluster(
     host = "127.0.0.1" if config.host in ("", "0.0.0.0", "::") else config.host
     ports = {"http": config.http_port, "grpc": config.grpc_port}
     cluster = LocalCluster(
-        Path(config.dir), port, count, 1,
-        [*arguments, "--processes", "1"], host, config.password, _tls(config),
+        Path(config.dir),
+        port,
+        count,
+        1,
+        [*arguments, "--processes", "1"],
+        host,
+        config.password,
+        _tls(config),
         {"--backup-dir": config.backup_dir, "--backup-to": config.backup_to},
         [name for name, port in ports.items() if port == OFF],
-    )  # fmt: skip
+    )
     why_not = cluster.why_not()
     with suppress(KeyboardInterrupt):
         if not why_not:
@@ -180,17 +220,23 @@ def _unknown_flag(word: str) -> dict[str, str]:
 
 def _parser(*, shows_all: bool = True) -> ArgumentParser:
     parser = _Parser(
-        usage=SUPPRESS, description=_ABOUT, add_help=False, allow_abbrev=False,
+        usage=SUPPRESS,
+        description=_ABOUT,
+        add_help=False,
+        allow_abbrev=False,
         formatter_class=RawDescriptionHelpFormatter,
         epilog=None if shows_all else _other_flags(),
-    )  # fmt: skip
+    )
     parser.add_argument("-h", "--help", action="store_true", help="Show this message and exit.")
     parser.add_argument("--help-all", action="store_true", help="Show every option and exit.")
     parser.add_argument("--config", metavar="FILE", help="Options, as TOML [marram.toml].")
     parser.add_argument(
-        "--processes", metavar="N", type=int, default=1,
+        "--processes",
+        metavar="N",
+        type=int,
+        default=1,
         help="Run N servers that share the keys, to use N cores; RESP ports are 10 apart. [1]",
-    )  # fmt: skip
+    )
     for title, options in grouped_options().items():
         group = parser.add_argument_group(title)
         for option in options:
@@ -221,9 +267,13 @@ def _other_flags() -> str:
             flags += [f"--no-{option.flag[2:]}"] if option.syntax is SWITCH else []
     flags.sort(key=lambda flag: flag.removeprefix("--").removeprefix("no-"))
     names = fill(
-        " ".join(flags), get_terminal_size().columns, initial_indent="  ", subsequent_indent="  ",
-        break_long_words=False, break_on_hyphens=False,
-    )  # fmt: skip
+        " ".join(flags),
+        get_terminal_size().columns,
+        initial_indent="  ",
+        subsequent_indent="  ",
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
     return f"Other options, which --help-all describes:\n{names}"
 
 

@@ -137,10 +137,16 @@ class StoreSink:
             return
         ahead_ms = self._store.clock.ahead_ms
         changes: list[Change] = [
-            (PUT, keyspace, key, by_clock(type_, value, ahead_ms),
-             store_time(deadline_ms, ahead_ms), type_)
+            (
+                PUT,
+                keyspace,
+                key,
+                by_clock(type_, value, ahead_ms),
+                store_time(deadline_ms, ahead_ms),
+                type_,
+            )
             for keyspace, key, value, deadline_ms, type_ in rows
-        ]  # fmt: skip
+        ]
         self._store.wait(self._store.write(Batch(None, changes)))
 
     def missing(self, keyspace: int, keys: Sequence[bytes]) -> list[bytes]:

@@ -221,12 +221,27 @@ _OVERFLOW: Final = "OVERFLOW (overflow-block: WRAP|SAT|FAIL)"
 _row: Final = partial(row, "bitmap")
 
 ROWS: Final = (
-    _row("bitfield", bitfield, -2, "write denyoom",
-         f"key [(operation: {_GET}|(write: [{_OVERFLOW}] (write-operation: {_SET}|{_INCRBY})))...]",
-         "Reads, stores and adds to integers of any width within a string.", since="3.2.0",
-         complexity="O(1) for each operation", access="RW access update variable_flags",
-         find_access=_access, events="setbit"),
-    _row("bitfield_ro", bitfield_ro, -2, "readonly fast", f"key [{_GET}...]",
-         "Reads integers of any width within a string.", since="6.0.0",
-         complexity="O(1) for each operation"),
-)  # fmt: skip
+    _row(
+        "bitfield",
+        bitfield,
+        -2,
+        "write denyoom",
+        f"key [(operation: {_GET}|(write: [{_OVERFLOW}] (write-operation: {_SET}|{_INCRBY})))...]",
+        "Reads, stores and adds to integers of any width within a string.",
+        since="3.2.0",
+        complexity="O(1) for each operation",
+        access="RW access update variable_flags",
+        find_access=_access,
+        events="setbit",
+    ),
+    _row(
+        "bitfield_ro",
+        bitfield_ro,
+        -2,
+        "readonly fast",
+        f"key [{_GET}...]",
+        "Reads integers of any width within a string.",
+        since="6.0.0",
+        complexity="O(1) for each operation",
+    ),
+)

@@ -212,15 +212,30 @@ _WRITE: Final = (
 _row: Final = partial(row, "marram", support=Support.OWN)
 
 ROWS: Final = (
-    _row("commitif", commitif, -3, "write denyoom movablekeys",
-         f"num-checks:integer [{_CHECK}...] num-writes:integer [{_WRITE}...] [WITHVALUES] "
-         "[TIMEOUT milliseconds]",
-         "Checks several keys and, if all are as expected, writes a batch.", since="0.1.0",
-         complexity="O(N) for N checks and writes", find_keys=_keys, access="RW access update",
-         find_access=_access),
-    _row("incrat", incrat, -8, "write denyoom",
-         "key offset increment:integer check-offset:integer check set-offset:integer set "
-         "[TIMEOUT milliseconds]",
-         "Adds to a binary integer inside a string, if other bytes of it are as expected.",
-         since="0.3.0", complexity="O(N) for a string of N bytes", access="RW access update"),
-)  # fmt: skip
+    _row(
+        "commitif",
+        commitif,
+        -3,
+        "write denyoom movablekeys",
+        f"num-checks:integer [{_CHECK}...] num-writes:integer [{_WRITE}...] [WITHVALUES] "
+        "[TIMEOUT milliseconds]",
+        "Checks several keys and, if all are as expected, writes a batch.",
+        since="0.1.0",
+        complexity="O(N) for N checks and writes",
+        find_keys=_keys,
+        access="RW access update",
+        find_access=_access,
+    ),
+    _row(
+        "incrat",
+        incrat,
+        -8,
+        "write denyoom",
+        "key offset increment:integer check-offset:integer check set-offset:integer set "
+        "[TIMEOUT milliseconds]",
+        "Adds to a binary integer inside a string, if other bytes of it are as expected.",
+        since="0.3.0",
+        complexity="O(N) for a string of N bytes",
+        access="RW access update",
+    ),
+)

@@ -114,11 +114,26 @@ def _decoded(payload: bytes) -> tuple[int, bytes]:
 _row: Final = partial(row, "generic", since="2.6.0")
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("dump", dump, 2, "readonly", "key", "Gives a value as bytes that RESTORE takes.",
-         tips="nondeterministic_output"),
-    _row("restore", restore, -4, "denyoom write",
-         "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-         "Stores a value from DUMP, marram's or Redis's.", access="OW update",
-         events=Events(key_added="restore"), categories="keyspace dangerous", control=True,
-         complexity="O(N)"),
-)  # fmt: skip
+    _row(
+        "dump",
+        dump,
+        2,
+        "readonly",
+        "key",
+        "Gives a value as bytes that RESTORE takes.",
+        tips="nondeterministic_output",
+    ),
+    _row(
+        "restore",
+        restore,
+        -4,
+        "denyoom write",
+        "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+        "Stores a value from DUMP, marram's or Redis's.",
+        access="OW update",
+        events=Events(key_added="restore"),
+        categories="keyspace dangerous",
+        control=True,
+        complexity="O(N)",
+    ),
+)

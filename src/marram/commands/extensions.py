@@ -145,14 +145,25 @@ def cas(view: View, args: Args) -> Reply | Batch:
 _row: Final = partial(row, "marram", since="0.1.0", support=Support.OWN)
 
 ROWS: Final = (
-    _row("scanrange", scanrange, -3, "readonly",
-         "start:string stop:string [LIMIT limit] [REV] [KEYS]",
-         "Gives keys and values of a range, in key order.",
-         complexity="O(log(N)+M) for N keys stored and M returned",
-         note="\"\" as a bound means none. Only an empty answer is the end of the range.",
-         find_ranges=lambda args: [(args[1], args[2] or None)]),
-    _row("cas", cas, -4, "write denyoom fast",
-         "key expected new [expiration: EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT "
-         "unix-time-milliseconds|KEEPTTL]", "Replaces a string if it is the one expected.",
-         access="RW access update"),
-)  # fmt: skip
+    _row(
+        "scanrange",
+        scanrange,
+        -3,
+        "readonly",
+        "start:string stop:string [LIMIT limit] [REV] [KEYS]",
+        "Gives keys and values of a range, in key order.",
+        complexity="O(log(N)+M) for N keys stored and M returned",
+        note='"" as a bound means none. Only an empty answer is the end of the range.',
+        find_ranges=lambda args: [(args[1], args[2] or None)],
+    ),
+    _row(
+        "cas",
+        cas,
+        -4,
+        "write denyoom fast",
+        "key expected new [expiration: EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT "
+        "unix-time-milliseconds|KEEPTTL]",
+        "Replaces a string if it is the one expected.",
+        access="RW access update",
+    ),
+)

@@ -235,13 +235,17 @@ def _near(zset: SortedSet, shape: Shape) -> Iterator[tuple[bytes, float]]:
 
 
 _OPTIONS: Final = {
-    b"WITHCOORD": 0, b"WITHDIST": 0, b"WITHHASH": 0, b"ANY": 0, b"ASC": 0, b"DESC": 0, b"COUNT": 1,
-}  # fmt: skip
+    b"WITHCOORD": 0,
+    b"WITHDIST": 0,
+    b"WITHHASH": 0,
+    b"ANY": 0,
+    b"ASC": 0,
+    b"DESC": 0,
+    b"COUNT": 1,
+}
 """The options of every search, each with its number of arguments."""
 _STORES: Final = {**_OPTIONS, b"STORE": 1, b"STOREDIST": 1}
-_SEARCHES: Final = {
-    **_OPTIONS, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3
-}  # fmt: skip
+_SEARCHES: Final = {**_OPTIONS, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
 
 
 def _read(search: _Search, args: Args, options: dict[bytes, int], stores: str) -> None:
@@ -337,32 +341,85 @@ def _georadius_rows(name: str, where: str, arity: int, since: str) -> tuple[Comm
     by_member = name.endswith("member")
     what = "Finds the members within a radius of " + ("another." if by_member else "a point.")
     return (
-        _row(name, partial(_georadius, options=_STORES, by_member=by_member), arity,
-             "denyoom movablekeys write", f"key {where} {_RADIUS} {_STORED}", what,
-             find_keys=partial(_keys_from, -arity), access="RO access, OW update",
-             events=Events(added="georadiusstore")),
-        _row(f"{name}_ro", partial(_georadius, options=_OPTIONS, by_member=by_member), arity,
-             "readonly", f"key {where} {_RADIUS}", f"{what[:-1]}; stores nothing.", since=since),
-    )  # fmt: skip
+        _row(
+            name,
+            partial(_georadius, options=_STORES, by_member=by_member),
+            arity,
+            "denyoom movablekeys write",
+            f"key {where} {_RADIUS} {_STORED}",
+            what,
+            find_keys=partial(_keys_from, -arity),
+            access="RO access, OW update",
+            events=Events(added="georadiusstore"),
+        ),
+        _row(
+            f"{name}_ro",
+            partial(_georadius, options=_OPTIONS, by_member=by_member),
+            arity,
+            "readonly",
+            f"key {where} {_RADIUS}",
+            f"{what[:-1]}; stores nothing.",
+            since=since,
+        ),
+    )
 
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("geoadd", geoadd, -5, "denyoom write",
-         "key [NX|XX] [CH] (longitude latitude member)...",
-         "Adds members with their positions to a sorted set.", access="RW update",
-         events="zadd"),
-    _row("geodist", geodist, -4, "readonly", f"key member1 member2 [{_UNIT[1:-1]}]",
-         "Gives the distance of two members."),
-    _row("geohash", geohash, -2, "readonly", "key [member...]",
-         "Gives the positions of members as geohashes of 11 letters."),
-    _row("geopos", geopos, -2, "readonly", "key [member...]",
-         "Gives the positions of members, in degrees."),
-    _row("geosearch", partial(_geosearch, stores=False), -7, "readonly",
-         f"key {_SHAPE} {_SHOWN}", "Finds the members within a circle or a box.", since="6.2.0"),
-    _row("geosearchstore", partial(_geosearch, stores=True), -8, "denyoom write",
-         f"destination source {_SHAPE} [STOREDIST]", "Stores what GEOSEARCH finds.",
-         keys=(1, 2, 1), since="6.2.0", access="OW update, RO access",
-         events=Events(added="geosearchstore")),
+    _row(
+        "geoadd",
+        geoadd,
+        -5,
+        "denyoom write",
+        "key [NX|XX] [CH] (longitude latitude member)...",
+        "Adds members with their positions to a sorted set.",
+        access="RW update",
+        events="zadd",
+    ),
+    _row(
+        "geodist",
+        geodist,
+        -4,
+        "readonly",
+        f"key member1 member2 [{_UNIT[1:-1]}]",
+        "Gives the distance of two members.",
+    ),
+    _row(
+        "geohash",
+        geohash,
+        -2,
+        "readonly",
+        "key [member...]",
+        "Gives the positions of members as geohashes of 11 letters.",
+    ),
+    _row(
+        "geopos",
+        geopos,
+        -2,
+        "readonly",
+        "key [member...]",
+        "Gives the positions of members, in degrees.",
+    ),
+    _row(
+        "geosearch",
+        partial(_geosearch, stores=False),
+        -7,
+        "readonly",
+        f"key {_SHAPE} {_SHOWN}",
+        "Finds the members within a circle or a box.",
+        since="6.2.0",
+    ),
+    _row(
+        "geosearchstore",
+        partial(_geosearch, stores=True),
+        -8,
+        "denyoom write",
+        f"destination source {_SHAPE} [STOREDIST]",
+        "Stores what GEOSEARCH finds.",
+        keys=(1, 2, 1),
+        since="6.2.0",
+        access="OW update, RO access",
+        events=Events(added="geosearchstore"),
+    ),
     *_georadius_rows("georadius", "longitude latitude", -6, "3.2.10"),
     *_georadius_rows("georadiusbymember", "member", -5, "3.2.10"),
-)  # fmt: skip
+)

@@ -186,8 +186,10 @@ def hgetex(view: View, args: Args) -> Reply | Batch:
     if not at_ms:
         changed = [field for field in changed if hash_.deadline(field)]
     elif at_ms <= view.now_ms:
-        replies = [None if field in fields[:place] else replies[place]
-                   for place, field in enumerate(fields)]  # fmt: skip
+        replies = [
+            None if field in fields[:place] else replies[place]
+            for place, field in enumerate(fields)
+        ]
     return Batch(replies, _deadline_changes(view, args[1], hash_, changed, at_ms))
 
 
@@ -257,37 +259,111 @@ _IF: Final = f"[NX|XX|GT|LT] {_FIELDS}"
 _IN_S, _IN_MS, _AT_S, _AT_MS = (UNITS[name] for name in (b"EX", b"PX", b"EXAT", b"PXAT"))
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("hexpire", partial(_expire, unit=_IN_S), -6, "denyoom fast write",
-         f"key seconds {_IF}", "Sets the time to live of fields, in seconds.",
-         access="RW access update"),
-    _row("hpexpire", partial(_expire, unit=_IN_MS), -6, "denyoom fast write",
-         f"key milliseconds {_IF}", "Sets the time to live of fields, in milliseconds.",
-         access="RW access update"),
-    _row("hexpireat", partial(_expire, unit=_AT_S), -6, "denyoom fast write",
-         f"key unix-time-seconds {_IF}", "Makes fields expire at a Unix time, in seconds.",
-         access="RW access update"),
-    _row("hpexpireat", partial(_expire, unit=_AT_MS), -6, "denyoom fast write",
-         f"key unix-time-milliseconds {_IF}", "Makes fields expire at a Unix time, in ms.",
-         access="RW access update"),
-    _row("hpersist", hpersist, -5, "fast write", f"key {_FIELDS}",
-         "Removes the time to live of fields.",
-         access="RW access update"),
-    _row("httl", partial(_ttls, unit=_IN_S), -5, "fast readonly", f"key {_FIELDS}",
-         "Gives the time to live of fields, in seconds."),
-    _row("hpttl", partial(_ttls, unit=_IN_MS), -5, "fast readonly", f"key {_FIELDS}",
-         "Gives the time to live of fields, in milliseconds."),
-    _row("hexpiretime", partial(_ttls, unit=_AT_S), -5, "fast readonly", f"key {_FIELDS}",
-         "Gives the Unix time at which fields expire, in seconds."),
-    _row("hpexpiretime", partial(_ttls, unit=_AT_MS), -5, "fast readonly", f"key {_FIELDS}",
-         "Gives the Unix time at which fields expire, in milliseconds."),
-    _row("hgetdel", hgetdel, -5, "fast write", f"key {_FIELDS}",
-         "Gives the values of some fields, and removes these.", since="8.0.0",
-         access="RW access update"),
-    _row("hgetex", hgetex, -5, "fast write", f"key [{EXPIRY}|PERSIST] {_FIELDS}",
-         "Gives the values of some fields, and may change their time to live.", since="8.0.0",
-         access="RW access update"),
-    _row("hsetex", hsetex, -6, "denyoom fast write",
-         f"key [FNX|FXX] [{EXPIRY}|KEEPTTL] FIELDS numfields (field value)...",
-         "Sets fields of a hash, and their time to live.", since="8.0.0",
-         access="RW access update"),
-)  # fmt: skip
+    _row(
+        "hexpire",
+        partial(_expire, unit=_IN_S),
+        -6,
+        "denyoom fast write",
+        f"key seconds {_IF}",
+        "Sets the time to live of fields, in seconds.",
+        access="RW access update",
+    ),
+    _row(
+        "hpexpire",
+        partial(_expire, unit=_IN_MS),
+        -6,
+        "denyoom fast write",
+        f"key milliseconds {_IF}",
+        "Sets the time to live of fields, in milliseconds.",
+        access="RW access update",
+    ),
+    _row(
+        "hexpireat",
+        partial(_expire, unit=_AT_S),
+        -6,
+        "denyoom fast write",
+        f"key unix-time-seconds {_IF}",
+        "Makes fields expire at a Unix time, in seconds.",
+        access="RW access update",
+    ),
+    _row(
+        "hpexpireat",
+        partial(_expire, unit=_AT_MS),
+        -6,
+        "denyoom fast write",
+        f"key unix-time-milliseconds {_IF}",
+        "Makes fields expire at a Unix time, in ms.",
+        access="RW access update",
+    ),
+    _row(
+        "hpersist",
+        hpersist,
+        -5,
+        "fast write",
+        f"key {_FIELDS}",
+        "Removes the time to live of fields.",
+        access="RW access update",
+    ),
+    _row(
+        "httl",
+        partial(_ttls, unit=_IN_S),
+        -5,
+        "fast readonly",
+        f"key {_FIELDS}",
+        "Gives the time to live of fields, in seconds.",
+    ),
+    _row(
+        "hpttl",
+        partial(_ttls, unit=_IN_MS),
+        -5,
+        "fast readonly",
+        f"key {_FIELDS}",
+        "Gives the time to live of fields, in milliseconds.",
+    ),
+    _row(
+        "hexpiretime",
+        partial(_ttls, unit=_AT_S),
+        -5,
+        "fast readonly",
+        f"key {_FIELDS}",
+        "Gives the Unix time at which fields expire, in seconds.",
+    ),
+    _row(
+        "hpexpiretime",
+        partial(_ttls, unit=_AT_MS),
+        -5,
+        "fast readonly",
+        f"key {_FIELDS}",
+        "Gives the Unix time at which fields expire, in milliseconds.",
+    ),
+    _row(
+        "hgetdel",
+        hgetdel,
+        -5,
+        "fast write",
+        f"key {_FIELDS}",
+        "Gives the values of some fields, and removes these.",
+        since="8.0.0",
+        access="RW access update",
+    ),
+    _row(
+        "hgetex",
+        hgetex,
+        -5,
+        "fast write",
+        f"key [{EXPIRY}|PERSIST] {_FIELDS}",
+        "Gives the values of some fields, and may change their time to live.",
+        since="8.0.0",
+        access="RW access update",
+    ),
+    _row(
+        "hsetex",
+        hsetex,
+        -6,
+        "denyoom fast write",
+        f"key [FNX|FXX] [{EXPIRY}|KEEPTTL] FIELDS numfields (field value)...",
+        "Sets fields of a hash, and their time to live.",
+        since="8.0.0",
+        access="RW access update",
+    ),
+)

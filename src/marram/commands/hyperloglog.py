@@ -135,13 +135,38 @@ def _patches(view: View, key: bytes, sketch: Sketch) -> list[Change]:
 _row: Final = partial(row, "hyperloglog", since="2.8.9")
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("pfadd", pfadd, -2, "denyoom fast write", "key [element...]",
-         "Adds elements to a HyperLogLog.", access="RW insert",
-         events="pfadd"),
-    _row("pfcount", pfcount, -2, "readonly", "key...",
-         "Estimates how many different elements there were, to about 0.8 %.", keys=(1, -1, 1),
-         access="RW access", events=Events(), may_replicate=True),
-    _row("pfmerge", pfmerge, -2, "denyoom write", "destkey [sourcekey...]",
-         "Merges HyperLogLogs into one.", keys=(1, -1, 1), access="RW access insert, RO access",
-         events="pfadd", keymiss=True),
-)  # fmt: skip
+    _row(
+        "pfadd",
+        pfadd,
+        -2,
+        "denyoom fast write",
+        "key [element...]",
+        "Adds elements to a HyperLogLog.",
+        access="RW insert",
+        events="pfadd",
+    ),
+    _row(
+        "pfcount",
+        pfcount,
+        -2,
+        "readonly",
+        "key...",
+        "Estimates how many different elements there were, to about 0.8 %.",
+        keys=(1, -1, 1),
+        access="RW access",
+        events=Events(),
+        may_replicate=True,
+    ),
+    _row(
+        "pfmerge",
+        pfmerge,
+        -2,
+        "denyoom write",
+        "destkey [sourcekey...]",
+        "Merges HyperLogLogs into one.",
+        keys=(1, -1, 1),
+        access="RW access insert, RO access",
+        events="pfadd",
+        keymiss=True,
+    ),
+)

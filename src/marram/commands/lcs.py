@@ -195,8 +195,16 @@ def _runs(places: list[tuple[int, int]]) -> list[Match]:
 
 
 ROWS: Final = (
-    row("string", "lcs", lcs, -3, "readonly",
+    row(
+        "string",
+        "lcs",
+        lcs,
+        -3,
+        "readonly",
         "key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:integer] [WITHMATCHLEN]",
-        "Finds the longest common subsequence of two strings.", since="7.0.0",
-        complexity="O(N*M/64) for strings of N and M bytes", keys=(1, 2, 1)),
-)  # fmt: skip
+        "Finds the longest common subsequence of two strings.",
+        since="7.0.0",
+        complexity="O(N*M/64) for strings of N and M bytes",
+        keys=(1, 2, 1),
+    ),
+)

@@ -167,9 +167,18 @@ def _parse_options(args: Args) -> _Options:
 
 
 ROWS: Final = (
-    row("generic", "scan", scan, -2, "readonly", "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-        "Lists the keys of a keyspace a few at a time, in key order.", since="2.8.0",
+    row(
+        "generic",
+        "scan",
+        scan,
+        -2,
+        "readonly",
+        "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+        "Lists the keys of a keyspace a few at a time, in key order.",
+        since="2.8.0",
         complexity="O(N) for N keys examined, at most COUNT",
         note=f"One call examines at most {_MAX_COUNT} keys, whatever COUNT says.",
-        tips="nondeterministic_output request_policy:special", control=True),
-)  # fmt: skip
+        tips="nondeterministic_output request_policy:special",
+        control=True,
+    ),
+)

@@ -1,6 +1,7 @@
-"""Commands on sorted sets: ZADD, ZRANGE, ZUNIONSTORE, ZPOPMIN, ... and their blocking variants.
+"""Commands on sorted sets: ZADD, ZRANGE, ZPOPMIN, ... and their blocking variants.
 
-Not here: parsing scores, and finding the members of a range (scores.py).
+Not here: parsing scores, and finding the members of a range (scores.py); commands that combine
+several sets (sorted_set_joins.py).
 Threading: pure handlers; those that may block are control handlers (spec.py).
 """
 
@@ -37,11 +38,9 @@ from marram.commands.scores import (
     pairs_in,
     score_of,
 )
-from marram.commands.sets import limit_of
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer, wrong_arity
 from marram.foundation.coding.batch import Batch, changes_of
-from marram.foundation.coding.collections import ADD, FEW, REMOVE, SORTED_SET, Set, SortedSet
-from marram.foundation.coding.entry import WrongType
+from marram.foundation.coding.collections import ADD, FEW, REMOVE, SORTED_SET, SortedSet
 from marram.foundation.native.elements import Pair, score_bytes
 from marram.foundation.protocol.replies import NULL_ARRAY, Pairs, Reply
 from marram.foundation.protocol.resp import format_double
@@ -281,7 +280,8 @@ def _selected(
     return pairs_in(zset, limited(found, options.offset, options.limit, reverse), reverse)
 
 
-def _pairs_reply(pairs: list[Pair], with_scores: bool) -> Reply:
+def pairs_reply(pairs: list[Pair], with_scores: bool) -> Reply:
+    """The reply that lists members, with or without their scores."""
     if with_scores:
         return Pairs([(member, score) for score, member in pairs])
     return [member for _, member in pairs]
@@ -290,7 +290,7 @@ def _pairs_reply(pairs: list[Pair], with_scores: bool) -> Reply:
 def _range(by: bytes, reverse: bool, allowed: tuple[bytes, ...], view: View, args: Args) -> Reply:
     """ZRANGE and its older variants: key start stop [options]."""
     options = _range_options(args[4:], _RangeOptions(by, reverse), allowed)
-    return _pairs_reply(_selected(view, args[1], args[2], args[3], options), options.with_scores)
+    return pairs_reply(_selected(view, args[1], args[2], args[3], options), options.with_scores)
 
 
 def zrange(view: View, args: Args) -> Reply:
@@ -368,7 +368,7 @@ def _pop(view: View, args: Args, most: bool) -> Reply | Batch:
     pairs = _outermost(zset, count, most=most)
     reply: Reply = [half for score, member in pairs for half in (member, score)]
     if len(args) == 3:
-        reply = _pairs_reply(pairs, True)
+        reply = pairs_reply(pairs, True)
     if not pairs:
         return reply
     return _removing(reply, view, args[1], [member for _, member in pairs], zset.count())
@@ -409,106 +409,6 @@ def _bzmpop(context: BlockingContext, args: Args) -> object:
     return context.wait_for(awaited, args[1])
 
 
-# -- union, intersection, difference ---------------------------------------------------------------
-
-
-def _scores_at(view: View, key: bytes) -> dict[bytes, float]:
-    """The scores of a sorted set by member; a plain set's are all 1. Raises WrongType."""
-    try:
-        zset = _zset_at(view, key)
-        return {member: score for score, member in zset.pairs(0, zset.count())}
-    except WrongType:
-        members: Set = view.collection(key, Set.type)
-        return dict.fromkeys(members.names(), 1.0)
-
-
-def _combined(view: View, args: Args, name: str, *, can_show: bool) -> tuple[list[Pair], bool]:
-    """Combine the sets of "numkeys key [key ...] [options]" as the command `name` does.
-
-    Return the sorted pairs, and whether WITHSCORES was given. Raises CommandError.
-    """
-    keys, rest = _input_keys(args, name)
-    sets, count = [_scores_at(view, key) for key in keys], len(keys)
-    kind = name.removesuffix("store")
-    weights, aggregate, with_scores = [1.0] * count, b"SUM", False
-    words = iter(rest)
-    for given in words:
-        option = given.upper()
-        if option == b"WEIGHTS" and kind != "zdiff":
-            texts = [text for _, text in zip(range(count), words, strict=False)]
-            if len(texts) < count:
-                raise CommandError(SYNTAX)
-            weights = [score_of(text, "ERR weight value is not a float") for text in texts]
-        elif option == b"AGGREGATE" and kind != "zdiff":
-            aggregate = next(words, b"").upper()
-            if aggregate not in (b"SUM", b"MIN", b"MAX"):
-                raise CommandError(SYNTAX)
-        elif option == b"WITHSCORES" and can_show:
-            with_scores = True
-        else:
-            raise CommandError(SYNTAX)
-    found = _join(kind, sets, weights, aggregate)
-    return sorted((score, member) for member, score in found.items()), with_scores
-
-
-def _input_keys(args: Args, name: str) -> tuple[Args, Args]:
-    """Split "numkeys key [key ...] ..." into the keys and the rest. Raises CommandError."""
-    count = integer(args[0])
-    if count < 1:
-        raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
-    if count > len(args) - 1:
-        raise CommandError(SYNTAX)
-    return args[1 : 1 + count], args[1 + count :]
-
-
-def _join(
-    kind: str, sets: list[dict[bytes, float]], weights: list[float], aggregate: bytes
-) -> dict[bytes, float]:
-    if kind == "zdiff":
-        excluded = set[bytes]().union(*sets[1:])
-        return {member: score for member, score in sets[0].items() if member not in excluded}
-    found: dict[bytes, float] = {}
-    common = set(sets[0]).intersection(*sets[1:]) if kind == "zinter" else None
-    for weight, scores in sorted(zip(weights, sets, strict=True), key=lambda part: len(part[1])):
-        for member, score in scores.items():
-            if common is not None and member not in common:
-                continue
-            before, weighted = found.get(member), score * weight
-            if before is None or kind == "zunion":  # ZINTER lets inf * 0 spoil the sum, as in Redis
-                weighted = _number(weighted)
-            if before is None:
-                found[member] = weighted
-            elif aggregate == b"SUM":
-                found[member] = _number(before + weighted)
-            else:
-                found[member] = (min if aggregate == b"MIN" else max)(before, weighted)
-    return found
-
-
-def _number(score: float) -> float:
-    return 0.0 if isnan(score) else score
-
-
-def _join_shown(view: View, args: Args) -> Reply:
-    """ZUNION, ZINTER, ZDIFF numkeys key [key ...] [options]."""
-    return _pairs_reply(*_combined(view, args[1:], args[0].decode().lower(), can_show=True))
-
-
-def _join_stored(view: View, args: Args) -> Batch:
-    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys key [key ...] [options]."""
-    pairs, _ = _combined(view, args[2:], args[0].decode().lower(), can_show=False)
-    return Batch(len(pairs), store(view, args[1], SORTED_SET, ADD, items_of(pairs)))
-
-
-def zintercard(view: View, args: Args) -> Reply:
-    """ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
-    keys, rest = _input_keys(args[1:], "zintercard")
-    sets = [set(_scores_at(view, key)) for key in keys]
-    limit = limit_of(rest)
-    count = len(set.intersection(*sets))
-    return min(count, limit) if limit else count
-
-
 # -- at random, and scanning -----------------------------------------------------------------------
 
 
@@ -521,7 +421,7 @@ def zrandmember(view: View, args: Args) -> Reply:
     if not zset.count():
         return None if len(args) == 2 else []
     pairs = sample(view, zset.count(), zset.pairs, count)
-    return pairs[0][1] if len(args) == 2 else _pairs_reply(pairs, len(args) == 4)
+    return pairs[0][1] if len(args) == 2 else pairs_reply(pairs, len(args) == 4)
 
 
 def zscan(view: View, args: Args) -> Reply:
@@ -538,13 +438,6 @@ def zscan(view: View, args: Args) -> Reply:
 _row: Final = partial(row, "sorted-set")
 _ALL_OPTIONS: Final = (b"BYSCORE", b"BYLEX", b"REV", b"LIMIT", b"WITHSCORES")
 _SCORE_OPTIONS: Final = (b"LIMIT", b"WITHSCORES")
-_JOIN: Final = "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM|MIN|MAX)]"
-
-
-def _destination_and_keys(args: Args) -> list[int]:
-    """The indexes of the keys in "destination numkeys key [key ...]"; none if numkeys is bad."""
-    keys = counted_keys(args, 2)
-    return [1, *keys] if keys else []
 
 
 def _range_of(
@@ -566,91 +459,275 @@ def _mpop_events(args: Args, at: int = 1) -> Events:
 
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("zadd", zadd, -4, "denyoom fast write",
-         "key [NX|XX] [GT|LT] [CH] [INCR] (score member)...",
-         "Adds members with scores; gives how many are new.", since="1.2.0", access="RW update",
-         events=_zadd_events),
-    _row("zincrby", zincrby, 4, "denyoom fast write", "key increment member",
-         "Adds to a member's score.", since="1.2.0", access="RW access update", events="zincr"),
-    _row("zcard", zcard, 2, "fast readonly", "key", "Counts the members.", since="1.2.0",
-         access="RO"),
-    _row("zscore", zscore, 3, "fast readonly", "key member", "Gives a member's score.",
-         since="1.2.0"),
-    _row("zmscore", zmscore, -3, "fast readonly", "key member...", "Gives several scores.",
-         since="6.2.0"),
-    _row("zrank", zrank, -3, "fast readonly", "key member [WITHSCORE]",
-         "Gives a member's rank, lowest first.", since="2.0.0"),
-    _row("zrevrank", zrevrank, -3, "fast readonly", "key member [WITHSCORE]",
-         "Gives a member's rank, highest first.", since="2.0.0"),
-    _row("zcount", zcount, 4, "fast readonly", "key min max",
-         "Counts the members of a range of scores.", since="2.0.0"),
-    _row("zlexcount", zlexcount, 4, "fast readonly", "key min max",
-         "Counts the members of a range of names.", since="2.8.9"),
-    _row("zrange", zrange, -4, "readonly",
-         "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-         "Gives the members of a range.", since="1.2.0"),
-    _row("zrevrange", _range_of(reverse=True, allowed=(b"WITHSCORES",)), -4, "readonly",
-         "key start stop [WITHSCORES]", "Gives a range, the greatest score first.",
-         since="1.2.0"),
-    _row("zrangebyscore", _range_of(b"BYSCORE", allowed=_SCORE_OPTIONS), -4, "readonly",
-         "key min max [WITHSCORES] [LIMIT offset count]", "Gives a range of scores.",
-         since="1.0.5"),
-    _row("zrevrangebyscore", _range_of(b"BYSCORE", reverse=True, allowed=_SCORE_OPTIONS), -4,
-         "readonly", "key max min [WITHSCORES] [LIMIT offset count]",
-         "Gives a range of scores, the greatest first.", since="2.2.0"),
-    _row("zrangebylex", _range_of(b"BYLEX", allowed=(b"LIMIT",)), -4, "readonly",
-         "key min max [LIMIT offset count]", "Gives a range of names.", since="2.8.9"),
-    _row("zrevrangebylex", _range_of(b"BYLEX", reverse=True, allowed=(b"LIMIT",)), -4, "readonly",
-         "key max min [LIMIT offset count]", "Gives a range of names, the last first.",
-         since="2.8.9"),
-    _row("zrangestore", zrangestore, -5, "denyoom write",
-         "destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
-         "Stores a range.", since="6.2.0", keys=(1, 2, 1), access="OW update, RO access",
-         events=Events(added="zrangestore")),
-    _row("zrem", zrem, -3, "fast write", "key member...", "Removes members.", since="1.2.0",
-         access="RW delete"),
-    _row("zremrangebyrank", partial(_remove_range, by=b""), 4, "write", "key start stop",
-         "Removes a range.", since="2.0.0", access="RW delete"),
-    _row("zremrangebyscore", partial(_remove_range, by=b"BYSCORE"), 4, "write", "key min max",
-         "Removes a range of scores.", since="1.2.0", access="RW delete"),
-    _row("zremrangebylex", partial(_remove_range, by=b"BYLEX"), 4, "write", "key min max",
-         "Removes a range of names.", since="2.8.9", access="RW delete"),
-    _row("zpopmin", zpopmin, -2, "fast write", "key [count]",
-         "Pops the members with the lowest scores.", since="5.0.0", access="RW access delete"),
-    _row("zpopmax", zpopmax, -2, "fast write", "key [count]",
-         "Pops the members with the highest scores.", since="5.0.0", access="RW access delete"),
-    _row("zmpop", zmpop, -4, "movablekeys write", "numkeys key... (MIN|MAX) [COUNT count]",
-         "Pops members from the first sorted set that exists.", since="7.0.0",
-         find_keys=counted_keys, access="RW access delete", events=_mpop_events),
-    _row("bzpopmin", partial(_bzpop, side=b"MIN"), -3, "blocking fast write",
-         "key... timeout", "ZPOPMIN on the first key that exists; may block.", since="5.0.0",
-         keys=(1, -2, 1), control=True, access="RW access delete", events="zpopmin"),
-    _row("bzpopmax", partial(_bzpop, side=b"MAX"), -3, "blocking fast write",
-         "key... timeout", "ZPOPMAX on the first key that exists; may block.", since="5.0.0",
-         keys=(1, -2, 1), control=True, access="RW access delete", events="zpopmax"),
-    _row("bzmpop", _bzmpop, -5, "blocking movablekeys write",
-         "timeout numkeys key... (MIN|MAX) [COUNT count]", "ZMPOP; waits for a sorted set.",
-         since="7.0.0", control=True, find_keys=partial(counted_keys, at=2),
-         access="RW access delete", events=partial(_mpop_events, at=2), complexity="O(N)"),
-    _row("zunion", _join_shown, -3, "movablekeys readonly", f"{_JOIN} [WITHSCORES]",
-         "Gives the union.", since="6.2.0", find_keys=counted_keys),
-    _row("zinter", _join_shown, -3, "movablekeys readonly", f"{_JOIN} [WITHSCORES]",
-         "Gives the intersection.", since="6.2.0", find_keys=counted_keys),
-    _row("zdiff", _join_shown, -3, "movablekeys readonly", "numkeys key... [WITHSCORES]",
-         "Gives the difference.", since="6.2.0", find_keys=counted_keys),
-    _row("zunionstore", _join_stored, -4, "denyoom movablekeys write", f"destination {_JOIN}",
-         "Stores the union.", since="2.0.0", find_keys=_destination_and_keys,
-         access="OW update, RO access", events=Events(added="zunionstore")),
-    _row("zinterstore", _join_stored, -4, "denyoom movablekeys write", f"destination {_JOIN}",
-         "Stores the intersection.", since="2.0.0", find_keys=_destination_and_keys,
-         access="OW update, RO access", events=Events(added="zinterstore")),
-    _row("zdiffstore", _join_stored, -4, "denyoom movablekeys write", "destination numkeys key...",
-         "Stores the difference.", since="6.2.0", find_keys=_destination_and_keys,
-         access="OW update, RO access", events=Events(added="zdiffstore")),
-    _row("zintercard", zintercard, -3, "movablekeys readonly", "numkeys key... [LIMIT limit]",
-         "Counts the intersection.", since="7.0.0", find_keys=counted_keys),
-    _row("zrandmember", zrandmember, -2, "readonly", "key [count [WITHSCORES]]",
-         "Gives members at random.", since="6.2.0", tips="nondeterministic_output"),
-    _row("zscan", zscan, -3, "readonly", "key cursor [MATCH pattern] [COUNT count]",
-         "Lists the members, some at a time.", since="2.8.0", tips="nondeterministic_output"),
-)  # fmt: skip
+    _row(
+        "zadd",
+        zadd,
+        -4,
+        "denyoom fast write",
+        "key [NX|XX] [GT|LT] [CH] [INCR] (score member)...",
+        "Adds members with scores; gives how many are new.",
+        since="1.2.0",
+        access="RW update",
+        events=_zadd_events,
+    ),
+    _row(
+        "zincrby",
+        zincrby,
+        4,
+        "denyoom fast write",
+        "key increment member",
+        "Adds to a member's score.",
+        since="1.2.0",
+        access="RW access update",
+        events="zincr",
+    ),
+    _row(
+        "zcard", zcard, 2, "fast readonly", "key", "Counts the members.", since="1.2.0", access="RO"
+    ),
+    _row(
+        "zscore", zscore, 3, "fast readonly", "key member", "Gives a member's score.", since="1.2.0"
+    ),
+    _row(
+        "zmscore",
+        zmscore,
+        -3,
+        "fast readonly",
+        "key member...",
+        "Gives several scores.",
+        since="6.2.0",
+    ),
+    _row(
+        "zrank",
+        zrank,
+        -3,
+        "fast readonly",
+        "key member [WITHSCORE]",
+        "Gives a member's rank, lowest first.",
+        since="2.0.0",
+    ),
+    _row(
+        "zrevrank",
+        zrevrank,
+        -3,
+        "fast readonly",
+        "key member [WITHSCORE]",
+        "Gives a member's rank, highest first.",
+        since="2.0.0",
+    ),
+    _row(
+        "zcount",
+        zcount,
+        4,
+        "fast readonly",
+        "key min max",
+        "Counts the members of a range of scores.",
+        since="2.0.0",
+    ),
+    _row(
+        "zlexcount",
+        zlexcount,
+        4,
+        "fast readonly",
+        "key min max",
+        "Counts the members of a range of names.",
+        since="2.8.9",
+    ),
+    _row(
+        "zrange",
+        zrange,
+        -4,
+        "readonly",
+        "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+        "Gives the members of a range.",
+        since="1.2.0",
+    ),
+    _row(
+        "zrevrange",
+        _range_of(reverse=True, allowed=(b"WITHSCORES",)),
+        -4,
+        "readonly",
+        "key start stop [WITHSCORES]",
+        "Gives a range, the greatest score first.",
+        since="1.2.0",
+    ),
+    _row(
+        "zrangebyscore",
+        _range_of(b"BYSCORE", allowed=_SCORE_OPTIONS),
+        -4,
+        "readonly",
+        "key min max [WITHSCORES] [LIMIT offset count]",
+        "Gives a range of scores.",
+        since="1.0.5",
+    ),
+    _row(
+        "zrevrangebyscore",
+        _range_of(b"BYSCORE", reverse=True, allowed=_SCORE_OPTIONS),
+        -4,
+        "readonly",
+        "key max min [WITHSCORES] [LIMIT offset count]",
+        "Gives a range of scores, the greatest first.",
+        since="2.2.0",
+    ),
+    _row(
+        "zrangebylex",
+        _range_of(b"BYLEX", allowed=(b"LIMIT",)),
+        -4,
+        "readonly",
+        "key min max [LIMIT offset count]",
+        "Gives a range of names.",
+        since="2.8.9",
+    ),
+    _row(
+        "zrevrangebylex",
+        _range_of(b"BYLEX", reverse=True, allowed=(b"LIMIT",)),
+        -4,
+        "readonly",
+        "key max min [LIMIT offset count]",
+        "Gives a range of names, the last first.",
+        since="2.8.9",
+    ),
+    _row(
+        "zrangestore",
+        zrangestore,
+        -5,
+        "denyoom write",
+        "destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
+        "Stores a range.",
+        since="6.2.0",
+        keys=(1, 2, 1),
+        access="OW update, RO access",
+        events=Events(added="zrangestore"),
+    ),
+    _row(
+        "zrem",
+        zrem,
+        -3,
+        "fast write",
+        "key member...",
+        "Removes members.",
+        since="1.2.0",
+        access="RW delete",
+    ),
+    _row(
+        "zremrangebyrank",
+        partial(_remove_range, by=b""),
+        4,
+        "write",
+        "key start stop",
+        "Removes a range.",
+        since="2.0.0",
+        access="RW delete",
+    ),
+    _row(
+        "zremrangebyscore",
+        partial(_remove_range, by=b"BYSCORE"),
+        4,
+        "write",
+        "key min max",
+        "Removes a range of scores.",
+        since="1.2.0",
+        access="RW delete",
+    ),
+    _row(
+        "zremrangebylex",
+        partial(_remove_range, by=b"BYLEX"),
+        4,
+        "write",
+        "key min max",
+        "Removes a range of names.",
+        since="2.8.9",
+        access="RW delete",
+    ),
+    _row(
+        "zpopmin",
+        zpopmin,
+        -2,
+        "fast write",
+        "key [count]",
+        "Pops the members with the lowest scores.",
+        since="5.0.0",
+        access="RW access delete",
+    ),
+    _row(
+        "zpopmax",
+        zpopmax,
+        -2,
+        "fast write",
+        "key [count]",
+        "Pops the members with the highest scores.",
+        since="5.0.0",
+        access="RW access delete",
+    ),
+    _row(
+        "zmpop",
+        zmpop,
+        -4,
+        "movablekeys write",
+        "numkeys key... (MIN|MAX) [COUNT count]",
+        "Pops members from the first sorted set that exists.",
+        since="7.0.0",
+        find_keys=counted_keys,
+        access="RW access delete",
+        events=_mpop_events,
+    ),
+    _row(
+        "bzpopmin",
+        partial(_bzpop, side=b"MIN"),
+        -3,
+        "blocking fast write",
+        "key... timeout",
+        "ZPOPMIN on the first key that exists; may block.",
+        since="5.0.0",
+        keys=(1, -2, 1),
+        control=True,
+        access="RW access delete",
+        events="zpopmin",
+    ),
+    _row(
+        "bzpopmax",
+        partial(_bzpop, side=b"MAX"),
+        -3,
+        "blocking fast write",
+        "key... timeout",
+        "ZPOPMAX on the first key that exists; may block.",
+        since="5.0.0",
+        keys=(1, -2, 1),
+        control=True,
+        access="RW access delete",
+        events="zpopmax",
+    ),
+    _row(
+        "bzmpop",
+        _bzmpop,
+        -5,
+        "blocking movablekeys write",
+        "timeout numkeys key... (MIN|MAX) [COUNT count]",
+        "ZMPOP; waits for a sorted set.",
+        since="7.0.0",
+        control=True,
+        find_keys=partial(counted_keys, at=2),
+        access="RW access delete",
+        events=partial(_mpop_events, at=2),
+        complexity="O(N)",
+    ),
+    _row(
+        "zrandmember",
+        zrandmember,
+        -2,
+        "readonly",
+        "key [count [WITHSCORES]]",
+        "Gives members at random.",
+        since="6.2.0",
+        tips="nondeterministic_output",
+    ),
+    _row(
+        "zscan",
+        zscan,
+        -3,
+        "readonly",
+        "key cursor [MATCH pattern] [COUNT count]",
+        "Lists the members, some at a time.",
+        since="2.8.0",
+        tips="nondeterministic_output",
+    ),
+)

@@ -200,12 +200,34 @@ _TIME: Final = "O(N+M*log(M)) for N elements, of which M are given"
 _READ_SPECS: Final = (KeySpec("RO access", 1), KeySpec("RO access"))  # the key; BY's and GET's
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("sort", sort, -2, "denyoom movablekeys write", f"{_USAGE} [STORE destination]",
-         "Sorts elements; may store the result.", complexity=_TIME, find_keys=_keys,
-         find_ranges=_ranges, access="RO access, OW update", events=Events(added="sortstore"),
-         key_specs=(*_READ_SPECS, KeySpec("OW update")), find_patterns=_patterns,
-         categories="set sortedset list dangerous"),
-    _row("sort_ro", sort, -2, "movablekeys readonly", _USAGE, "Sorts elements; stores nothing.",
-         since="7.0.0", complexity=_TIME, find_ranges=_ranges, key_specs=_READ_SPECS,
-         find_patterns=_patterns, categories="set sortedset list dangerous"),
-)  # fmt: skip
+    _row(
+        "sort",
+        sort,
+        -2,
+        "denyoom movablekeys write",
+        f"{_USAGE} [STORE destination]",
+        "Sorts elements; may store the result.",
+        complexity=_TIME,
+        find_keys=_keys,
+        find_ranges=_ranges,
+        access="RO access, OW update",
+        events=Events(added="sortstore"),
+        key_specs=(*_READ_SPECS, KeySpec("OW update")),
+        find_patterns=_patterns,
+        categories="set sortedset list dangerous",
+    ),
+    _row(
+        "sort_ro",
+        sort,
+        -2,
+        "movablekeys readonly",
+        _USAGE,
+        "Sorts elements; stores nothing.",
+        since="7.0.0",
+        complexity=_TIME,
+        find_ranges=_ranges,
+        key_specs=_READ_SPECS,
+        find_patterns=_patterns,
+        categories="set sortedset list dangerous",
+    ),
+)

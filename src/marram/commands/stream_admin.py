@@ -169,8 +169,18 @@ def _sub(
     name: str, run: _OnView, arity: int, words: str, usage: str, summary: str, **facts: Any
 ) -> Command:
     since = "6.2.0" if name.endswith("createconsumer") else "5.0.0"
-    return row("stream", name, _on_view(run), arity, words, usage, summary, since=since,
-               control=True, **facts)  # fmt: skip
+    return row(
+        "stream",
+        name,
+        _on_view(run),
+        arity,
+        words,
+        usage,
+        summary,
+        since=since,
+        control=True,
+        **facts,
+    )
 
 
 def _on_view(run: _OnView) -> Callable[[BlockingContext, Args], Reply]:
@@ -189,32 +199,82 @@ def _on_view(run: _OnView) -> Callable[[BlockingContext, Args], Reply]:
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
-        "xgroup", "stream", "Manages consumer groups.",
+        "xgroup",
+        "stream",
+        "Manages consumer groups.",
         (
-            _sub("xgroup|create", _xgroup_create, -5, "denyoom write",
-                 "key group id [MKSTREAM] [ENTRIESREAD entries-read]", "Creates a group.",
-                 access="RW insert"),
-            _sub("xgroup|setid", _xgroup_setid, -5, "write",
-                 "key group id [ENTRIESREAD entries-read]", "Sets a group's last id.",
-                 access="RW update"),
-            _sub("xgroup|destroy", _xgroup_destroy, 4, "write", "key group", "Removes a group.",
-                 access="RW delete"),
-            _sub("xgroup|createconsumer", _xgroup_createconsumer, 5, "denyoom write",
-                 "key group consumer", "Adds a consumer.", access="RW insert"),
-            _sub("xgroup|delconsumer", _xgroup_delconsumer, 5, "write", "key group consumer",
-                 "Removes a consumer and its pending entries.", access="RW delete"),
+            _sub(
+                "xgroup|create",
+                _xgroup_create,
+                -5,
+                "denyoom write",
+                "key group id [MKSTREAM] [ENTRIESREAD entries-read]",
+                "Creates a group.",
+                access="RW insert",
+            ),
+            _sub(
+                "xgroup|setid",
+                _xgroup_setid,
+                -5,
+                "write",
+                "key group id [ENTRIESREAD entries-read]",
+                "Sets a group's last id.",
+                access="RW update",
+            ),
+            _sub(
+                "xgroup|destroy",
+                _xgroup_destroy,
+                4,
+                "write",
+                "key group",
+                "Removes a group.",
+                access="RW delete",
+            ),
+            _sub(
+                "xgroup|createconsumer",
+                _xgroup_createconsumer,
+                5,
+                "denyoom write",
+                "key group consumer",
+                "Adds a consumer.",
+                access="RW insert",
+            ),
+            _sub(
+                "xgroup|delconsumer",
+                _xgroup_delconsumer,
+                5,
+                "write",
+                "key group consumer",
+                "Removes a consumer and its pending entries.",
+                access="RW delete",
+            ),
         ),
         since="5.0.0",
     ),
     container(
-        "xinfo", "stream", "Describes streams, groups and consumers.",
+        "xinfo",
+        "stream",
+        "Describes streams, groups and consumers.",
         (
-            _sub("xinfo|stream", _xinfo_stream, -3, "readonly", "key [FULL [COUNT count]]",
-                 "Describes a stream."),
+            _sub(
+                "xinfo|stream",
+                _xinfo_stream,
+                -3,
+                "readonly",
+                "key [FULL [COUNT count]]",
+                "Describes a stream.",
+            ),
             _sub("xinfo|groups", _xinfo_groups, 3, "readonly", "key", "Describes its groups."),
-            _sub("xinfo|consumers", _xinfo_consumers, 4, "readonly", "key group",
-                 "Describes a group's consumers.", tips="nondeterministic_output"),
+            _sub(
+                "xinfo|consumers",
+                _xinfo_consumers,
+                4,
+                "readonly",
+                "key group",
+                "Describes a group's consumers.",
+                tips="nondeterministic_output",
+            ),
         ),
         since="5.0.0",
     ),
-)  # fmt: skip
+)

@@ -40,15 +40,32 @@ def container(
     """
     lines = help_lines(name, rows, bare_summary=summary if bare is not None else "")
     help_row = row(
-        group, f"{name}|help", partial(_help, tuple(map(Simple, lines))), 2, "loading stale", "",
-        f"Says what {name.upper()} can do.", since=max(since, "5.0.0"), control=True,
-    )  # fmt: skip
+        group,
+        f"{name}|help",
+        partial(_help, tuple(map(Simple, lines))),
+        2,
+        "loading stale",
+        "",
+        f"Says what {name.upper()} can do.",
+        since=max(since, "5.0.0"),
+        control=True,
+    )
     rows = tuple(replace(each, uses_data=True) if uses_data else each for each in (*rows, help_row))
     return row(
-        group, name, bare or _unreachable, -1 if bare else -2, words, "", summary, since=since,
-        complexity="Depends on subcommand.", control=True, subcommands=rows, uses_data=uses_data,
+        group,
+        name,
+        bare or _unreachable,
+        -1 if bare else -2,
+        words,
+        "",
+        summary,
+        since=since,
+        complexity="Depends on subcommand.",
+        control=True,
+        subcommands=rows,
+        uses_data=uses_data,
         **facts,
-    )  # fmt: skip
+    )
 
 
 def unfitting(args: Args) -> CommandError:

@@ -75,11 +75,32 @@ __build__: Final = 0x050603
 __title__: Final = "diskcache"
 
 __all__ = [
-    "DEFAULT_SETTINGS", "ENOVAL", "EVICTION_POLICY", "UNKNOWN", "Averager", "BoundedSemaphore",
-    "Cache", "Deque", "Disk", "EmptyDirWarning", "FanoutCache", "ImportReport", "Index", "Info",
-    "JSONDisk", "Lock", "RLock", "SkippedItemWarning", "Timeout", "UnknownFileWarning", "barrier",
-    "core", "install", "memoize_stampede", "throttle",
-]  # fmt: skip
+    "DEFAULT_SETTINGS",
+    "ENOVAL",
+    "EVICTION_POLICY",
+    "UNKNOWN",
+    "Averager",
+    "BoundedSemaphore",
+    "Cache",
+    "Deque",
+    "Disk",
+    "EmptyDirWarning",
+    "FanoutCache",
+    "ImportReport",
+    "Index",
+    "Info",
+    "JSONDisk",
+    "Lock",
+    "RLock",
+    "SkippedItemWarning",
+    "Timeout",
+    "UnknownFileWarning",
+    "barrier",
+    "core",
+    "install",
+    "memoize_stampede",
+    "throttle",
+]
 
 _LAZY: Final = {"AsyncCache": "aio", "DjangoCache": "djangocache"}  # they import asyncio, Django
 

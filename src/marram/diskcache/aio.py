@@ -94,9 +94,13 @@ class AsyncCache:
     close = _awaited(Cache.close)
 
     def memoize(
-        self, name: str | None = None, typed: bool = False, expire: float | None = None,
-        tag: Any = None, ignore: Iterable[int | str] = (),
-    ) -> Decorator:  # fmt: skip
+        self,
+        name: str | None = None,
+        typed: bool = False,
+        expire: float | None = None,
+        tag: Any = None,
+        ignore: Iterable[int | str] = (),
+    ) -> Decorator:
         """As Cache.memoize(). Don't await a memoized coroutine inside a transaction."""
         return self.cache.memoize(name, typed, expire, tag, ignore)
 

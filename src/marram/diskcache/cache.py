@@ -132,9 +132,12 @@ class Cache(KeyMethods):
     # -- writing -----------------------------------------------------------------------------------
 
     def set_many(
-        self, items: Mapping[Any, Any] | Iterable[tuple[Any, Any]], expire: float | None = None,
-        tag: Any = None, retry: bool = False,
-    ) -> bool:  # fmt: skip
+        self,
+        items: Mapping[Any, Any] | Iterable[tuple[Any, Any]],
+        expire: float | None = None,
+        tag: Any = None,
+        retry: bool = False,
+    ) -> bool:
         """Like set() for each key and value, in one atomic commit."""
         rows = self._rows
         new: dict[bytes, Item] = {}
@@ -186,9 +189,13 @@ class Cache(KeyMethods):
         return self._transact(retry)
 
     def memoize(
-        self, name: str | None = None, typed: bool = False, expire: float | None = None,
-        tag: Any = None, ignore: Iterable[int | str] = (),
-    ) -> Decorator:  # fmt: skip
+        self,
+        name: str | None = None,
+        typed: bool = False,
+        expire: float | None = None,
+        tag: Any = None,
+        ignore: Iterable[int | str] = (),
+    ) -> Decorator:
         """`@cache.memoize()` keeps the results of a function. A coroutine's is computed only once.
 
         name: how the keys begin; by default the function's full name.
@@ -209,9 +216,13 @@ class Cache(KeyMethods):
     # -- deleting ----------------------------------------------------------------------------------
 
     def pop(
-        self, key: Any, default: Any = None, expire_time: bool = False, tag: bool = False,
+        self,
+        key: Any,
+        default: Any = None,
+        expire_time: bool = False,
+        tag: bool = False,
         retry: bool = False,
-    ) -> Any:  # fmt: skip
+    ) -> Any:
         """Like get(), and delete the key, atomically."""
         rows, at = self._rows, self._key(key)
 
@@ -280,9 +291,15 @@ class Cache(KeyMethods):
     # -- queues ------------------------------------------------------------------------------------
 
     def push(
-        self, value: Any, prefix: str | None = None, side: str = "back",
-        expire: float | None = None, read: bool = False, tag: Any = None, retry: bool = False,
-    ) -> Any:  # fmt: skip
+        self,
+        value: Any,
+        prefix: str | None = None,
+        side: str = "back",
+        expire: float | None = None,
+        read: bool = False,
+        tag: Any = None,
+        retry: bool = False,
+    ) -> Any:
         """Add a value to the "back" or the "front" of a queue; return its key.
 
         prefix: the queue's name. The keys are integers without one, and else "prefix-integer".
@@ -307,18 +324,28 @@ class Cache(KeyMethods):
         return pushed
 
     def pull(
-        self, prefix: str | None = None, default: Any = (None, None), side: str = "front",
-        expire_time: bool = False, tag: bool = False, retry: bool = False,
-    ) -> Any:  # fmt: skip
+        self,
+        prefix: str | None = None,
+        default: Any = (None, None),
+        side: str = "front",
+        expire_time: bool = False,
+        tag: bool = False,
+        retry: bool = False,
+    ) -> Any:
         """Remove and return a queue's (key, value) at one side, or `default` if it is empty."""
         at, item, value = self._end(Queue(self._rows, prefix, side), retry, takes=True)
         pair = default if item is None else (stored_key(at, item.spelling)[0], value)
         return shaped(pair, item, expire_time, tag)
 
     def peek(
-        self, prefix: str | None = None, default: Any = (None, None), side: str = "front",
-        expire_time: bool = False, tag: bool = False, retry: bool = False,
-    ) -> Any:  # fmt: skip
+        self,
+        prefix: str | None = None,
+        default: Any = (None, None),
+        side: str = "front",
+        expire_time: bool = False,
+        tag: bool = False,
+        retry: bool = False,
+    ) -> Any:
         """Like pull(), but keep the item."""
         at, item, value = self._end(Queue(self._rows, prefix, side), retry, takes=False)
         pair = default if item is None else (stored_key(at, item.spelling)[0], value)

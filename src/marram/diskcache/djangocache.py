@@ -48,45 +48,75 @@ class DjangoCache(BaseCache):  # type: ignore[misc]  # Django need not be instal
         return self._cache.directory
 
     def get(
-        self, key: Any, default: Any = None, version: int | None = None, read: bool = False,
-        expire_time: bool = False, tag: bool = False, retry: bool = False,
-    ) -> Any:  # fmt: skip
+        self,
+        key: Any,
+        default: Any = None,
+        version: int | None = None,
+        read: bool = False,
+        expire_time: bool = False,
+        tag: bool = False,
+        retry: bool = False,
+    ) -> Any:
         return self._cache.get(self.make_key(key, version), default, read, expire_time, tag, retry)
 
     def set(
-        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None,
-        read: bool = False, tag: Any = None, retry: bool = True,
-    ) -> bool:  # fmt: skip
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        read: bool = False,
+        tag: Any = None,
+        retry: bool = True,
+    ) -> bool:
         expire = self.get_backend_timeout(timeout)
         return self._cache.set(self.make_key(key, version), value, expire, read, tag, retry)
 
     def add(
-        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None,
-        read: bool = False, tag: Any = None, retry: bool = True,
-    ) -> bool:  # fmt: skip
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        read: bool = False,
+        tag: Any = None,
+        retry: bool = True,
+    ) -> bool:
         expire = self.get_backend_timeout(timeout)
         return self._cache.add(self.make_key(key, version), value, expire, read, tag, retry)
 
     def touch(
-        self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None,
+        self,
+        key: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
         retry: bool = True,
-    ) -> bool:  # fmt: skip
+    ) -> bool:
         expire = self.get_backend_timeout(timeout)
         return self._cache.touch(self.make_key(key, version), expire, retry)
 
     def pop(
-        self, key: Any, default: Any = None, version: int | None = None, expire_time: bool = False,
-        tag: bool = False, retry: bool = True,
-    ) -> Any:  # fmt: skip
+        self,
+        key: Any,
+        default: Any = None,
+        version: int | None = None,
+        expire_time: bool = False,
+        tag: bool = False,
+        retry: bool = True,
+    ) -> Any:
         return self._cache.pop(self.make_key(key, version), default, expire_time, tag, retry)
 
     def delete(self, key: Any, version: int | None = None, retry: bool = True) -> bool:
         return self._cache.delete(self.make_key(key, version), retry)
 
     def incr(
-        self, key: Any, delta: Any = 1, version: int | None = None, default: Any = None,
+        self,
+        key: Any,
+        delta: Any = 1,
+        version: int | None = None,
+        default: Any = None,
         retry: bool = True,
-    ) -> Any:  # fmt: skip
+    ) -> Any:
         name = self.make_key(key, version)
         try:
             return self._cache.incr(name, delta, default, retry)
@@ -94,9 +124,13 @@ class DjangoCache(BaseCache):  # type: ignore[misc]  # Django need not be instal
             raise ValueError(f"Key '{name}' not found") from None
 
     def decr(
-        self, key: Any, delta: Any = 1, version: int | None = None, default: Any = None,
+        self,
+        key: Any,
+        delta: Any = 1,
+        version: int | None = None,
+        default: Any = None,
         retry: bool = True,
-    ) -> Any:  # fmt: skip
+    ) -> Any:
         return self.incr(key, -delta, version, default, retry)
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
@@ -125,18 +159,26 @@ class DjangoCache(BaseCache):  # type: ignore[misc]  # Django need not be instal
         self._cache.delete_many([self.make_key(key, version) for key in keys], retry=True)
 
     def memoize(
-        self, name: str | None = None, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None,
-        typed: bool = False, tag: Any = None, ignore: Iterable[int | str] = (),
-    ) -> Decorator:  # fmt: skip
+        self,
+        name: str | None = None,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        typed: bool = False,
+        tag: Any = None,
+        ignore: Iterable[int | str] = (),
+    ) -> Decorator:
         def save(key: Any, result: Any) -> None:
             self.set(key, result, timeout, version, tag=tag)
 
         expire = self.get_backend_timeout(timeout)
         return memoizer(
-            name, typed, ignore, lambda key: self.get(key, ENOVAL, version, retry=True),
+            name,
+            typed,
+            ignore,
+            lambda key: self.get(key, ENOVAL, version, retry=True),
             save if expire is None or expire > 0 else None,
             lambda key: self._cache._claim(self.make_key(key, version)),
-        )  # fmt: skip
+        )
 
     def cache(self, name: str) -> Cache:
         return self._cache.cache(name)

@@ -32,9 +32,13 @@ class FanoutCache:
     """Cache's methods, without Timeout: after `timeout` they return False, None or the default."""
 
     def __init__(
-        self, directory: Directory = None, shards: int = 8, timeout: float = 0.01,
-        disk: type[Disk] = Disk, **settings: Any,
-    ) -> None:  # fmt: skip
+        self,
+        directory: Directory = None,
+        shards: int = 8,
+        timeout: float = 0.01,
+        disk: type[Disk] = Disk,
+        **settings: Any,
+    ) -> None:
         """The arguments are those of Cache. size_limit is for the whole cache."""
         if not isinstance(shards, int) or shards < 1:
             raise InvalidArgument(f"shards must be a positive integer, not {shards!r}")
@@ -74,9 +78,14 @@ class FanoutCache:
         return self._shards[0].transact(retry=True)
 
     def get(
-        self, key: Any, default: Any = None, read: bool = False, expire_time: bool = False,
-        tag: bool = False, retry: bool = False,
-    ) -> Any:  # fmt: skip
+        self,
+        key: Any,
+        default: Any = None,
+        read: bool = False,
+        expire_time: bool = False,
+        tag: bool = False,
+        retry: bool = False,
+    ) -> Any:
         """As Cache.get()."""
         try:
             return self._shards[0].get(key, default, read, expire_time, tag, retry)
@@ -84,18 +93,28 @@ class FanoutCache:
             return shaped(default, None, expire_time, tag)
 
     def set(
-        self, key: Any, value: Any, expire: float | None = None, read: bool = False,
-        tag: Any = None, retry: bool = False,
-    ) -> bool:  # fmt: skip
+        self,
+        key: Any,
+        value: Any,
+        expire: float | None = None,
+        read: bool = False,
+        tag: Any = None,
+        retry: bool = False,
+    ) -> bool:
         """As Cache.set()."""
         with suppress(Timeout):
             return self._shards[0].set(key, value, expire, read, tag, retry)
         return False
 
     def add(
-        self, key: Any, value: Any, expire: float | None = None, read: bool = False,
-        tag: Any = None, retry: bool = False,
-    ) -> bool:  # fmt: skip
+        self,
+        key: Any,
+        value: Any,
+        expire: float | None = None,
+        read: bool = False,
+        tag: Any = None,
+        retry: bool = False,
+    ) -> bool:
         """As Cache.add()."""
         with suppress(Timeout):
             return self._shards[0].add(key, value, expire, read, tag, retry)
@@ -120,9 +139,13 @@ class FanoutCache:
         return None
 
     def pop(
-        self, key: Any, default: Any = None, expire_time: bool = False, tag: bool = False,
+        self,
+        key: Any,
+        default: Any = None,
+        expire_time: bool = False,
+        tag: bool = False,
         retry: bool = False,
-    ) -> Any:  # fmt: skip
+    ) -> Any:
         """As Cache.pop()."""
         with suppress(Timeout):
             return self._shards[0].pop(key, default, expire_time, tag, retry)
@@ -146,9 +169,12 @@ class FanoutCache:
         return [default] * len(keys)
 
     def set_many(
-        self, items: Mapping[Any, Any] | Iterable[tuple[Any, Any]], expire: float | None = None,
-        tag: Any = None, retry: bool = False,
-    ) -> bool:  # fmt: skip
+        self,
+        items: Mapping[Any, Any] | Iterable[tuple[Any, Any]],
+        expire: float | None = None,
+        tag: Any = None,
+        retry: bool = False,
+    ) -> bool:
         """As Cache.set_many()."""
         with suppress(Timeout):
             return self._shards[0].set_many(items, expire, tag, retry)
@@ -182,9 +208,13 @@ class FanoutCache:
         return len(self._shards[0])
 
     def memoize(
-        self, name: str | None = None, typed: bool = False, expire: float | None = None,
-        tag: Any = None, ignore: Iterable[int | str] = (),
-    ) -> Decorator:  # fmt: skip
+        self,
+        name: str | None = None,
+        typed: bool = False,
+        expire: float | None = None,
+        tag: Any = None,
+        ignore: Iterable[int | str] = (),
+    ) -> Decorator:
         """As Cache.memoize()."""
         return Cache.memoize(self, name, typed, expire, tag, ignore)  # type: ignore[arg-type]
 
@@ -267,9 +297,14 @@ class FanoutCache:
         return self._shards[0]._claim(key)
 
     def _child(
-        self, folder: str, name: str, wrap: Callable[[Cache], T], timeout: float = 60,
-        disk: type[Disk] | None = None, **settings: Any,
-    ) -> T:  # fmt: skip
+        self,
+        folder: str,
+        name: str,
+        wrap: Callable[[Cache], T],
+        timeout: float = 60,
+        disk: type[Disk] | None = None,
+        **settings: Any,
+    ) -> T:
         found: T | None = self._named.get((folder, name))
         if found is None:
             parent = self._shards[0]

@@ -101,8 +101,10 @@ class Importer:
             warnings.warn(
                 f"{sum(report.skipped.values())} of diskcache's items in {rows.directory} were "
                 f"left out ({reasons}). To copy all pickles, remove {STORE} there, and open the "
-                "cache with allow_pickle=True", SkippedItemWarning, stacklevel=4,
-            )  # fmt: skip
+                "cache with allow_pickle=True",
+                SkippedItemWarning,
+                stacklevel=4,
+            )
 
     def _copy_page(self) -> None:
         position, copied, expired, skipped = from_row(self._rows.get(_PROGRESS) or b"")

@@ -66,13 +66,29 @@ class Item:
     """
 
     __slots__ = (
-        "expires_s", "filename", "mode", "number", "size", "spelling", "stamp", "tag", "value",
-    )  # fmt: skip
+        "expires_s",
+        "filename",
+        "mode",
+        "number",
+        "size",
+        "spelling",
+        "stamp",
+        "tag",
+        "value",
+    )
 
     def __init__(
-        self, number: bytes, stamp: bytes, expires_s: float | None, tag: Any, spelling: Any,
-        size: int, mode: int, filename: str | None, value: Any,
-    ) -> None:  # fmt: skip
+        self,
+        number: bytes,
+        stamp: bytes,
+        expires_s: float | None,
+        tag: Any,
+        spelling: Any,
+        size: int,
+        mode: int,
+        filename: str | None,
+        value: Any,
+    ) -> None:
         self.number = number
         self.stamp = stamp
         self.expires_s = expires_s

@@ -42,9 +42,14 @@ class KeyMethods(Settings):
     """The methods of Cache on one key, and what its other methods share with them."""
 
     def get(
-        self, key: Any, default: Any = None, read: bool = False, expire_time: bool = False,
-        tag: bool = False, retry: bool = False,
-    ) -> Any:  # fmt: skip
+        self,
+        key: Any,
+        default: Any = None,
+        read: bool = False,
+        expire_time: bool = False,
+        tag: bool = False,
+        retry: bool = False,
+    ) -> Any:
         """Return the value of `key`, or `default` if it is missing or has expired.
 
         read: return an open file, if the value is bytes in a file of its own.
@@ -65,9 +70,14 @@ class KeyMethods(Settings):
         return value
 
     def set(
-        self, key: Any, value: Any, expire: float | None = None, read: bool = False,
-        tag: Any = None, retry: bool = False,
-    ) -> bool:  # fmt: skip
+        self,
+        key: Any,
+        value: Any,
+        expire: float | None = None,
+        read: bool = False,
+        tag: Any = None,
+        retry: bool = False,
+    ) -> bool:
         """Set `key` to `value`, and return True.
 
         expire: the seconds until it expires; None for never.
@@ -82,9 +92,14 @@ class KeyMethods(Settings):
         self.set(key, value, retry=True)
 
     def add(
-        self, key: Any, value: Any, expire: float | None = None, read: bool = False,
-        tag: Any = None, retry: bool = False,
-    ) -> bool:  # fmt: skip
+        self,
+        key: Any,
+        value: Any,
+        expire: float | None = None,
+        read: bool = False,
+        tag: Any = None,
+        retry: bool = False,
+    ) -> bool:
         """Like set() if the key is missing, atomically; return whether it was."""
         return _put(self, key, value, expire, read, tag, retry, False)
 
@@ -234,9 +249,15 @@ def _get(
 
 
 def _put(
-    cache: Settings, key: Any, value: Any, expire: float | None, read: bool, tag: Any, retry: bool,
+    cache: Settings,
+    key: Any,
+    value: Any,
+    expire: float | None,
+    read: bool,
+    tag: Any,
+    retry: bool,
     replaces: bool,
-) -> bool:  # fmt: skip
+) -> bool:
     rows: Rows = cache._rows
     at, new = new_item(cache, key, value, expire, read, tag)
     try:

@@ -58,9 +58,13 @@ class Decorator(Protocol):
 
 
 def memoizer(
-    name: str | None, typed: bool, ignore: Iterable[int | str], load: Callable[[Any], Any],
-    save: Callable[[Any, Any], object] | None, claim: Callable[[Any], Claim],
-) -> Decorator:  # fmt: skip
+    name: str | None,
+    typed: bool,
+    ignore: Iterable[int | str],
+    load: Callable[[Any], Any],
+    save: Callable[[Any, Any], object] | None,
+    claim: Callable[[Any], Claim],
+) -> Decorator:
     """Return a decorator. Its other arguments take a key.
 
     load: returns the result, or ENOVAL. save: stores a result; None if results are not kept.
@@ -105,9 +109,12 @@ def full_name(func: Any) -> str:
 
 
 def args_to_key(
-    base: tuple[Any, ...], args: tuple[Any, ...], kwargs: Mapping[str, Any], typed: bool,
+    base: tuple[Any, ...],
+    args: tuple[Any, ...],
+    kwargs: Mapping[str, Any],
+    typed: bool,
     ignore: Any,
-) -> tuple[Any, ...]:  # fmt: skip
+) -> tuple[Any, ...]:
     """Return diskcache's key for a call: base, args, None, names and values by name, types."""
     if ignore:
         args = tuple(arg for index, arg in enumerate(args) if index not in ignore)
@@ -119,9 +126,12 @@ def args_to_key(
 
 
 async def _once(
-    key: Any, compute: Callable[[], Any], load: Callable[[Any], Any],
-    save: Callable[[Any, Any], object], new_claim: Callable[[Any], Claim],
-) -> Any:  # fmt: skip
+    key: Any,
+    compute: Callable[[], Any],
+    load: Callable[[Any], Any],
+    save: Callable[[Any, Any], object],
+    new_claim: Callable[[Any], Claim],
+) -> Any:
     """Return the stored result; or compute and store it, unless another task is doing that."""
     from asyncio import get_running_loop, shield, sleep, to_thread
 

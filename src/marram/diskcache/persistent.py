@@ -50,9 +50,12 @@ class Deque(Sequence[Any]):
     """
 
     def __init__(
-        self, iterable: Iterable[Any] = (), directory: Directory = None,
-        maxlen: int | None = None, **options: Any,
-    ) -> None:  # fmt: skip
+        self,
+        iterable: Iterable[Any] = (),
+        directory: Directory = None,
+        maxlen: int | None = None,
+        **options: Any,
+    ) -> None:
         """directory: None for a temporary one. options: for Cache, such as types=[...]."""
         self._begin(Cache(directory, eviction_policy=NO_EVICTION, **options), iterable, maxlen)
 

@@ -63,9 +63,11 @@ class Policy:
     """Encodes keys and values, as far as the program allows."""
 
     def __init__(
-        self, types: Iterable[type] = (), allow_pickle: bool = False,
+        self,
+        types: Iterable[type] = (),
+        allow_pickle: bool = False,
         pickle_key: bytes | str | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Raises InvalidType, InvalidArgument."""
         if not isinstance(allow_pickle, bool):  # "false" from the environment would be true
             raise InvalidType(f"allow_pickle must be True or False, not {allow_pickle!r}")
@@ -156,9 +158,11 @@ default = Policy()
 
 
 def chosen(
-    types: Iterable[type] | None, allow_pickle: bool | None, pickle_key: bytes | str | None,
+    types: Iterable[type] | None,
+    allow_pickle: bool | None,
+    pickle_key: bytes | str | None,
     otherwise: Policy,
-) -> Policy:  # fmt: skip
+) -> Policy:
     """Return the policy for a constructor's arguments, or `otherwise` if all of them are None."""
     if types is None and allow_pickle is None and pickle_key is None:
         return otherwise

@@ -122,9 +122,13 @@ class BoundedSemaphore(Lock):
     """A lock that `value` threads can have at once."""
 
     def __init__(
-        self, cache: AnyCache, key: Any, value: int = 1, expire: float | None = None,
+        self,
+        cache: AnyCache,
+        key: Any,
+        value: int = 1,
+        expire: float | None = None,
         tag: Any = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """The other arguments are those of Lock."""
         super().__init__(cache, key, expire, tag)
         self._value = value
@@ -151,10 +155,15 @@ class BoundedSemaphore(Lock):
 
 
 def throttle(
-    cache: AnyCache, count: float, seconds: float, name: str | None = None,
-    expire: float | None = None, tag: Any = None, time_func: Callable[[], float] = now,
+    cache: AnyCache,
+    count: float,
+    seconds: float,
+    name: str | None = None,
+    expire: float | None = None,
+    tag: Any = None,
+    time_func: Callable[[], float] = now,
     sleep_func: Callable[[float], object] | None = None,
-) -> Callable[[F], F]:  # fmt: skip
+) -> Callable[[F], F]:
     """Decorate a function so that all processes together call it `count` times in `seconds`.
 
     name: the key of the token bucket; by default the function's full name.
@@ -188,9 +197,12 @@ def throttle(
 
 
 def barrier(
-    cache: AnyCache, lock_factory: Callable[..., AbstractContextManager[Any]],
-    name: str | None = None, expire: float | None = None, tag: Any = None,
-) -> Callable[[F], F]:  # fmt: skip
+    cache: AnyCache,
+    lock_factory: Callable[..., AbstractContextManager[Any]],
+    name: str | None = None,
+    expire: float | None = None,
+    tag: Any = None,
+) -> Callable[[F], F]:
     """Decorate a function so that it runs under a Lock, RLock or BoundedSemaphore.
 
     name: the lock's key; by default the function's full name.
@@ -211,9 +223,14 @@ def barrier(
 
 
 def memoize_stampede(
-    cache: AnyCache, expire: float | None, name: str | None = None, typed: bool = False,
-    tag: Any = None, beta: float = 1, ignore: Iterable[int | str] = (),
-) -> Decorator:  # fmt: skip
+    cache: AnyCache,
+    expire: float | None,
+    name: str | None = None,
+    typed: bool = False,
+    tag: Any = None,
+    beta: float = 1,
+    ignore: Iterable[int | str] = (),
+) -> Decorator:
     """Like Cache.memoize(), but a thread recomputes a result shortly before it expires.
 
     beta: the higher, the earlier. A call starts the recomputation with a probability that grows

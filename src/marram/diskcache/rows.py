@@ -130,10 +130,21 @@ class Rows:
     """
 
     __slots__ = (
-        "_counters", "_durability", "_handle", "_hot_keys", "_last_read", "_local", "_stamp",
-        "directory", "expired_until_s", "is_read_only", "next_expiry_s", "remove_file", "size",
+        "_counters",
+        "_durability",
+        "_handle",
+        "_hot_keys",
+        "_last_read",
+        "_local",
+        "_stamp",
+        "directory",
+        "expired_until_s",
+        "is_read_only",
+        "next_expiry_s",
+        "remove_file",
+        "size",
         "timeout",
-    )  # fmt: skip
+    )
 
     def __init__(self, directory: str, timeout: float, durability: str | None) -> None:
         """durability: None for "interval", or what the store is running with."""
@@ -421,16 +432,21 @@ class Rows:
         durability = self._durability
         with suppress(InvalidArgument):  # another process, or a server, has chosen other options
             return open_shared(
-                path, engine="lsm", durability=durability or "interval",
+                path,
+                engine="lsm",
+                durability=durability or "interval",
                 memory_limit=_MEMORY_BYTES,
-            )  # fmt: skip
+            )
         return open_shared(path, engine="lsm", durability=durability)
 
 
 def _paged(
-    scan: Callable[[bytes, bytes, int, bool], list[Row]], start: bytes, stop: bytes, page: int,
+    scan: Callable[[bytes, bytes, int, bool], list[Row]],
+    start: bytes,
+    stop: bytes,
+    page: int,
     reverse: bool,
-) -> Iterator[Row]:  # fmt: skip
+) -> Iterator[Row]:
     while True:
         rows = scan(start, stop, page, reverse)
         yield from rows
@@ -447,9 +463,18 @@ class Transaction:
     """
 
     __slots__ = (
-        "_handle", "_lock", "_pending", "_read", "_retry", "_rows", "_unused_files",
-        "add", "known", "new_files", "writes",
-    )  # fmt: skip
+        "_handle",
+        "_lock",
+        "_pending",
+        "_read",
+        "_retry",
+        "_rows",
+        "_unused_files",
+        "add",
+        "known",
+        "new_files",
+        "writes",
+    )
 
     def __init__(self, rows: Rows, retry: bool) -> None:
         self._rows = rows

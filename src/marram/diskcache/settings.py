@@ -51,10 +51,17 @@ class Settings:
     shards: int = 1
 
     def __init__(
-        self, directory: Directory = None, timeout: float = 60, disk: type[Disk] = Disk, *,
-        types: Iterable[type] | None = None, allow_pickle: bool | None = None,
-        pickle_key: bytes | str | None = None, durability: str | None = None, **settings: Any,
-    ) -> None:  # fmt: skip
+        self,
+        directory: Directory = None,
+        timeout: float = 60,
+        disk: type[Disk] = Disk,
+        *,
+        types: Iterable[type] | None = None,
+        allow_pickle: bool | None = None,
+        pickle_key: bytes | str | None = None,
+        durability: str | None = None,
+        **settings: Any,
+    ) -> None:
         """Open the cache in `directory`, or in a new temporary one. A missing cache is created.
 
         timeout: the seconds that a write waits for another thread's transaction.
@@ -151,10 +158,17 @@ class Settings:
         self.close()
 
     def _like(
-        self, directory: str, timeout: float, disk: type[Disk], *,
-        types: Iterable[type] | None = None, allow_pickle: bool | None = None,
-        pickle_key: bytes | str | None = None, durability: str | None = None, **settings: Any,
-    ) -> Self:  # fmt: skip
+        self,
+        directory: str,
+        timeout: float,
+        disk: type[Disk],
+        *,
+        types: Iterable[type] | None = None,
+        allow_pickle: bool | None = None,
+        pickle_key: bytes | str | None = None,
+        durability: str | None = None,
+        **settings: Any,
+    ) -> Self:
         """Open another cache, by default with this one's policy, durability and read_only."""
         other = object.__new__(type(self))
         allowed = policy.chosen(types, allow_pickle, pickle_key, self._policy)
@@ -163,9 +177,14 @@ class Settings:
         return other
 
     def _open(
-        self, directory: Directory, timeout: float, disk: type[Disk], allowed: policy.Policy,
-        durability: str | None, given: dict[str, Any],
-    ) -> None:  # fmt: skip
+        self,
+        directory: Directory,
+        timeout: float,
+        disk: type[Disk],
+        allowed: policy.Policy,
+        durability: str | None,
+        given: dict[str, Any],
+    ) -> None:
         if not (isinstance(disk, type) and issubclass(disk, Disk)):
             raise InvalidArgument("disk must subclass diskcache.Disk")
         if not isinstance(timeout, int | float) or not timeout >= 0:

@@ -228,9 +228,13 @@ class EtcdFeed(Feed):
     """The changes from an etcd watch, which a thread of its own reads."""
 
     def __init__(
-        self, answers: Any, failure: Failure, over: Event, after: int,
+        self,
+        answers: Any,
+        failure: Failure,
+        over: Event,
+        after: int,
         unchanged: Callable[[int], Awaitable[Position | None]],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """answers: the gRPC stream. over: set when the watch ends, which ends the request side."""
         self.examined: Position | None = None
         self._unchanged = unchanged

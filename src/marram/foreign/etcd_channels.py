@@ -71,25 +71,39 @@ _OVERLOADED: Final = "etcdserver: too many requests"
 _PAUSE_MAX_S: Final = 1.0
 
 _MEANINGS: Final[tuple[tuple[str, type[Error], str], ...]] = (
-    ("too many operations", InvalidArgument,
-     "etcd takes 128 operations in a transaction, unless --max-txn-ops allows more: the keys "
-     "that are written, and those that a transaction has read; split it"),
+    (
+        "too many operations",
+        InvalidArgument,
+        "etcd takes 128 operations in a transaction, unless --max-txn-ops allows more: the keys "
+        "that are written, and those that a transaction has read; split it",
+    ),
     ("too large lease TTL", InvalidArgument, "etcd takes a ttl of 9,000,000,000 seconds at most"),
-    ("too large", InvalidArgument,
-     "etcd takes 1.5 MiB at once, unless --max-request-bytes allows more; split it"),
-    ("larger than max", InvalidArgument,
-     "etcd takes 1.5 MiB at once, unless --max-request-bytes allows more; split it"),
-    ("has been compacted", LogGone,
-     "etcd has compacted what it held at that position: begin with a new snapshot"),
+    (
+        "too large",
+        InvalidArgument,
+        "etcd takes 1.5 MiB at once, unless --max-request-bytes allows more; split it",
+    ),
+    (
+        "larger than max",
+        InvalidArgument,
+        "etcd takes 1.5 MiB at once, unless --max-request-bytes allows more; split it",
+    ),
+    (
+        "has been compacted",
+        LogGone,
+        "etcd has compacted what it held at that position: begin with a new snapshot",
+    ),
     ("lease not found", Conflict, "the ttl was over before the key was written; nothing changed"),
-)  # fmt: skip
+)
 """(a part of etcd's message, the exception to raise, its text)."""
 
 _BY_ETCD: Final = "etcdserver: "
 """The start of the message when etcd itself refuses a call."""
 _BROKEN: Final = (
-    grpc.StatusCode.UNKNOWN, grpc.StatusCode.INTERNAL, grpc.StatusCode.RESOURCE_EXHAUSTED,
-)  # fmt: skip
+    grpc.StatusCode.UNKNOWN,
+    grpc.StatusCode.INTERNAL,
+    grpc.StatusCode.RESOURCE_EXHAUSTED,
+)
 """gRPC's codes for a stream that the server or a proxy reset: the call may have run.
 
 Source: grpc/grpc doc/PROTOCOL-HTTP2.md, "Errors".

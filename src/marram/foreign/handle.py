@@ -98,9 +98,14 @@ class AsyncForeignDB(AsyncRemoteDB):
         return default if value is None else value
 
     async def put(
-        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False,
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
         acks: int | Acks = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._ack_level(acks)
         key, value, ttl_ms = checked_key(key), checked_value(value), ttl_ms_of(ttl, keep_ttl)
         keys = self._keys

@@ -251,9 +251,12 @@ class PostgresEngine(Engine):
         return _with_head((await self._pool.run(query, last, make=make))[0], at)
 
     async def _commit(
-        self, statement: Statement, seen: Sequence[Position] = (), puts: Sequence[Put] = (),
+        self,
+        statement: Statement,
+        seen: Sequence[Position] = (),
+        puts: Sequence[Put] = (),
         rows: int = 0,
-    ) -> PGresult:  # fmt: skip
+    ) -> PGresult:
         """puts: if the commit does nothing else. rows: how many keys it puts, if they are many."""
         if self._now_ns() >= self._upkeep_at_ns:
             # To keep up, remove more than this commit adds: for each key a put, and an expiry.

@@ -28,15 +28,31 @@ ENGINES = ("memory", "lsm")
 DURABILITIES = ("sync", "interval", "none")
 COMPRESSIONS = ("none", "zlib", "zstd")
 EVICTIONS = (
-    "none", "lru", "lfu", "random", "ttl", "volatile-lru", "volatile-lfu", "volatile-random",
-)  # fmt: skip
+    "none",
+    "lru",
+    "lfu",
+    "random",
+    "ttl",
+    "volatile-lru",
+    "volatile-lfu",
+    "volatile-random",
+)
 
 KIB = 1024
 MIB = 1024 * KIB
 _SIZE_SHIFTS: Final = {
-    "": 0, "b": 0, "k": 10, "kb": 10, "kib": 10, "m": 20, "mb": 20, "mib": 20,
-    "g": 30, "gb": 30, "gib": 30,
-}  # fmt: skip
+    "": 0,
+    "b": 0,
+    "k": 10,
+    "kb": 10,
+    "kib": 10,
+    "m": 20,
+    "mb": 20,
+    "mib": 20,
+    "g": 30,
+    "gb": 30,
+    "gib": 30,
+}
 _DURATION_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1
@@ -115,8 +131,11 @@ SIZE: Final = Syntax('bytes, such as 1048576 or "64mb"', read_size, _is_integer)
 DURATION: Final = Syntax('seconds, such as 900, "15m" or "1h"', _read_duration, _is_integer)
 LIST: Final = Syntax("a list of words", _read_list, _is_list)
 _SYNTAX_BY_TYPE: Final[dict[type, Syntax]] = {
-    bool: SWITCH, int: INTEGER, float: NUMBER, tuple: LIST,
-}  # fmt: skip
+    bool: SWITCH,
+    int: INTEGER,
+    float: NUMBER,
+    tuple: LIST,
+}
 
 
 class Declaration:
@@ -144,14 +163,25 @@ class Declaration:
     """
 
     def __init__(
-        self, default: Any, help: str, *,
-        unit: str = "", syntax: Syntax | None = None, minimum: float = 0, maximum: float = 2**62,
-        choices: tuple[str, ...] = (), secret: bool = False,
-        has_flag: bool = True, name: str = "",
+        self,
+        default: Any,
+        help: str,
+        *,
+        unit: str = "",
+        syntax: Syntax | None = None,
+        minimum: float = 0,
+        maximum: float = 2**62,
+        choices: tuple[str, ...] = (),
+        secret: bool = False,
+        has_flag: bool = True,
+        name: str = "",
         to_field: Callable[[Any], Any] = lambda value: value,
-        server_default: Any = None, server_maximum: float | None = None,
-        redis: str = "", changeable: bool = False, redis_bounds: tuple[int, int] | None = None,
-    ) -> None:  # fmt: skip
+        server_default: Any = None,
+        server_maximum: float | None = None,
+        redis: str = "",
+        changeable: bool = False,
+        redis_bounds: tuple[int, int] | None = None,
+    ) -> None:
         self.default = default
         self.help = help
         self.is_number = type(default) in (int, float)

@@ -1,6 +1,7 @@
 """The server: a node behind RESP, HTTP, gRPC and the framed protocol, on an asyncio event loop.
 
-    app.py             serve(): opens the store, listens, runs, drains and closes
+    app.py             Server: opens the store, listens, runs, drains and closes
+    process.py         serve(): a Server as a process, with signals and an exit code
     config.py          ServerConfig: all options, from flags, the environment and a file
     listeners/         a listener for each protocol: the sockets around the node
     node/              sessions, and the pipeline that every request goes through

@@ -1,44 +1,35 @@
 """The server's life cycle: open the store, listen, run until asked to stop, drain, close.
 
-Server creates the node, the committer and the listeners, and connects them. serve() runs a Server
-as a process: it adds logging, signals, the ready line and the exit code.
+Server creates the node, the committer and the listeners, and connects them.
 
-* The ready line is printed once, when every listener accepts connections.
-* When the server stops, it accepts nothing new, lets running commands finish and sends their
-  replies, then syncs the log and closes the store. What takes longer than shutdown_timeout_s is cut
-  off. No acknowledged write depends on an orderly stop.
-* A failure to start is reported as one line on stderr.
+When the server stops, it accepts nothing new, lets running commands finish and sends their replies,
+then syncs the log and closes the store. What takes longer than shutdown_timeout_s is cut off. No
+acknowledged write depends on an orderly stop.
 
-Not here: anything that happens to a request (listeners/, node/).
-Threading: the event loop's thread. serve() installs signal handlers, so it needs the main thread.
+Not here: anything that happens to a request (listeners/, node/), and what only a server's own
+process does (process.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
-import gc
 import importlib
 import logging
 import os
-import signal
 import socket
-import sys
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from marram.commands.spec import Command
-from marram.errors import Error, InvalidArgument
+from marram.errors import Error
 from marram.foundation.env import Env, posix_env
 from marram.foundation.env.installation import install_command
-from marram.foundation.env.layout import OWNER_SOCKET, TABLES
-from marram.foundation.native.elements import defer_freeing
-from marram.foundation.options import AUTO
+from marram.foundation.env.layout import OWNER_SOCKET
 from marram.foundation.protocol.resp import RespLimits
-from marram.server import banner, logs, systemd
 from marram.server.commit import Committer
 from marram.server.config import OFF, ServerConfig, is_loopback
 from marram.server.control.table import TABLE
@@ -55,12 +46,10 @@ from marram.server.node.context import Context
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
 from marram.server.recent import Recent
-from marram.server.reload import Reloader, warn_of_padded_passwords
+from marram.server.reload import Reloader
 from marram.server.replication.figures import stats as replication_stats
-from marram.server.replication.role import UNAUTHENTICATED_MAX
 from marram.server.replication.sockets import EventLoopHooks
 from marram.server.tls import GOODBYE_S, HANDSHAKE_S, Files, Tls
-from marram.storage.engines.choice import LSM
 from marram.storage.store.store import Store
 from marram.storage.tools.series import HOLDER
 from marram.version import __version__
@@ -74,15 +63,9 @@ _logger = logging.getLogger("marram.server")
 _TICK_S: Final = 0.1
 _TICKS_A_SECOND: Final = 10
 _FRAME_FIELDS_BYTES: Final = 9  # what a frame has besides its key and value
-_GC_THRESHOLDS: Final = (10_000, 50, 20)
-_SPARE_FILES: Final = 64  # descriptors of the store, the loop and the standard streams
 
 LOCAL: Final = "local"
 """The name of the listener on owner.sock. In LOCK it comes after the server's ports."""
-
-EXIT_FAILED: Final = 1
-EXIT_USAGE: Final = 2
-EXIT_INTERRUPTED: Final = 130
 
 
 class StartFailed(Error):
@@ -198,13 +181,22 @@ class Server:
         self.store.set_address(" ".join(f"{name}={at}" for name, at in served.items()))
         if self.tls is None and not is_loopback(config.host):
             event(
-                _logger, logging.WARNING, "no TLS", host=config.host,
+                _logger,
+                logging.WARNING,
+                "no TLS",
+                host=config.host,
                 reason="anyone on the network path can read and change what clients send",
-            )  # fmt: skip
+            )
         event(
-            _logger, logging.INFO, "ready", directory=self.directory, pid=self.env.pid(),
-            engine=self.store.engine.name, keys=self.store.stats()["num_keys"], **served,
-        )  # fmt: skip
+            _logger,
+            logging.INFO,
+            "ready",
+            directory=self.directory,
+            pid=self.env.pid(),
+            engine=self.store.engine.name,
+            keys=self.store.stats()["num_keys"],
+            **served,
+        )
 
     def local_connection(self) -> LocalConnection:
         """Return the protocol for a new client on a Unix socket."""
@@ -475,9 +467,14 @@ class Server:
         from marram.server.metrics import Metrics
 
         api = Api(
-            self.node, self.store, self._committer, self.config,
-            figures=self.figures, ready=self.why_not_ready, recent=self._recent,
-        )  # fmt: skip
+            self.node,
+            self.store,
+            self._committer,
+            self.config,
+            figures=self.figures,
+            ready=self.why_not_ready,
+            recent=self._recent,
+        )
         self._metrics = Metrics(self.store, self.node, self.clients, api.requests, self.env)
         api.metrics = self._metrics.text
         listener = HttpListener(application(api, self.config), self.config, self.tls)
@@ -545,139 +542,20 @@ class Server:
             connection.abort("the server is stopping")
 
 
-# -- running one as a process ----------------------------------------------------------------------
-
-
-Life = Callable[[ServerConfig], Coroutine[Any, Any, int]]
-"""Starts a server, stops it, and returns the exit code for the process."""
-
-
-def serve(config: ServerConfig, live: Life | None = None) -> int:
-    """Run a server until it is asked to stop, and return the exit code for the process.
-
-    The code is 0 after a requested stop, 1 if the server could not start, the store failed or the
-    bucket lacks writes, 2 if the configuration is wrong, and 130 if the start was interrupted.
-    live: runs the server in place of _main(), for example as the owner of a shared store.
-    """
-    with logs.installed(config.log_format, config.log_level):
-        try:
-            config.check_exposure()
-            warn_of_padded_passwords(config)
-            config = _raise_file_limit(config)
-            # uvloop opens an io_uring of its own, and has no switch for that.
-            loop = "asyncio" if config.loop == "auto" and not config.io_uring else config.loop
-            with asyncio.Runner(loop_factory=_loop_factory(loop)) as runner:
-                return runner.run((live or _main)(config))
-        except InvalidArgument as error:
-            return _complain(error, EXIT_USAGE)
-        except (Error, OSError) as error:
-            return _complain(error, EXIT_FAILED)
-        except KeyboardInterrupt:  # while the store was being opened
-            return EXIT_INTERRUPTED
-
-
-async def _main(config: ServerConfig) -> int:
-    server = Server(config, given=systemd.listeners(posix_env(), os.environ))
-    await server.start()
-    return await run_started(server, server.stop)
-
-
-async def run_started(
-    server: Server, stop: Callable[[], Awaitable[None]], options: Reloader | None = None
-) -> int:
-    """Announce a started server, and call stop() when a stop is requested; return the exit code."""
-    install_signals(server, options)
-    with memory_tuned():
-        print(ready_line(server), flush=True)
-        systemd.notify(os.environ, "READY=1")
-        if sys.stdout.isatty():
-            banner.show(server.config, server.addresses, server.directory, server.figures())
-        await server.wait_stopped()
-        systemd.notify(os.environ, "STOPPING=1")
-        await stop()
-    return EXIT_FAILED if server.has_failed else 0
-
-
-@contextlib.contextmanager
-def memory_tuned() -> Iterator[None]:
-    """Tune how memory is freed, while the context lasts. Only for a server's own process."""
-    # Most objects that exist now are there to stay, so full collections can skip them. With a
-    # million keys, a collection then takes 20 ms instead of 150 ms (CPython 3.11).
-    gc.collect()
-    gc.freeze()
-    # The collector ignores plain strings, but tracks keys that have an expiry time. While storing
-    # 100,000 of those, it took 12 % of the time with the default thresholds, in pauses of up to
-    # 65 ms. With these it takes 4 %, and 25 ms.
-    before = gc.get_threshold()
-    gc.set_threshold(*_GC_THRESHOLDS)
-    defer_freeing(True)  # the node's ticks free large collections in the background
-    try:
-        yield
-    finally:
-        defer_freeing(False)
-        gc.set_threshold(*before)
-        gc.unfreeze()
-
-
-def ready_line(server: Server) -> str:
-    """Return the line that is printed once every listener accepts connections."""
-    listeners = "".join(f" {name}={at}" for name, at in server.addresses.items())
-    upstream = server.node.replication.upstream
-    role = f" replica-of={upstream}" if upstream else ""
-    return f"marram ready dir={server.directory} engine={server.store.engine.name}{listeners}{role}"
-
-
-def install_signals(server: Server, options: Reloader | None = None) -> None:
-    """Make SIGTERM and SIGINT stop the server, and SIGHUP reload. A second stop exits at once."""
-    loop = asyncio.get_running_loop()
-    asked = False
-
-    def stop() -> None:
-        nonlocal asked
-        if asked:
-            os._exit(EXIT_FAILED)  # the second signal; every acknowledged write is in the log
-        asked = True
-        server.request_stop()
-
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop)
-        # The loop gets the signal through its wakeup socket, but only when it runs again. A busy
-        # script blocks the loop, so this handler stops the script.
-        signal.signal(number, lambda *_: server.node.scripts.stop())
-    loop.add_signal_handler(signal.SIGHUP, server.reload, options)
-
-
-def _complain(error: Exception, code: int) -> int:
-    text = str(error) or type(error).__name__
-    if isinstance(error, OSError) and error.filename and error.strerror:
-        text = f"{error.filename}: {error.strerror}"
-    text = logs.one_line(text)
-    print(f"marram: {text}", file=sys.stderr, flush=True)
-    return code
-
-
 # -- private ---------------------------------------------------------------------------------------
-
-
-def _loop_factory(name: str) -> Callable[[], asyncio.AbstractEventLoop]:
-    if name == "asyncio":
-        return asyncio.new_event_loop
-    try:
-        import uvloop
-    except ImportError:
-        if name == "uvloop":
-            raise StartFailed("uvloop is not installed; try 'pip install uvloop'") from None
-        return asyncio.new_event_loop
-    return uvloop.new_event_loop
 
 
 # For each optional listener: its name in messages, the extra that installs its packages, the
 # modules that import them, and the level at which their absence is logged.
 _EXTRAS: Final = {
-    "http": ("HTTP", "server", ("marram.server.listeners.http.listener", "marram.server.metrics"),
-             logging.WARNING),
+    "http": (
+        "HTTP",
+        "server",
+        ("marram.server.listeners.http.listener", "marram.server.metrics"),
+        logging.WARNING,
+    ),
     "grpc": ("gRPC", "grpc", ("marram.server.listeners.grpc",), logging.INFO),
-}  # fmt: skip
+}
 
 
 def _with_what_is_installed(config: ServerConfig) -> ServerConfig:
@@ -753,44 +631,3 @@ def _resp_limits(settings: Settings) -> RespLimits:
     return RespLimits(
         max_bulk_bytes=settings.max_bulk_bytes, max_buffer_bytes=settings.max_request_bytes
     )
-
-
-def _raise_file_limit(config: ServerConfig) -> ServerConfig:
-    """Raise the process's limit on open files to what the configured clients and tables need.
-
-    If the system does not allow that many, return a configuration with lower limits, and log them.
-    """
-    import resource
-
-    tables = config.max_open_tables if _may_have_tables(config) else 0
-    spare = _SPARE_FILES + config.max_replicas + UNAUTHENTICATED_MAX
-    wanted = config.maxclients + config.http_max_connections + spare + tables
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= wanted:
-        return config
-    limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    with suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))
-        soft = max(soft, limit)
-    if soft >= wanted:
-        return config
-    room = max(2, soft - min(spare, soft // 2))
-    tables = min(tables, room // 4)
-    room -= tables
-    http = max(1, min(config.http_max_connections, room // 4))
-    lowered = replace(config, maxclients=max(1, room - http), http_max_connections=http)
-    if tables:
-        lowered = replace(lowered, max_open_tables=tables)
-    event(
-        _logger, logging.WARNING, "too few file descriptors", limit=soft,
-        maxclients=lowered.maxclients, http_max_connections=http,
-        max_open_tables=lowered.max_open_tables,
-    )  # fmt: skip
-    return lowered
-
-
-def _may_have_tables(config: ServerConfig) -> bool:
-    """Whether the store has, or will have, the lsm engine, which keeps table files open."""
-    if config.engine == AUTO:
-        return os.path.isdir(os.path.join(config.dir, TABLES))
-    return config.engine == LSM

@@ -130,11 +130,29 @@ class Committer:
     """Decides when a server's commit groups are written, and releases the pending replies."""
 
     __slots__ = (
-        "_alone_streak", "_jobs", "_log_waiter", "_loop", "_store", "_task", "_waiting",
-        "_writers_streak", "_writing", "audience", "client", "confirmed", "group_commit",
-        "has_answered", "in_turn", "is_alone", "is_armed", "leased_until_ns", "next_heartbeat",
-        "positions", "request_heartbeat", "socket_batch",
-    )  # fmt: skip
+        "_alone_streak",
+        "_jobs",
+        "_log_waiter",
+        "_loop",
+        "_store",
+        "_task",
+        "_waiting",
+        "_writers_streak",
+        "_writing",
+        "audience",
+        "client",
+        "confirmed",
+        "group_commit",
+        "has_answered",
+        "in_turn",
+        "is_alone",
+        "is_armed",
+        "leased_until_ns",
+        "next_heartbeat",
+        "positions",
+        "request_heartbeat",
+        "socket_batch",
+    )
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
         self.audience: Audience = _NoAudience()
@@ -342,9 +360,12 @@ class Committer:
     def _fail(self) -> None:
         waiting, self._waiting = self._waiting, []
         event(
-            _logger, logging.ERROR, "store failed",
-            error=str(self.group_commit.failure), replies_in_doubt=len(waiting),
-        )  # fmt: skip
+            _logger,
+            logging.ERROR,
+            "store failed",
+            error=str(self.group_commit.failure),
+            replies_in_doubt=len(waiting),
+        )
         for pending in waiting:
             pending.fail()
 

@@ -89,15 +89,19 @@ class Metrics:
         store = self._store
         figures = store.stats()
         yield InfoMetricFamily(
-            "marram", "The version, engine and durability of the server.",
+            "marram",
+            "The version, engine and durability of the server.",
             {
                 "version": __version__,
                 "engine": store.engine.name,
                 "durability": store.options.durability,
             },
-        )  # fmt: skip
-        yield _gauge("failed", "1 once a durable write failed and the store must be reopened.",
-                     float(store.failure is not None))  # fmt: skip
+        )
+        yield _gauge(
+            "failed",
+            "1 once a durable write failed and the store must be reopened.",
+            float(store.failure is not None),
+        )
         keys = GaugeMetricFamily("marram_keys", "Estimated number of keys.", labels=["keyspace"])
         volatile = GaugeMetricFamily(
             "marram_volatile_keys", "Keys with a time to live.", labels=["keyspace"]
@@ -119,52 +123,77 @@ class Metrics:
         yield _gauge(
             "checkpoint_running", "1 while a checkpoint is being made.", checkpoint["running"]
         )
-        yield _gauge("checkpoint_failed", "1 if the last checkpoint failed.",
-                     float(bool(checkpoint["last_error"])))  # fmt: skip
-        yield _gauge("last_checkpoint_timestamp_seconds",
-                     "When the last checkpoint ended; 0 for none.",
-                     checkpoint["last_ms"] / 1000)  # fmt: skip
+        yield _gauge(
+            "checkpoint_failed",
+            "1 if the last checkpoint failed.",
+            float(bool(checkpoint["last_error"])),
+        )
+        yield _gauge(
+            "last_checkpoint_timestamp_seconds",
+            "When the last checkpoint ended; 0 for none.",
+            checkpoint["last_ms"] / 1000,
+        )
 
     def _about_problems(self) -> Iterator[Metric]:
         replication = self._node.replication
         present = replication.problems.present()
         family = GaugeMetricFamily(
-            "marram_problem", "Problems that `marram doctor` names; refuses: all, writes or none.",
+            "marram_problem",
+            "Problems that `marram doctor` names; refuses: all, writes or none.",
             labels=["reason", "refuses"],
-        )  # fmt: skip
+        )
         for reason, refuses in REASONS.items():
             count = sum(each.reason == reason for each in present)
             family.add_metric([reason, refuses or "none"], count)
         yield family
         is_refused = bool(replication.write_refusal) or any(each.refuses for each in present)
-        yield _gauge("writes_refused", "1 on a replica, and while a problem makes writes fail.",
-                     is_refused)  # fmt: skip
+        yield _gauge(
+            "writes_refused", "1 on a replica, and while a problem makes writes fail.", is_refused
+        )
         with suppress(OSError):  # the directory is missing, which shows as a full disk
-            yield _gauge("disk_free_bytes", "Free space on the store's disk.",
-                         self._env.free_bytes(self._store.directory))  # fmt: skip
-        yield _gauge("certificate_expiry_timestamp_seconds",
-                     "When the TLS certificate in use expires; 0 for none.",
-                     replication.problems.certificate_expires_s())  # fmt: skip
+            yield _gauge(
+                "disk_free_bytes",
+                "Free space on the store's disk.",
+                self._env.free_bytes(self._store.directory),
+            )
+        yield _gauge(
+            "certificate_expiry_timestamp_seconds",
+            "When the TLS certificate in use expires; 0 for none.",
+            replication.problems.certificate_expires_s(),
+        )
 
     def _about_backups(self) -> Iterator[Metric]:
         backup = self._node.upkeep.backups.figures()
-        yield _gauge("backup_interval_seconds", "Time between scheduled backups; 0 for none.",
-                     backup["every_s"])  # fmt: skip
+        yield _gauge(
+            "backup_interval_seconds",
+            "Time between scheduled backups; 0 for none.",
+            backup["every_s"],
+        )
         yield _counter("backups", "Scheduled backups made.", backup["count"])
         yield _counter("backup_failures", "Scheduled backups that failed.", backup["failures"])
-        yield _gauge("backup_failed", "1 if the last backup failed.",
-                     bool(backup["last_error"]))  # fmt: skip
-        yield _gauge("last_backup_timestamp_seconds",
-                     "The newest backup has all writes acknowledged before this time; 0 for none.",
-                     backup["last_ms"] / 1000)  # fmt: skip
-        yield _gauge("backup_replaced", "1 if another server has taken over the URL of backup_to.",
-                     backup.get("replaced", False))  # fmt: skip
+        yield _gauge("backup_failed", "1 if the last backup failed.", bool(backup["last_error"]))
+        yield _gauge(
+            "last_backup_timestamp_seconds",
+            "The newest backup has all writes acknowledged before this time; 0 for none.",
+            backup["last_ms"] / 1000,
+        )
+        yield _gauge(
+            "backup_replaced",
+            "1 if another server has taken over the URL of backup_to.",
+            backup.get("replaced", False),
+        )
         waiting = self._store.committed - backup["last_sequence"] if backup["every_s"] else 0
         yield _gauge("backup_waiting_batches", "Batches that no backup has yet.", max(0, waiting))
-        yield _counter("backup_uploaded_bytes", "Size of the batches uploaded to backup_to.",
-                       backup.get("uploaded_bytes", 0))  # fmt: skip
-        yield _gauge("backup_upload_seconds", "How long the last upload to backup_to took.",
-                     backup.get("upload_s", 0))  # fmt: skip
+        yield _counter(
+            "backup_uploaded_bytes",
+            "Size of the batches uploaded to backup_to.",
+            backup.get("uploaded_bytes", 0),
+        )
+        yield _gauge(
+            "backup_upload_seconds",
+            "How long the last upload to backup_to took.",
+            backup.get("upload_s", 0),
+        )
 
     def _about_stalls(self) -> Iterator[Metric]:
         stalls = self._node.upkeep.stalls
@@ -179,19 +208,30 @@ class Metrics:
         yield _gauge("committed_sequence", "The newest batch committed.", positions.committed)
         first = self._store.recovered.last_sequence
         yield _counter("batches", "Batches committed.", positions.committed - first)
-        yield _counter("groups", "Commit groups written; batches per group is their ratio.",
-                       positions.group_count)  # fmt: skip
-        yield _gauge("pending_bytes", "Size of the batches applied and not yet being written.",
-                     positions.open_bytes)  # fmt: skip
+        yield _counter(
+            "groups",
+            "Commit groups written; batches per group is their ratio.",
+            positions.group_count,
+        )
+        yield _gauge(
+            "pending_bytes",
+            "Size of the batches applied and not yet being written.",
+            positions.open_bytes,
+        )
         log = group_commit.log
-        yield _gauge("unsynced_bytes", "Bytes written to the log and not yet synced.",
-                     max(0, log.end - log.synced))  # fmt: skip
+        yield _gauge(
+            "unsynced_bytes",
+            "Bytes written to the log and not yet synced.",
+            max(0, log.end - log.synced),
+        )
         unsynced_ns = (
             self._env.monotonic_ns() - group_commit.synced_ns if log.end > log.synced else 0
         )
-        yield _gauge("unsynced_age_seconds",
-                     "Upper bound on the age of the oldest unsynced write.",
-                     unsynced_ns / 1e9)  # fmt: skip
+        yield _gauge(
+            "unsynced_age_seconds",
+            "Upper bound on the age of the oldest unsynced write.",
+            unsynced_ns / 1e9,
+        )
         yield _sync_histogram(group_commit.figures)
 
     def _about_replication(self) -> Iterator[Metric]:
@@ -200,16 +240,24 @@ class Metrics:
             yield from _about_shard(part.membership)
         figures = replication_stats(part)
         yield _gauge("is_replica", "1 if the store is a replica.", part.is_replica)
-        yield _gauge("reads_refused", "1 while it is unknown what is committed, so reads fail.",
-                     bool(part.read_refusal))  # fmt: skip
+        yield _gauge(
+            "reads_refused",
+            "1 while it is unknown what is committed, so reads fail.",
+            bool(part.read_refusal),
+        )
         yield _gauge("min_acks", "Replicas that every write has to reach.", figures["min_acks"])
-        yield _gauge("acknowledging_replicas", "Replicas that are connected and acknowledge.",
-                     part.levels.replicas)  # fmt: skip
-        yield _gauge("durable_sequence", "The newest batch on this disk.",
-                     self._store.positions.durable)  # fmt: skip
+        yield _gauge(
+            "acknowledging_replicas",
+            "Replicas that are connected and acknowledge.",
+            part.levels.replicas,
+        )
+        yield _gauge(
+            "durable_sequence", "The newest batch on this disk.", self._store.positions.durable
+        )
         yield _counter("full_syncs_given", "Full copies sent.", figures["full_syncs_given"])
-        yield _counter("replicated_batches", "Batches that came from upstream.",
-                       figures["received_batches"])  # fmt: skip
+        yield _counter(
+            "replicated_batches", "Batches that came from upstream.", figures["received_batches"]
+        )
         yield _counter(
             "replicated_bytes",
             "Size of the batches that came from upstream.",
@@ -223,8 +271,11 @@ class Metrics:
             yield family
         upstream = figures.get("upstream")
         if upstream is not None:
-            yield _gauge("upstream_connected", "1 while connected to the upstream.",
-                         upstream["state"] == "connected")  # fmt: skip
+            yield _gauge(
+                "upstream_connected",
+                "1 while connected to the upstream.",
+                upstream["state"] == "connected",
+            )
             yield _counter("full_syncs_taken", "Full copies taken.", upstream["full_syncs"])
             for name, help in _LAGS.items():
                 yield _gauge(f"upstream_{name}", help, upstream[name])
@@ -269,16 +320,18 @@ class Metrics:
         yield _counter(
             "connections_cut_off", "Connections closed for unread output.", clients.cut_off
         )
-        yield _counter("protocol_errors", "Connections closed for a protocol error.",
-                       clients.protocol_errors)  # fmt: skip
+        yield _counter(
+            "protocol_errors", "Connections closed for a protocol error.", clients.protocol_errors
+        )
         yield _counter("received_bytes", "Bytes of requests.", traffic.received_bytes)
         yield _counter("sent_bytes", "Bytes of replies.", traffic.sent_bytes)
 
     def _about_process(self) -> Iterator[Metric]:
         # These have the standard names of Prometheus's clients, so that any dashboard finds them.
         used, (open_files, max_files) = usage(self._env), files(self._env)
-        yield CounterMetricFamily("process_cpu_seconds", "Processor time used.",
-                                  value=used.user_s + used.system_s)  # fmt: skip
+        yield CounterMetricFamily(
+            "process_cpu_seconds", "Processor time used.", value=used.user_s + used.system_s
+        )
         for name, help, value in (
             ("resident_memory_bytes", "Memory in use.", used.resident_bytes),
             ("virtual_memory_bytes", "Address space in use.", used.virtual_bytes),
@@ -287,11 +340,16 @@ class Metrics:
             ("start_time_seconds", "When the server started, since 1970.", self._started_s),
         ):
             yield GaugeMetricFamily(f"process_{name}", help, value=float(value))
-        yield _counter("process_cpu_seconds", "process_cpu_seconds_total, for older dashboards.",
-                       used.user_s + used.system_s)  # fmt: skip
-        yield _gauge("process_resident_bytes",
-                     "process_resident_memory_bytes, for older dashboards.",
-                     used.resident_bytes)  # fmt: skip
+        yield _counter(
+            "process_cpu_seconds",
+            "process_cpu_seconds_total, for older dashboards.",
+            used.user_s + used.system_s,
+        )
+        yield _gauge(
+            "process_resident_bytes",
+            "process_resident_memory_bytes, for older dashboards.",
+            used.resident_bytes,
+        )
         uptime_s = (self._env.monotonic_ns() - self._started_ns) / 1e9
         yield _gauge("uptime_seconds", "Time since the listeners were started.", uptime_s)
 
@@ -337,8 +395,11 @@ def _about_shard(membership: Membership) -> Iterator[Metric]:
     yield _gauge("group_epoch", "The newest epoch known here.", membership.epoch)
     yield _gauge("group_members", "Voters and learners of the shard.", len(members))
     connected = [each for each in members if each.is_heard and each.is_following is not False]
-    yield _gauge("group_connected", "Nodes that this one reaches; at the leader, that follow it.",
-                 len(connected))  # fmt: skip
+    yield _gauge(
+        "group_connected",
+        "Nodes that this one reaches; at the leader, that follow it.",
+        len(connected),
+    )
     yield _counter("elections", "Elections that this node won.", membership.elections)
 
 
@@ -367,8 +428,11 @@ def _about_lsm(figures: dict[str, Any] | None) -> Iterator[Metric]:
     yield _gauge("lsm_blobs", "Blob files, which hold large values.", blobs["files"])
     yield _gauge("lsm_blob_bytes", "Size of the blob files.", blobs["bytes"])
     yield _gauge("lsm_blob_live_bytes", "Live data in the blob files.", blobs["live_bytes"])
-    yield _counter("lsm_flushed_bytes", "Bytes of tables and blobs that flushes wrote.",
-                   figures["flushed_bytes"])  # fmt: skip
+    yield _counter(
+        "lsm_flushed_bytes",
+        "Bytes of tables and blobs that flushes wrote.",
+        figures["flushed_bytes"],
+    )
     caches = {"block": figures["block_cache"], "table": figures["table_cache"]}
     for name, help in _CACHE_COUNTERS.items():
         counter = CounterMetricFamily(f"marram_lsm_cache_{name}", help, labels=["cache"])
@@ -390,9 +454,11 @@ def _about_compactions(figures: dict[str, Any] | None) -> Iterator[Metric]:
         done.add_metric([kind], figures[f"{kind}s"])
     yield done
     yield _gauge("lsm_compaction_running", "1 while a compaction runs.", bool(figures["running"]))
-    yield _gauge("lsm_compaction_silent_seconds",
-                 "Time since the compaction process last reported on its job.",
-                 figures["silent_s"])  # fmt: skip
+    yield _gauge(
+        "lsm_compaction_silent_seconds",
+        "Time since the compaction process last reported on its job.",
+        figures["silent_s"],
+    )
     yield _gauge("lsm_compaction_paused", "1 after COMPACT PAUSE.", figures["paused"])
     for name, help in _COMPACTION_COUNTERS.items():
         yield _counter(f"lsm_compaction_{name}", help, figures[name])

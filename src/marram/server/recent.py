@@ -117,9 +117,12 @@ class Recent:
         """Return the running totals: commands, errors, bytes in, bytes out, processor time."""
         node, used = self._node, usage(self._env)
         return (
-            node.rows.total_calls(), sum(node.errors.values()), node.traffic.received_bytes,
-            node.traffic.sent_bytes, used.user_s + used.system_s,
-        )  # fmt: skip
+            node.rows.total_calls(),
+            sum(node.errors.values()),
+            node.traffic.received_bytes,
+            node.traffic.sent_bytes,
+            used.user_s + used.system_s,
+        )
 
 
 class _Syncs:

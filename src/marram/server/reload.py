@@ -65,14 +65,20 @@ def warn_of_padded_passwords(config: ServerConfig) -> None:
     for name in PASSWORD_FILES:
         if _PADDED.search(getattr(config, name)):
             event(
-                _logger, logging.WARNING, "a password begins or ends with white space",
-                option=name, reason="it is part of the password, so logins must have it too",
-            )  # fmt: skip
+                _logger,
+                logging.WARNING,
+                "a password begins or ends with white space",
+                option=name,
+                reason="it is part of the password, so logins must have it too",
+            )
         if getattr(config, name).startswith("\ufeff"):
             event(
-                _logger, logging.INFO, "a password begins with a byte order mark", option=name,
+                _logger,
+                logging.INFO,
+                "a password begins with a byte order mark",
+                option=name,
                 reason="clients need not send it, but replicas and nodes need the same file",
-            )  # fmt: skip
+            )
 
 
 def _differences(one: ServerConfig, other: ServerConfig) -> list[str]:

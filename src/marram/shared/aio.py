@@ -80,9 +80,14 @@ class AsyncSharedDB(AsyncForwarding):
         return await self._forward(lambda db: db.get(key, default, at_least=at_least))
 
     async def put(
-        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False,
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
         acks: int | Acks = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         await self._forward(lambda db: db.put(key, value, ttl, keep_ttl=keep_ttl, acks=acks), acks)
 
     async def contains(self, key: bytes) -> bool:

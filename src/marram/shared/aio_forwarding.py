@@ -61,18 +61,23 @@ class AsyncForwarding(AsyncRemoteDB):
         await self._forward(lambda db: db.checkpoint(progress))
 
     async def compact(
-        self, start: bytes | None = None, stop: bytes | None = None,
+        self,
+        start: bytes | None = None,
+        stop: bytes | None = None,
         progress: Progress | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         await self._forward(lambda db: db.compact(start, stop, progress))
 
     async def verify(self, progress: Progress | None = None) -> Report:
         return await self._forward(lambda db: db.verify(progress))
 
     async def backup(
-        self, name: str | os.PathLike[str] | None = None, progress: Progress | None = None, *,
+        self,
+        name: str | os.PathLike[str] | None = None,
+        progress: Progress | None = None,
+        *,
         target: str | os.PathLike[str] | None = None,
-    ) -> Position:  # fmt: skip
+    ) -> Position:
         """Write a consistent copy into a new directory; return its position.
 
         name: a plain name makes it beside the shared directory; anything else is a path.
@@ -170,9 +175,14 @@ class AsyncForwarding(AsyncRemoteDB):
         )
 
     async def _commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
-        timeout_s: float, acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
+        ttl_ms: int,
+        timeout_s: float,
+        acks: Acks | None,
+    ) -> Outcome:
         with patient_for(timeout_s):
             return await self._forward(
                 lambda db: db._commit_if(expected, writes, add, ttl_ms, timeout_s, acks), acks
@@ -236,9 +246,10 @@ class AsyncForwarding(AsyncRemoteDB):
         return await (self._at_owner(work) if acks else self._on_either(work, work))
 
     async def _on_either(
-        self, here: Callable[[AsyncDB], Awaitable[T]],
+        self,
+        here: Callable[[AsyncDB], Awaitable[T]],
         there: Callable[[AsyncRemoteDB], Awaitable[T]],
-    ) -> T:  # fmt: skip
+    ) -> T:
         """Run `here` if this process has the store, or else `there`."""
         while True:
             store = self._sharing.store()

@@ -433,18 +433,27 @@ class OwnerConnector:
 
 
 def launch_owner(
-    directory: str, listener: Descriptor, tells: Descriptor, linger_s: float,
-    options: dict[str, Any], more: dict[str, Any], *inherited: Descriptor,
-) -> None:  # fmt: skip
+    directory: str,
+    listener: Descriptor,
+    tells: Descriptor,
+    linger_s: float,
+    options: dict[str, Any],
+    more: dict[str, Any],
+    *inherited: Descriptor,
+) -> None:
     """Start a background owner, without waiting for it. Raises Unsupported, OSError.
 
     The arguments are those of owner.Owner; `more` has the optional ones, and `inherited` their
     descriptors. Their names are fixed, because the owner may be of another version of marram.
     """
     arguments = {
-        "directory": directory, "listener": listener.fd, "tells": tells.fd, "linger_s": linger_s,
-        "options": options, **more,
-    }  # fmt: skip
+        "directory": directory,
+        "listener": listener.fd,
+        "tells": tells.fd,
+        "linger_s": linger_s,
+        "options": options,
+        **more,
+    }
     fds = [each.fd for each in (listener, tells, *inherited)]
     start_detached("marram.shared.owner", json.dumps(arguments), fds, f"{directory}/{OWNER_LOG}")
 

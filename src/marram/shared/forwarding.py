@@ -62,18 +62,23 @@ class Forwarding(RemoteDB):
         self._forward(lambda db: db.checkpoint(progress))
 
     def compact(
-        self, start: bytes | None = None, stop: bytes | None = None,
+        self,
+        start: bytes | None = None,
+        stop: bytes | None = None,
         progress: Progress | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._forward(lambda db: db.compact(start, stop, progress))
 
     def verify(self, progress: Progress | None = None) -> Report:
         return self._forward(lambda db: db.verify(progress))
 
     def backup(
-        self, name: str | os.PathLike[str] | None = None, progress: Progress | None = None, *,
+        self,
+        name: str | os.PathLike[str] | None = None,
+        progress: Progress | None = None,
+        *,
         target: str | os.PathLike[str] | None = None,
-    ) -> Position:  # fmt: skip
+    ) -> Position:
         """Write a consistent copy into a new directory; return its position.
 
         name: a plain name makes it beside the shared directory; anything else is a path.
@@ -165,9 +170,14 @@ class Forwarding(RemoteDB):
         return self._forward(lambda db: db._compare_and_set(key, expected, new, ttl_ms, acks), acks)
 
     def _commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
-        timeout_s: float, acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
+        ttl_ms: int,
+        timeout_s: float,
+        acks: Acks | None,
+    ) -> Outcome:
         with patient_for(timeout_s):
             return self._forward(
                 lambda db: db._commit_if(expected, writes, add, ttl_ms, timeout_s, acks), acks
@@ -229,9 +239,10 @@ class Forwarding(RemoteDB):
         return self._at_owner(work) if acks else self._on_either(work, work)
 
     def _on_either(
-        self, here: Callable[[DB], T],
+        self,
+        here: Callable[[DB], T],
         there: Callable[[RemoteDB], T],
-    ) -> T:  # fmt: skip
+    ) -> T:
         """Run `here` if this process has the store, or else `there`."""
         while True:
             store = self._sharing.store()

@@ -107,9 +107,14 @@ class SharedDB(SharedKeyMethods, Forwarding):
         return type(self)(self._sharing, number, self._remotes)
 
     def _commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
-        timeout_s: float, acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
+        ttl_ms: int,
+        timeout_s: float,
+        acks: Acks | None,
+    ) -> Outcome:
         """memoize() comes this way; commit_if() has its own (key_methods.py)."""
         if add or acks:
             return super()._commit_if(expected, writes, add, ttl_ms, timeout_s, acks)

@@ -169,9 +169,14 @@ class SharedKeyMethods:
         return value
 
     def commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None = None, *,
-        timeout: Duration | None = LOCK_WAIT_S, acks: int | Acks = 0,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None = None,
+        *,
+        timeout: Duration | None = LOCK_WAIT_S,
+        acks: int | Acks = 0,
+    ) -> Outcome:
         """Write one atomic batch if keys have the expected values, as DB.commit_if() does."""
         local = self._local
         try:

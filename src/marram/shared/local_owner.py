@@ -325,9 +325,15 @@ class LocalOwner:
                     return
                 arguments = {"waits_for": waits_for.fd, "hand_back_s": hand_back_s}
                 launch_owner(
-                    self._directory, self._listener, tells, self._linger_s, self.options,
-                    arguments, waits_for, owners_end,
-                )  # fmt: skip
+                    self._directory,
+                    self._listener,
+                    tells,
+                    self._linger_s,
+                    self.options,
+                    arguments,
+                    waits_for,
+                    owners_end,
+                )
                 self._has_successor = True
             tells.close()  # so that the pipe and the socket are closed if the owner dies
             owners_end.close()

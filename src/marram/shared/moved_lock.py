@@ -47,9 +47,12 @@ class MovedLock:
         self._own_end = own_end
 
     def commit(
-        self, keyspace: int, writes: Mapping[bytes, bytes | None], add: Mapping[bytes, int],
+        self,
+        keyspace: int,
+        writes: Mapping[bytes, bytes | None],
+        add: Mapping[bytes, int],
         until_ms: Mapping[bytes, int],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """See Successor."""
         commands = _commands(writes, add, until_ms)
         commands.append([b"SNAPSHOT", b"CLOSE", b"1"])  # so that the next write need not wait

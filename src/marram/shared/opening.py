@@ -40,15 +40,27 @@ Path = str | os.PathLike[str]
 
 @overload
 def open_db(
-    directory: Path, *, engine: str | None = None, durability: str | None = None,
-    create: bool = True, shared: Literal[False] = False, env: Env | None = None, **options: Any,
-) -> DB: ...  # fmt: skip
+    directory: Path,
+    *,
+    engine: str | None = None,
+    durability: str | None = None,
+    create: bool = True,
+    shared: Literal[False] = False,
+    env: Env | None = None,
+    **options: Any,
+) -> DB: ...
 @overload
 def open_db(
-    directory: Path, *, engine: str | None = None, durability: str | None = None,
-    create: bool = True, shared: Literal[True], linger: Duration = LINGER_S,
-    near_bytes: int = NEAR_BYTES, **options: Any,
-) -> RemoteDB: ...  # fmt: skip
+    directory: Path,
+    *,
+    engine: str | None = None,
+    durability: str | None = None,
+    create: bool = True,
+    shared: Literal[True],
+    linger: Duration = LINGER_S,
+    near_bytes: int = NEAR_BYTES,
+    **options: Any,
+) -> RemoteDB: ...
 def open_db(
     directory: Path, *, durability: str | None = None, shared: bool = False, **options: Any
 ) -> DB | RemoteDB:
@@ -98,15 +110,27 @@ def open_shared(directory: Path, **options: Any) -> SharedDB:
 
 @overload
 def open_async(
-    directory: Path, *, engine: str | None = None, durability: str | None = None,
-    create: bool = True, shared: Literal[False] = False, env: Env | None = None, **options: Any,
-) -> Opening[AsyncDB]: ...  # fmt: skip
+    directory: Path,
+    *,
+    engine: str | None = None,
+    durability: str | None = None,
+    create: bool = True,
+    shared: Literal[False] = False,
+    env: Env | None = None,
+    **options: Any,
+) -> Opening[AsyncDB]: ...
 @overload
 def open_async(
-    directory: Path, *, engine: str | None = None, durability: str | None = None,
-    create: bool = True, shared: Literal[True], linger: Duration = LINGER_S,
-    near_bytes: int = NEAR_BYTES, **options: Any,
-) -> Opening[AsyncRemoteDB]: ...  # fmt: skip
+    directory: Path,
+    *,
+    engine: str | None = None,
+    durability: str | None = None,
+    create: bool = True,
+    shared: Literal[True],
+    linger: Duration = LINGER_S,
+    near_bytes: int = NEAR_BYTES,
+    **options: Any,
+) -> Opening[AsyncRemoteDB]: ...
 def open_async(
     directory: Path, *, durability: str | None = None, shared: bool = False, **options: Any
 ) -> Opening[AsyncDB] | Opening[AsyncRemoteDB]:
@@ -157,8 +181,12 @@ def _for_client(options: dict[str, Any], *names: str) -> dict[str, Any]:
 
 
 def _found(
-    directory: Path, *, near_bytes: int = NEAR_BYTES, env: Env | None = None, **options: Any,
-) -> Sharing:  # fmt: skip
+    directory: Path,
+    *,
+    near_bytes: int = NEAR_BYTES,
+    env: Env | None = None,
+    **options: Any,
+) -> Sharing:
     """Create the directory if needed, and open its store or wait for its owner."""
     from marram.shared.sharing import Sharing
 

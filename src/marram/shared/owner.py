@@ -47,10 +47,11 @@ from marram.foundation.env.lock import is_shared
 from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.processes import LockFile, bound_log
 from marram.foundation.options import AUTO, Options
-from marram.server.app import EXIT_FAILED, Server, install_signals, memory_tuned, serve
+from marram.server.app import Server
 from marram.server.config import OFF, ServerConfig
 from marram.server.listeners.local import LocalConnection
 from marram.server.listeners.paced import paced
+from marram.server.process import EXIT_FAILED, install_signals, memory_tuned, serve
 from marram.shared.connect import (
     HAND_BACK_S,
     LOADED,
@@ -121,9 +122,14 @@ class Owner:
             values["engine"] = self._options.engine or AUTO
             values["io_uring"] = os.environ.get("MARRAM_IO_URING") or True
             config = ServerConfig(
-                dir=self._directory, backup_dir=os.path.dirname(self._directory),
-                http_port=OFF, frame_port=OFF, grpc_port=OFF, log_format="human", **values,
-            )  # fmt: skip
+                dir=self._directory,
+                backup_dir=os.path.dirname(self._directory),
+                http_port=OFF,
+                frame_port=OFF,
+                grpc_port=OFF,
+                log_format="human",
+                **values,
+            )
         except Exception as error:
             self._report(encode_error(error))
             raise

@@ -73,9 +73,12 @@ def redis_async(
 
 
 def redis_url(
-    directory: str | os.PathLike[str], *, form: Form = "redis", db: int = 0,
+    directory: str | os.PathLike[str],
+    *,
+    form: Form = "redis",
+    db: int = 0,
     store: Mapping[str, Any] | None = None,
-) -> str:  # fmt: skip
+) -> str:
     """Return a Redis URL for `directory`. It works at least for as long as this process runs.
 
     Waits until the directory has an owner. A thread then keeps that running, and replaces it if it

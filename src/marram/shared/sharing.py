@@ -183,12 +183,18 @@ class Sharing(OwnerConnector):
                 "clients": len(self._directory.sharings),
             },
             "replication": {
-                "role": "master", "connected_slaves": 0, "epoch": store.epoch,
+                "role": "master",
+                "connected_slaves": 0,
+                "epoch": store.epoch,
                 "history_mark": "{}-{}-{:08x}".format(*store.history.newest()),
-                "deposed_by_epoch": 0, "min_acks": 0, "min_acks_good_replicas": 0,
-                "full_syncs_given": 0, "writes_refused": "", "reads_refused": "",
+                "deposed_by_epoch": 0,
+                "min_acks": 0,
+                "min_acks_good_replicas": 0,
+                "full_syncs_given": 0,
+                "writes_refused": "",
+                "reads_refused": "",
             },
-        }  # fmt: skip
+        }
 
     def __reduce__(self) -> Any:
         arguments = self.name, self.options, self.linger_s, self.near_bytes

@@ -41,9 +41,10 @@ from marram.foundation.env.processes import LockFile, listen, reach
 from marram.foundation.options import Options
 from marram.foundation.protocol.resp_client import encode_command
 from marram.server import systemd
-from marram.server.app import EXIT_FAILED, LOCAL, Server, restore_if_empty, run_started, serve
+from marram.server.app import LOCAL, Server, restore_if_empty
 from marram.server.config import OPTIONS, ServerConfig
 from marram.server.logs import event
+from marram.server.process import EXIT_FAILED, run_started, serve
 from marram.server.reload import Reloader
 from marram.shared.connect import PROGRAMS, OwnerConnector
 from marram.shared.owner import is_unreachable, watching_lock

@@ -79,10 +79,13 @@ class _OnServer:
 
     def __init__(self, *, server: FakeServer | None = None, **options: Any) -> None:
         self.server: FakeServer = server or server_at(options)
-        super().__init__(**{
-            name: value for name, value in options.items()
-            if not name.startswith("ssl") and name not in _UNUSED
-        })  # fmt: skip
+        super().__init__(
+            **{
+                name: value
+                for name, value in options.items()
+                if not name.startswith("ssl") and name not in _UNUSED
+            }
+        )
 
 
 class FakeConnection(_OnServer, redis.Connection):

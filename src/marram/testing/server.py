@@ -26,9 +26,11 @@ class FakeServer:
     """A Redis server in this process. Clients that are given the same server share its data."""
 
     def __init__(
-        self, version: Any = None, server_type: str = "redis",
+        self,
+        version: Any = None,
+        server_type: str = "redis",
         config: Mapping[Any, Any] | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Make an empty server.
 
         version, server_type: accepted for fakeredis's sake, and ignored.

@@ -33,9 +33,12 @@ class Postgres:
     """
 
     def __init__(
-        self, directory: Path, *settings: str, port: int | None = None,
+        self,
+        directory: Path,
+        *settings: str,
+        port: int | None = None,
         primary: Postgres | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         try:
             self._programs = postgres_programs()
         except Unsupported as error:

@@ -205,8 +205,13 @@ def test_stats_have_the_names_of_the_embedded_store(tmp_path):
 def test_numbers_in_info_are_numbers_and_the_rest_stays_text():
     sections = info_sections(b"# X\na:5\nb:-1.50\nc:1e5\nd:nan\ne:7.2.4\nf:" + b"9" * 40)
     assert sections["x"] == {
-        "a": 5, "b": -1.5, "c": "1e5", "d": "nan", "e": "7.2.4", "f": "9" * 40,
-    }  # fmt: skip
+        "a": 5,
+        "b": -1.5,
+        "c": "1e5",
+        "d": "nan",
+        "e": "7.2.4",
+        "f": "9" * 40,
+    }
 
 
 @pytest.mark.parametrize("address", ["10.0.0.1:7379", "[::1]:7379"])

@@ -468,8 +468,11 @@ def test_a_set_takes_part_in_operations_of_sets(blocking):
     other.update([b"b", b"d"])
     assert isinstance(found, collections.abc.MutableSet)
     assert (found & other, found | other, found - other, found ^ other) == (
-        {b"b"}, {b"a", b"b", b"d"}, {b"a"}, {b"a", b"d"},
-    )  # fmt: skip
+        {b"b"},
+        {b"a", b"b", b"d"},
+        {b"a"},
+        {b"a", b"d"},
+    )
     assert {b"b", b"x"} - found == {b"x"}
     assert found.isdisjoint([b"x"]) and not found.isdisjoint(other)
     assert found == {b"a", b"b"} != other

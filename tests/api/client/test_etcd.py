@@ -221,9 +221,13 @@ def test_a_feed_reports_puts_and_deletes_and_resumes_after_any_of_them(db):
     db.persist(b"a")
     events = list(db.watch(after=begin, timeout_s=0))
     assert [event[:3] for event in events] == [
-        ("put", b"a", b"1"), ("delete", b"a", None), ("put", b"b", b"2"), ("put", b"c", b"3"),
-        ("put", b"a", b"4"), ("put", b"a", b"4"),
-    ]  # fmt: skip
+        ("put", b"a", b"1"),
+        ("delete", b"a", None),
+        ("put", b"b", b"2"),
+        ("put", b"c", b"3"),
+        ("put", b"a", b"4"),
+        ("put", b"a", b"4"),
+    ]
     for number, event in enumerate(events, 1):
         assert list(db.watch(after=event.position, timeout_s=0)) == events[number:]
 
@@ -298,10 +302,14 @@ def test_a_write_is_refused_if_etcd_says_so_and_else_in_doubt():
         (codes.CANCELLED, "Channel closed!", unknown, marram.Closed),
         (codes.UNAVAILABLE, "etcdserver: request timed out", unknown, marram.ConnectionLost),
         (codes.RESOURCE_EXHAUSTED, "etcdserver: too many requests", refused, refused),
-        (codes.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded",
-         marram.StoreFull, marram.StoreFull),
+        (
+            codes.RESOURCE_EXHAUSTED,
+            "etcdserver: mvcc: database space exceeded",
+            marram.StoreFull,
+            marram.StoreFull,
+        ),
         (codes.PERMISSION_DENIED, "etcdserver: permission denied", refused, refused),
-    ):  # fmt: skip
+    ):
         for writes, expected in ((True, written), (False, read)):
             assert type(refusal(Broken(code, text), writes=writes)) is expected, (code, text)
 

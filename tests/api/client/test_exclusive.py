@@ -64,9 +64,15 @@ def check_commit_if(db):
 def test_commit_if_changes_nothing_if_an_argument_or_a_sum_is_wrong(db):
     db.put_many({b"text": b"x", b"most": b"%d" % (2**63 - 1)})
     for expected, add in (
-        ({}, {b"text": 1}), ({}, {b"most": 1}), ({}, {b"a": 1}), ({}, {b"n": 1.5}),
-        ({"a": None}, {}), ({b"a": 1}, {}), ({b"": None}, {}), ([b"a"], {}),
-    ):  # fmt: skip
+        ({}, {b"text": 1}),
+        ({}, {b"most": 1}),
+        ({}, {b"a": 1}),
+        ({}, {b"n": 1.5}),
+        ({"a": None}, {}),
+        ({b"a": 1}, {}),
+        ({b"": None}, {}),
+        ([b"a"], {}),
+    ):
         with pytest.raises(marram.InvalidArgument):
             db.commit_if(expected, {b"a": b"1"}, add)
     with pytest.raises(marram.InvalidArgument, match="timeout"):

@@ -692,9 +692,16 @@ def test_a_role_that_may_only_read_can_get_and_watch(db, sql, schema):
 
 @pytest.mark.parametrize(
     "rest",
-    ["me:s3/cret@/db?", "me:s3@cret@/db?", "me:s3cret@:0/db?", "/db?password=s3&cret=&",
-     "/db?password=s3&cret&", "me:s3cret@/db?schema=a;b&", "me:s3cret%00@/db?"],
-)  # fmt: skip
+    [
+        "me:s3/cret@/db?",
+        "me:s3@cret@/db?",
+        "me:s3cret@:0/db?",
+        "/db?password=s3&cret=&",
+        "/db?password=s3&cret&",
+        "me:s3cret@/db?schema=a;b&",
+        "me:s3cret%00@/db?",
+    ],
+)
 def test_a_bad_url_is_refused_without_its_password(rest, tmp_path):
     with pytest.raises(marram.InvalidArgument) as refused:
         marram.connect(f"postgresql://{rest}host={tmp_path}")

@@ -119,8 +119,9 @@ def test_a_job_is_put_and_is_over_if_and_only_if_the_data_is(db):
         t.put(b"{x}n", b"lost")
         job.done(on=plain(t))
     assert [(entry.state, entry.value) for entry in jobs.entries()] == [
-        ("ready", "second"), ("delayed", "first")
-    ]  # fmt: skip
+        ("ready", "second"),
+        ("delayed", "first"),
+    ]
     with jobs.take() as job, db.transaction() as t:
         t.put(b"{x}n", b"3")
         job.done(on=plain(t))

@@ -685,9 +685,29 @@ def test_arguments_that_differ_have_keys_that_differ(tmp_path):
 
         day = datetime.date(2026, 1, 2)
         different: list[Any] = [
-            1, 1.0, True, "1", b"1", None, (1,), [1], {1}, frozenset((1,)), {1: 1}, {"1": 1},
-            User("1"), day, str(day), Colour.RED, "red", (), [(1,)], [[1]], Rights(8), Rights(16),
-        ]  # fmt: skip
+            1,
+            1.0,
+            True,
+            "1",
+            b"1",
+            None,
+            (1,),
+            [1],
+            {1},
+            frozenset((1,)),
+            {1: 1},
+            {"1": 1},
+            User("1"),
+            day,
+            str(day),
+            Colour.RED,
+            "red",
+            (),
+            [(1,)],
+            [[1]],
+            Rights(8),
+            Rights(16),
+        ]
         keys = {function.key(value) for value in different}
         assert (
             len(keys | {function.key(), function.key(a=1), function.key(b=1)}) == len(different) + 3
@@ -723,9 +743,14 @@ def test_what_cannot_be_remembered_is_refused_when_it_is_decorated(tmp_path):
 
     with marram.open(tmp_path / "data") as db:
         for function, options in (
-            (method, {}), (method, {"ignore": ("me",)}), (strange, {}), (print, {"ttl": 0}),
-            (lambda: 1, {}), (partial(max, 1), {}), (max, {"ttl": max}),
-        ):  # fmt: skip
+            (method, {}),
+            (method, {"ignore": ("me",)}),
+            (strange, {}),
+            (print, {"ttl": 0}),
+            (lambda: 1, {}),
+            (partial(max, 1), {}),
+            (max, {"ttl": max}),
+        ):
             with pytest.raises(marram.InvalidArgument):
                 db.memoize(**options)(function)
         assert db.memoize(ignore=("self",))(method)(5) is None

@@ -458,9 +458,10 @@ def test_merged_parts_are_one_sorted_whole(reverse: bool) -> None:
         for part in merge.lacking:
             slices = merge.slices[part]
             rest = [
-                key for key in held
+                key
+                for key in held
                 if key >= slices.low and (slices.high is None or key < slices.high)
-            ]  # fmt: skip
+            ]
             rows, more = rest[: slices.wanted], len(rest) > slices.wanted
             onward = (rows[-1] if reverse else rows[-1] + b"\0") if more else None
             merge.add(part, Slice(onward, [(key, b"") for key in rows]))

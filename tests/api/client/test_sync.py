@@ -513,8 +513,12 @@ print("fine")
 def test_a_forked_child_makes_its_own_connections(running):
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", FORK, url_of(running)],
-        capture_output=True, text=True, timeout=DEADLINE_S, env=os.environ, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE_S,
+        env=os.environ,
+        check=False,
+    )
     assert done.stdout == "fine\n", done.stderr
 
 

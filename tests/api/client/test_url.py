@@ -28,11 +28,24 @@ def test_a_url_names_a_server(url, target):
 @pytest.mark.parametrize(
     "url",
     [
-        "", "localhost", "redis://localhost", "marram:///3", "marram://h:0", "marram://h:65536",
-        "marram://h:x", "marram://h/16", "marram://h/x", "marram://h?x=1", "marram://h#x",
-        "marram://h/1/2", "marram://a@b", "marram://[::1", "marram://h h", "marram://h\n",
+        "",
+        "localhost",
+        "redis://localhost",
+        "marram:///3",
+        "marram://h:0",
+        "marram://h:65536",
+        "marram://h:x",
+        "marram://h/16",
+        "marram://h/x",
+        "marram://h?x=1",
+        "marram://h#x",
+        "marram://h/1/2",
+        "marram://a@b",
+        "marram://[::1",
+        "marram://h h",
+        "marram://h\n",
     ],
-)  # fmt: skip
+)
 def test_what_is_no_url_is_refused(url):
     with pytest.raises(InvalidArgument):
         parse_url(url)

@@ -48,10 +48,15 @@ def test_a_watch_reports_each_change_in_order_and_resumes_after_any_of_them(own)
     db.clear()
     events = list(db.watch(after=begin, timeout_s=0))
     assert [(event.kind, event.key, event.value) for event in events] == [
-        ("put", b"a", b"1"), ("put", b"b", b"2"), ("put", b"c", b"3"), ("put", b"d", b"4"),
-        ("delete", b"b", None), ("expire", b"c", None), ("expire", b"c", None),
+        ("put", b"a", b"1"),
+        ("put", b"b", b"2"),
+        ("put", b"c", b"3"),
+        ("put", b"d", b"4"),
+        ("delete", b"b", None),
+        ("expire", b"c", None),
+        ("expire", b"c", None),
         ("delete_range", b"", None),
-    ]  # fmt: skip
+    ]
     assert events[5].deadline_ms > 0 == events[6].deadline_ms
     for number, event in enumerate(events, 1):
         assert list(db.watch(after=event.position, timeout_s=0)) == events[number:]
@@ -88,8 +93,9 @@ def test_a_position_outside_the_log_is_refused_or_starts_a_snapshot(db):
     with pytest.raises(marram.LogGone):
         db.watch(after="1-4000")  # at the call, before a web server has sent its status
     assert told(db, after="1-4000", snapshot=True) == [
-        ("delete_range", b"", None, 0), ("put", b"a", b"1", 0)
-    ]  # fmt: skip
+        ("delete_range", b"", None, 0),
+        ("put", b"a", b"1", 0),
+    ]
     for wrong in ("yesterday", "1-", "1-2-3", 7, b"1-1"):
         with pytest.raises(marram.InvalidArgument):
             db.watch(after=wrong)

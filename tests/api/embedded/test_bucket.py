@@ -128,13 +128,16 @@ def test_backup_adds_to_a_url(tmp_path: Path) -> None:
 
 def test_wrong_arguments_are_refused_before_anything_is_created(tmp_path: Path) -> None:
     for wrong, why in [
-        ({"backup_every": 0}, "backup_every"), ({"backup_keep_days": 0.5}, "backup_keep_days"),
-        ({"backup_to": 7}, "str or a path"), ({"backup_to": tmp_path}, "share a folder"),
-        ({"read_only": True}, "read_only"), ({"shared": True}, "marram serve"),
+        ({"backup_every": 0}, "backup_every"),
+        ({"backup_keep_days": 0.5}, "backup_keep_days"),
+        ({"backup_to": 7}, "str or a path"),
+        ({"backup_to": tmp_path}, "share a folder"),
+        ({"read_only": True}, "read_only"),
+        ({"shared": True}, "marram serve"),
         ({"backup_to": None, "backup_key_file": "key"}, "needs backup_to"),
         ({"engin": "lsm"}, "engine"),
         ({"backup_to": "s3://bucket/app"}, "no keys"),  # conftest.py has removed them
-    ]:  # fmt: skip
+    ]:
         with pytest.raises(marram.InvalidArgument, match=why):
             marram.open(tmp_path / "data", **{"backup_to": tmp_path / "bucket", **wrong})
     assert not any(tmp_path.iterdir())

@@ -94,10 +94,16 @@ def test_keys_are_stored_as_they_always_will_be():
 
 def test_a_type_that_stands_for_another_is_stored_like_it():
     for kind, given_, read, plain in (
-        (Level, 300, Level.HIGH, 300), (int, Level.LOW, 1, 1), (NewType("Id", int), 5, 5, 5),
-        (int, np.int64(-7), -7, -7), (np.uint8, 7, np.uint8(7), 7), (str, np.str_("a"), "a", "a"),
-        (float, np.float32(0.5), 0.5, 0.5), (float, 3, 3.0, 3.0), (float, -0.0, 0.0, 0.0),
-    ):  # fmt: skip
+        (Level, 300, Level.HIGH, 300),
+        (int, Level.LOW, 1, 1),
+        (NewType("Id", int), 5, 5, 5),
+        (int, np.int64(-7), -7, -7),
+        (np.uint8, 7, np.uint8(7), 7),
+        (str, np.str_("a"), "a", "a"),
+        (float, np.float32(0.5), 0.5, 0.5),
+        (float, 3, 3.0, 3.0),
+        (float, -0.0, 0.0, 0.0),
+    ):
         codec = key_codec(kind)
         assert codec.encode(given_) == key_codec(type(plain)).encode(plain)
         assert repr(codec.decode(codec.encode(given_))) == repr(read)
@@ -120,15 +126,31 @@ def test_timestamps_of_pandas_are_datetimes_that_keep_their_nanoseconds():
 @pytest.mark.parametrize(
     ("kind", "key"),
     [
-        (int, True), (int, 1.0), (int, "1"), (str, b"a"), (bytes, "a"), (int, 2**800),
-        (tuple[str, int], ("a",)), (tuple[str, int], ("a", True)), (tuple[str, int], ["a", 1]),
-        ("str", 1), (float, math.nan), (float, 2**53 + 1), (float, True), (date, datetime.min),
-        (datetime, date.min), (UUID, str(UUID(int=1))), (int, np.True_), (int, np.float64(1)),
-        (Level, 2), (np.uint8, 256), (np.float32, 0.1),
+        (int, True),
+        (int, 1.0),
+        (int, "1"),
+        (str, b"a"),
+        (bytes, "a"),
+        (int, 2**800),
+        (tuple[str, int], ("a",)),
+        (tuple[str, int], ("a", True)),
+        (tuple[str, int], ["a", 1]),
+        ("str", 1),
+        (float, math.nan),
+        (float, 2**53 + 1),
+        (float, True),
+        (date, datetime.min),
+        (datetime, date.min),
+        (UUID, str(UUID(int=1))),
+        (int, np.True_),
+        (int, np.float64(1)),
+        (Level, 2),
+        (np.uint8, 256),
+        (np.float32, 0.1),
         (datetime, datetime.min.replace(tzinfo=timezone(timedelta(hours=1)))),
         (datetime, datetime.max.replace(tzinfo=timezone(timedelta(hours=-1)))),
     ],
-)  # fmt: skip
+)
 def test_a_key_of_another_type_is_refused(kind, key):
     with pytest.raises(marram.InvalidArgument):
         encoded(key_codec(kind), key, "key")
@@ -183,11 +205,15 @@ INNER = st.builds(Inner, st.floats(allow_nan=False, allow_infinity=False))
 OUTER = st.recursive(
     st.builds(Outer, TEXTS, st.none() | INNER, st.lists(INNER, max_size=2)),
     lambda inner: st.builds(
-        Outer, TEXTS, pair=st.tuples(INTS, TEXTS), more=st.lists(INTS, max_size=3).map(tuple),
-        named=st.dictionaries(TEXTS, st.booleans() | INTS, max_size=2), next=inner,
+        Outer,
+        TEXTS,
+        pair=st.tuples(INTS, TEXTS),
+        more=st.lists(INTS, max_size=3).map(tuple),
+        named=st.dictionaries(TEXTS, st.booleans() | INTS, max_size=2),
+        next=inner,
     ),
     max_leaves=3,
-)  # fmt: skip
+)
 
 
 @given(OUTER)
@@ -244,11 +270,20 @@ def test_what_does_not_fit_is_refused_with_the_way_to_it(kind, data, fault):
 @pytest.mark.parametrize(
     ("kind", "value"),
     [
-        ("json", math.nan), ("json", {1, 2}), ("json", b"x"), ("str", b"x"), ("bytes", "x"),
-        (Inner, Outer("a")), (list[int], [1, "2"]), (list[int], (1, 2)), (int, True),
-        (date, datetime(2026, 1, 2)), (set[int], [1]), (str | date, date(2026, 1, 2)),
+        ("json", math.nan),
+        ("json", {1, 2}),
+        ("json", b"x"),
+        ("str", b"x"),
+        ("bytes", "x"),
+        (Inner, Outer("a")),
+        (list[int], [1, "2"]),
+        (list[int], (1, 2)),
+        (int, True),
+        (date, datetime(2026, 1, 2)),
+        (set[int], [1]),
+        (str | date, date(2026, 1, 2)),
     ],
-)  # fmt: skip
+)
 def test_a_value_of_another_type_is_refused_when_it_is_written(kind, value):
     with pytest.raises((ValueError, TypeError)):
         value_codec(kind).encode(value)
@@ -341,10 +376,13 @@ def test_many_values_are_decoded_as_each_one_is():
     row = b'{"size":1.5,"tags":["%s"],"inner":null,"when":"2026-01-02"}' % (b"0" * 32)
     nested = b'{"size":2,"tags":[],"inner":%s,"when":null}' % row
     for kind, column in (
-        (Row, [row, nested, row]), (Row, [row, b'{"tags":[],"size":0,"other":1}']),
-        (Named, [b'{"size":1}']), ("json", [b"null", b" [null, 1] ", b"null"]),
-        (list[float] | None, [b"[1.5]", b"null", b"[]", b"[2]"]), (str | None, [b'"a"', b"null"]),
-    ):  # fmt: skip
+        (Row, [row, nested, row]),
+        (Row, [row, b'{"tags":[],"size":0,"other":1}']),
+        (Named, [b'{"size":1}']),
+        ("json", [b"null", b" [null, 1] ", b"null"]),
+        (list[float] | None, [b"[1.5]", b"null", b"[]", b"[2]"]),
+        (str | None, [b'"a"', b"null"]),
+    ):
         codec = value_codec(kind)
         assert repr(decoded_many(codec, column)) == repr(list(map(codec.decode, column)))
 
@@ -361,9 +399,14 @@ def test_arrays_come_back_with_their_dtype_and_shape_and_may_be_changed():
     codec, matrix = value_codec("numpy"), np.arange(6, dtype=">i2").reshape(2, 3)
     assert codec.encode(matrix[:, 1]) == b">i2 2\n\0\x01\0\x04"
     arrays = [
-        matrix, matrix.T, np.array(1.5), np.empty((0, 3)), np.array(["é", ""]), np.array([True]),
+        matrix,
+        matrix.T,
+        np.array(1.5),
+        np.empty((0, 3)),
+        np.array(["é", ""]),
+        np.array([True]),
         np.array(["2026-01-02"], "datetime64[ms]"),
-    ]  # fmt: skip
+    ]
     for column in (arrays, *([array, array] for array in arrays)):
         stored = list(map(codec.encode, column))
         for found in (decoded_many(codec, stored), map(codec.decode, stored)):
@@ -375,10 +418,13 @@ def test_arrays_come_back_with_their_dtype_and_shape_and_may_be_changed():
 
 def test_what_is_not_an_array_of_the_type_is_refused():
     for kind, value in (
-        ("numpy", [1.0]), (np.ndarray, np.array([None])), (NDArray[np.float32], np.zeros(2)),
-        ("numpy", np.zeros(1, "i4,f4")), ("numpy", np.ma.array([1], mask=[True])),
+        ("numpy", [1.0]),
+        (np.ndarray, np.array([None])),
+        (NDArray[np.float32], np.zeros(2)),
+        ("numpy", np.zeros(1, "i4,f4")),
+        ("numpy", np.ma.array([1], mask=[True])),
         (NDArray[np.floating[Any]], np.zeros(2, int)),
-    ):  # fmt: skip
+    ):
         with pytest.raises(marram.InvalidType):
             encoded(value_codec(kind), value, "value")
     for data in (b"", b"|O8 1\n12345678", b"<f4 2\n1234", b"<f4 -1\n1234", b"<z4 1\n1234"):

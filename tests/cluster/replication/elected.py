@@ -456,10 +456,16 @@ class ElectedWorld(World):
 
     def describe(self) -> dict[str, Any]:
         return {
-            node.name: (node.tip, node.is_primary, node.election.role.name, node.election.epoch,
-                        node.uplink and node.uplink.follower.trouble)
-            for node in self.live() if isinstance(node, Member)
-        }  # fmt: skip
+            node.name: (
+                node.tip,
+                node.is_primary,
+                node.election.role.name,
+                node.election.epoch,
+                node.uplink and node.uplink.follower.trouble,
+            )
+            for node in self.live()
+            if isinstance(node, Member)
+        }
 
 
 def names_of(seed: int) -> tuple[str, ...]:

@@ -26,14 +26,21 @@ from tests.cluster.replication.network import MS, End, connect
 TICK_NS = 8 * MS
 SECRET = Secret(b"scrypt$14$8$1$c2FsdA==", b"digest of a password")
 FEED = FeedOptions(
-    window_bytes=600, chunk_bytes=150, heartbeat_ns=40 * MS, silence_ns=250 * MS,
+    window_bytes=600,
+    chunk_bytes=150,
+    heartbeat_ns=40 * MS,
+    silence_ns=250 * MS,
     wrong_password_ns=10 * MS,
-)  # fmt: skip
+)
 THROTTLED = replace(FEED, sync_rate=4000)
 FOLLOWER = FollowerOptions(
-    window_bytes=500, ack_bytes=100, heartbeat_ns=40 * MS, silence_ns=250 * MS, retry_ns=5 * MS,
+    window_bytes=500,
+    ack_bytes=100,
+    heartbeat_ns=40 * MS,
+    silence_ns=250 * MS,
+    retry_ns=5 * MS,
     retry_max_ns=80 * MS,
-)  # fmt: skip
+)
 
 
 @dataclass(eq=False)
@@ -178,9 +185,14 @@ class UpstreamConnection:
         self.upstream = upstream
         self.end: End | None = None
         self.follower = node.world.follower(
-            node.node_id, node.run_id, FOLLOWER, has_password=True, address=node.name,
-            committed=known, is_member=node.is_member,
-        )  # fmt: skip
+            node.node_id,
+            node.run_id,
+            FOLLOWER,
+            has_password=True,
+            address=node.name,
+            committed=known,
+            is_member=node.is_member,
+        )
         self.installation: Any = None
         self.install_mark = Mark(0, 0, 0)
         self.link = 0
@@ -411,9 +423,14 @@ class Node:
         verified = self.is_primary or (uplink is not None and uplink.follower.is_verified)
         primary = self.name if self.is_primary or uplink is None else uplink.follower.primary
         return Host(
-            self.store.store_id, self.run_id, self.store.epoch, self.is_primary, verified, primary,
+            self.store.store_id,
+            self.run_id,
+            self.store.epoch,
+            self.is_primary,
+            verified,
+            primary,
             () if uplink is None else uplink.follower.route,
-        )  # fmt: skip
+        )
 
     def own(self) -> StoreState:
         store = self.store

@@ -48,8 +48,16 @@ def test_a_group_keeps_what_it_said_whoever_leads(part: int) -> None:
     for seed in range(SEED + part, SEED + HISTORIES, PARTS):
         counts += elected.check_history(seed, engine_of(seed))
     if HISTORIES >= 100 * PARTS:
-        for what in ("elected", "handed over", "members changed", "went back", "lost for ever",
-                     "read, linearizable", "full sync", "sent ahead"):  # fmt: skip
+        for what in (
+            "elected",
+            "handed over",
+            "members changed",
+            "went back",
+            "lost for ever",
+            "read, linearizable",
+            "full sync",
+            "sent ahead",
+        ):
             assert counts[what] >= 3, f"{what}: {counts[what]} times"
 
 

@@ -114,9 +114,15 @@ def test_no_vote_is_given_in_an_epoch_whose_vote_is_unknown() -> None:
 
 @pytest.mark.parametrize(
     ("theirs", "ours", "is_granted"),
-    [((3, 40), (3, 40), True), ((4, 1), (3, 40), True), ((3, 39), (3, 40), False),
-     ((2, 99), (3, 40), False), ((3, 40), (0, 0), False), ((0, 0), (0, 0), False)],
-)  # fmt: skip
+    [
+        ((3, 40), (3, 40), True),
+        ((4, 1), (3, 40), True),
+        ((3, 39), (3, 40), False),
+        ((2, 99), (3, 40), False),
+        ((3, 40), (0, 0), False),
+        ((0, 0), (0, 0), False),
+    ],
+)
 def test_a_vote_goes_only_to_a_candidate_whose_log_is_up_to_date(
     theirs: tuple[int, int], ours: tuple[int, int], is_granted: bool
 ) -> None:

@@ -55,10 +55,23 @@ def test_replicas_agree_and_nothing_acknowledged_is_lost(part: int) -> None:
     if HISTORIES >= 100 * PARTS:
         # The histories must go on meeting everything, or they say nothing.
         for what in (
-            "acked", "kept", "read on a replica", "crash", "lost for ever", "failover",
-            "promotion", "deposed", "set aside", "full sync", "full sync cut short",
-            "end: LOG_GONE", "end: LOWER_EPOCH", "end: GAP", "end: BEHIND", "end: DISPLACED",
-        ):  # fmt: skip
+            "acked",
+            "kept",
+            "read on a replica",
+            "crash",
+            "lost for ever",
+            "failover",
+            "promotion",
+            "deposed",
+            "set aside",
+            "full sync",
+            "full sync cut short",
+            "end: LOG_GONE",
+            "end: LOWER_EPOCH",
+            "end: GAP",
+            "end: BEHIND",
+            "end: DISPLACED",
+        ):
             assert counts[what] >= 3, f"{what}: {counts[what]} times"
 
 
@@ -119,10 +132,12 @@ class ForgetsItsEpoch(ModelStore):
         pytest.param({"feed": ResumesOneLate}, 0, id="resume one record late"),
         pytest.param(
             # Not by looking at the epoch itself, but at what comes of it.
-            {"store_class": ForgetsItsEpoch, "checks_epochs": False}, 65, id="epoch not durable",
+            {"store_class": ForgetsItsEpoch, "checks_epochs": False},
+            65,
+            id="epoch not durable",
         ),
     ],
-)  # fmt: skip
+)
 def test_a_planted_bug_is_found(planted: dict[str, Any], found_by: int) -> None:
     for seed in (found_by, *range(PLANTED_MAX)):
         try:

@@ -65,9 +65,10 @@ def step_to(world: World, before: World) -> tuple[str, World]:
     places. Stories begin alike.
     """
     return next(
-        (what, new) for what, new in Model(WITHIN).steps(before)
+        (what, new)
+        for what, new in Model(WITHIN).steps(before)
         if isinstance(new, World) and model.canonical(new, (0, 0, 0)) == world
-    )  # fmt: skip
+    )
 
 
 class Story(SteeredWorld):

@@ -63,15 +63,31 @@ OPTIONS = FeedOptions(window_bytes=1000, chunk_bytes=200)
 
 
 def host(**changes: Any) -> Host:
-    fields = {"store_id": STORE, "run_id": RUN, "epoch": 3, "is_primary": True,
-              "is_verified": True, "primary": "p:6379", **changes}  # fmt: skip
+    fields = {
+        "store_id": STORE,
+        "run_id": RUN,
+        "epoch": 3,
+        "is_primary": True,
+        "is_verified": True,
+        "primary": "p:6379",
+        **changes,
+    }
     return Host(**fields)
 
 
 def login(newest: Mark = HERE, **changes: Any) -> Login:
-    fields = {"proof": NO_PROOF, "store_id": STORE, "node_id": NODE, "epoch": 2, "newest": newest,
-              "oldest": 5, "floor": 1000, "window_bytes": 1000, "address": "r:7381",
-              **changes}  # fmt: skip
+    fields = {
+        "proof": NO_PROOF,
+        "store_id": STORE,
+        "node_id": NODE,
+        "epoch": 2,
+        "newest": newest,
+        "oldest": 5,
+        "floor": 1000,
+        "window_bytes": 1000,
+        "address": "r:7381",
+        **changes,
+    }
     return Login(**fields)
 
 
@@ -359,8 +375,10 @@ def test_small_frames_go_out_as_one_but_none_of_another_epoch() -> None:
     ]
     messages = sent(feed.frames(frames, CANDIDATE, 0))
     assert [(m.first, m.count, m.epoch, m.time_ms) for m in messages] == [
-        (51, 2, 2, 1001), (53, 3, 3, 1004), (56, 1, 3, 1005),
-    ]  # fmt: skip
+        (51, 2, 2, 1001),
+        (53, 3, 3, 1004),
+        (56, 1, 3, 1005),
+    ]
     assert b"".join(m.payload for m in messages) == b"".join(f.payload for f in frames)
 
 
@@ -520,8 +538,10 @@ def test_a_full_sync_sends_the_rows_and_then_the_tail_from_their_position() -> N
     assert (type(hold), pin) == (fx.Hold, fx.PinState()), "nothing goes between pin and copy"
     effects = feed.pinned(NEWEST, 3, CANDIDATE, 0)
     assert effects == [
-        fx.Hold(100), fx.Send(SnapshotBegin(NEWEST, CANDIDATE.time_ms, 3)), fx.ReadRows(200),
-    ]  # fmt: skip
+        fx.Hold(100),
+        fx.Send(SnapshotBegin(NEWEST, CANDIDATE.time_ms, 3)),
+        fx.ReadRows(200),
+    ]
     payloads = []
     for number, keys in enumerate(((b"a", b"b"), (b"c",))):
         message, more = feed.rows(encode_rows(rows(*keys), feed.checksum), 0)
@@ -626,9 +646,16 @@ def test_no_message_crashes_a_feed_and_an_ended_feed_sends_nothing(
         is_over = is_over or any(isinstance(effect, fx.Close) for effect in effects)
         assert is_over is (feed.phase is Phase.CLOSED)
     feed.lost()
-    late = [feed.found([HERE], OLDEST, NEWEST, now), feed.tail_opened(CANDIDATE, now),
-            feed.frames([frame(51, batch(1))], CANDIDATE, now),
-            feed.rows(encode_rows(rows(b"a"), feed.checksum), now),
-            feed.advanced(CANDIDATE, now), feed.tick(CANDIDATE, now), feed.log_gone(),
-            feed.failed("x"), feed.stop(Code.RESTART, "x"), feed.lost()]  # fmt: skip
+    late = [
+        feed.found([HERE], OLDEST, NEWEST, now),
+        feed.tail_opened(CANDIDATE, now),
+        feed.frames([frame(51, batch(1))], CANDIDATE, now),
+        feed.rows(encode_rows(rows(b"a"), feed.checksum), now),
+        feed.advanced(CANDIDATE, now),
+        feed.tick(CANDIDATE, now),
+        feed.log_gone(),
+        feed.failed("x"),
+        feed.stop(Code.RESTART, "x"),
+        feed.lost(),
+    ]
     assert late == [[]] * len(late)

@@ -57,9 +57,17 @@ OPTIONS = FollowerOptions(window_bytes=1000, ack_bytes=300, retry_ns=100 * MS)
 
 
 def welcome(plan: Plan = Plan.TAIL, diverged_after: int | None = None, **changes: Any) -> Welcome:
-    fields = {"proof": NO_PROOF, "store_id": STORE, "epoch": 2, "newest": Mark(2, 90, 9),
-              "plan": plan, "diverged_after": diverged_after, "primary": "p:6379",
-              "heartbeat_ms": 1000, **changes}  # fmt: skip
+    fields = {
+        "proof": NO_PROOF,
+        "store_id": STORE,
+        "epoch": 2,
+        "newest": Mark(2, 90, 9),
+        "plan": plan,
+        "diverged_after": diverged_after,
+        "primary": "p:6379",
+        "heartbeat_ms": 1000,
+        **changes,
+    }
     return Welcome(**fields)
 
 
@@ -108,9 +116,16 @@ def refusal(effects: list[fx.Effect]) -> Code:
 
 def batches(first: int, *sizes: int, tip: Mark = TIP, epoch: int = 2, **changes: Any) -> Batches:
     payload = b"".join(encode([put(0, b"k", b"v" * size)]) for size in sizes)
-    fields = {"first": first, "count": len(sizes), "epoch": epoch, "time_ms": 1000,
-              "committed": first - 1, "chain": zlib.crc32(payload, tip.chain),
-              "payload": payload, **changes}  # fmt: skip
+    fields = {
+        "first": first,
+        "count": len(sizes),
+        "epoch": epoch,
+        "time_ms": 1000,
+        "committed": first - 1,
+        "chain": zlib.crc32(payload, tip.chain),
+        "payload": payload,
+        **changes,
+    }
     return Batches(**fields)
 
 
@@ -237,9 +252,11 @@ def test_a_rollback_lowers_the_committed_position() -> None:
 
 def test_a_member_never_rolls_back_committed_batches() -> None:
     for plan, diverged_after, is_refused in (
-        (Plan.ROLL_BACK, 29, True), (Plan.FULL, 29, True),
-        (Plan.ROLL_BACK, 30, False), (Plan.FULL, 10, False),
-    ):  # fmt: skip
+        (Plan.ROLL_BACK, 29, True),
+        (Plan.FULL, 29, True),
+        (Plan.ROLL_BACK, 30, False),
+        (Plan.FULL, 10, False),
+    ):
         follower = Follower(NODE, RUN, OPTIONS, committed=30, is_member=True)
         follower.start(0)
         follower.connected(OWN, NONCE, 0)

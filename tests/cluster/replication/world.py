@@ -102,9 +102,11 @@ class World:
         self.nodes = {name: self.node_class(self, name) for name in names}
         retained = rng.choice((0, 400, 2000, 1 << 20))
         self.options = Options(
-            engine=engine, checkpoint_log_bytes=0, memtable_bytes=64 << 10,
+            engine=engine,
+            checkpoint_log_bytes=0,
+            memtable_bytes=64 << 10,
             replica_log_bytes=retained if replica_log_bytes is None else replica_log_bytes,
-        )  # fmt: skip
+        )
         for name, node in self.nodes.items():
             if engine is None:
                 node.disk = Disk(name.encode().ljust(16, b"*"))
@@ -249,10 +251,22 @@ class World:
 
     def happen(self) -> None:
         name = self.rng.choices(
-            ("writes", "reads", "crash", "start", "pause", "cut", "mend", "checkpoint", "operate",
-             "lose", "weather", "fill"),
+            (
+                "writes",
+                "reads",
+                "crash",
+                "start",
+                "pause",
+                "cut",
+                "mend",
+                "checkpoint",
+                "operate",
+                "lose",
+                "weather",
+                "fill",
+            ),
             (30, 14, 4, 8, 3, 4, 6, 6, 3, 0.7, 1, 1),
-        )[0]  # fmt: skip
+        )[0]
         getattr(self, f"do_{name}")()
 
     def live(self) -> list[Node]:

@@ -13,9 +13,11 @@ from collections.abc import Callable
 from typing import Any
 
 STAGES = [
-    ("marram", "new", True), ("marram", "new", False),  # a cache of marram's own
-    ("diskcache", "old", True), ("marram", "old", False),  # one that diskcache has filled
-]  # fmt: skip
+    ("marram", "new", True),
+    ("marram", "new", False),  # a cache of marram's own
+    ("diskcache", "old", True),
+    ("marram", "old", False),  # one that diskcache has filled
+]
 
 
 def run(use: Callable[[str], bool], **allowed: Any) -> None:

@@ -66,14 +66,16 @@ class Edits:
         return step(ADD if self._type == c.SET else c.PUSH_TAIL, names)
 
     def _of_list(self, some: list[int]) -> bytes:
-        return self._random.choice((
-            step(c.PUSH_HEAD, [self._value() for _ in some]),
-            step(c.POP_HEAD, [number(len(some))]),
-            step(c.POP_TAIL, [number(len(some))]),
-            step(c.REPLACE, [number(some[0]), self._value()]),
-            step(c.INSERT, [number(some[0]), self._value()]),
-            step(c.DROP, [number(index) for index in sorted(some, reverse=True)]),
-        ))  # fmt: skip
+        return self._random.choice(
+            (
+                step(c.PUSH_HEAD, [self._value() for _ in some]),
+                step(c.POP_HEAD, [number(len(some))]),
+                step(c.POP_TAIL, [number(len(some))]),
+                step(c.REPLACE, [number(some[0]), self._value()]),
+                step(c.INSERT, [number(some[0]), self._value()]),
+                step(c.DROP, [number(index) for index in sorted(some, reverse=True)]),
+            )
+        )
 
     def _of_stream(self, some: list[int]) -> bytes:
         group, ids = b"group %d" % self._random.randrange(2), list(map(_id, some))
@@ -81,10 +83,16 @@ class Edits:
         given += step(s.CONSUMER, [group, b"consumer", number(some[0])])
         for id_ in ids:
             given += step(s.PENDING, [group, b"consumer", id_, number(len(ids)), number(1)])
-        return self._random.choice((
-            step(REMOVE, ids), step(s.TRIM, [number(len(some))]), step(s.ACK, [group, *ids]),
-            step(s.NO_CONSUMER, [group, b"consumer"]), given, given,
-        ))  # fmt: skip
+        return self._random.choice(
+            (
+                step(REMOVE, ids),
+                step(s.TRIM, [number(len(some))]),
+                step(s.ACK, [group, *ids]),
+                step(s.NO_CONSUMER, [group, b"consumer"]),
+                given,
+                given,
+            )
+        )
 
 
 def _id(index: int) -> bytes:

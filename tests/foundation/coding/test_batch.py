@@ -297,12 +297,13 @@ def test_a_gatherer_makes_a_new_batch_only_where_the_kind_or_the_keyspace_change
 
     found = gathered([[one], [two, one], [gone], [late], [gone, one], [other], [other]]).batches
 
-    assert [type(batch) for batch in found] == [
-        FramedPuts, Batch, Puts, FramedPuts
-    ]  # fmt: skip
+    assert [type(batch) for batch in found] == [FramedPuts, Batch, Puts, FramedPuts]
     assert list(map(codec.changes_of, found)) == [
-        [one, two, one], [gone, late, gone], [one], [other, other]
-    ]  # fmt: skip
+        [one, two, one],
+        [gone, late, gone],
+        [one],
+        [other, other],
+    ]
 
 
 def test_a_gatherer_refuses_a_malformed_batch() -> None:

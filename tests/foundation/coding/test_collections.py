@@ -193,8 +193,11 @@ def test_a_hash_says_when_its_first_field_is_due() -> None:
 def test_fields_deadlines_by_another_clock_stay_deadlines() -> None:
     steps = step(UNTIL, [number(5), b"a", number(MAX_MS), b"b", number(0), b"c"])
     for ahead_ms, times in ((10, (15, MAX_MS, 0)), (-10, (1, MAX_MS - 10, 0))):
-        items = [half for at_ms, field in zip(times, (b"a", b"b", b"c"), strict=True)
-                 for half in (number(at_ms), field)]  # fmt: skip
+        items = [
+            half
+            for at_ms, field in zip(times, (b"a", b"b", b"c"), strict=True)
+            for half in (number(at_ms), field)
+        ]
         assert by_clock(HASH, steps, ahead_ms) == step(UNTIL, items)
 
 

@@ -107,10 +107,14 @@ def test_an_original_answers_lookups_after_its_copy_has_changed() -> None:
     scored = [item for n in range(1000) for item in (score_bytes(-n), b"m%d" % n)]
     live = decoded(Entry(step(ADD, scored), 0, SORTED_SET), SORTED_SET, 0)
     uses = {
-        "rank": ((b"m5",), 994), "score": ((b"m5",), -5.0), "has": ((b"new",), False),
-        "below": ((-997.5,), 2), "members": ((0, 2), [b"m999", b"m998"]),
-        "names": ((999, 2000), [b"m999"]), "get": ((b"m5",), score_bytes(-5)),
-    }  # fmt: skip
+        "rank": ((b"m5",), 994),
+        "score": ((b"m5",), -5.0),
+        "has": ((b"new",), False),
+        "below": ((-997.5,), 2),
+        "members": ((0, 2), [b"m999", b"m998"]),
+        "names": ((999, 2000), [b"m999"]),
+        "get": ((b"m5",), score_bytes(-5)),
+    }
     for method, (arguments, expected) in uses.items():
         live.copy(1).apply(step(ADD, [score_bytes(-2000), b"m5", score_bytes(-3000), b"new"]))
         assert getattr(live, method)(*arguments) == expected

@@ -19,8 +19,12 @@ def check_scenes(tmp_path: Path, *names: str) -> None:
     variables = {name: text for name, text in os.environ.items() if "MARRAM_" not in name}
     done = subprocess.run(
         [sys.executable, "-m", "tests.foundation.env.signal_scenes", str(tmp_path), *names],
-        cwd=ROOT, env=variables | {"MARRAM_PURE": "1"}, capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        cwd=ROOT,
+        env=variables | {"MARRAM_PURE": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert done.stdout.split() == list(names), done.stderr
 
 
@@ -38,9 +42,12 @@ def test_a_program_cannot_tell_that_its_handler_was_replaced(tmp_path: Path) -> 
 
 def test_the_helper_thread_is_used_wherever_it_is_safer(tmp_path: Path) -> None:
     check_scenes(
-        tmp_path, "beside_another_thread", "with_two_handlers", "with_a_sync",
+        tmp_path,
+        "beside_another_thread",
+        "with_two_handlers",
+        "with_a_sync",
         "while_the_lock_is_taken_a_second_interrupt_gets_out",
-    )  # fmt: skip
+    )
 
 
 def test_what_c_code_has_set_for_a_signal_is_kept(tmp_path: Path) -> None:

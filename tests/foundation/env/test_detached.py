@@ -48,9 +48,13 @@ def test_a_detached_process_gets_pythons_home_and_bytecode_settings_and_no_descr
     program = STARTS + "os.dup2(1, 200)\nprint(json.dumps(start()[1:]))"
     home, cache = sys.base_prefix, str(tmp_path / "cache")
     found = output_of(
-        f"import sys; sys.path[:] = {sys.path!r}\n{program}", tmp_path, PYTHONHOME=home,
-        PYTHONDONTWRITEBYTECODE="1", PYTHONPYCACHEPREFIX=cache, PYTHONOPTIMIZE="1",
-    )  # fmt: skip
+        f"import sys; sys.path[:] = {sys.path!r}\n{program}",
+        tmp_path,
+        PYTHONHOME=home,
+        PYTHONDONTWRITEBYTECODE="1",
+        PYTHONPYCACHEPREFIX=cache,
+        PYTHONOPTIMIZE="1",
+    )
     assert found == [True, cache, home, 0, True]
 
 

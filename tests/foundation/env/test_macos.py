@@ -80,8 +80,10 @@ def test_processes_share_a_directory_with_a_long_path(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, str(tmp_path / "program.py"), str(path)],
         env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, paths))},
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     wait_ended(path)
     assert done.stdout.startswith("pid OWNER, which is stopped"), done.stderr
 

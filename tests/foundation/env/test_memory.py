@@ -86,9 +86,11 @@ def test_blocks_survive_whole_and_on_their_own(block: int) -> None:
     old, new, half = b"a" * block, b"b" * block, b"a" * (block // 2) + b"b" * (block // 2)
     tail = half[::-1]
     assert outcomes(env, "/d/f") == {
-        first + second + third for first in (old, half) for second in (old, new)
+        first + second + third
+        for first in (old, half)
+        for second in (old, new)
         for third in (old, tail)
-    }  # fmt: skip
+    }
 
 
 def test_a_block_written_twice_comes_back_new_or_durable() -> None:
@@ -123,9 +125,12 @@ def test_a_lost_append_leaves_the_old_length_or_zeros_before_a_surviving_block()
     env.open("/d/f", write=True).write(b"x" * (2 * BLOCK + 10), 0)
     x, zero, end = b"x" * BLOCK, bytes(BLOCK), b"x" * 10
     assert outcomes(env, "/d/f", seeds=range(600)) == {
-        b"", x, x + x, zero + x,  # the length was lost, and so was the last block
+        b"",
+        x,
+        x + x,
+        zero + x,  # the length was lost, and so was the last block
         *(a + b + c for a in (x, zero) for b in (x, zero) for c in (end, bytes(10))),
-    }  # fmt: skip
+    }
 
 
 def test_an_unsynced_truncate_survives_or_not() -> None:
@@ -211,8 +216,11 @@ def test_changes_of_different_names_are_independent() -> None:
     create(env, "/d/b", b"").sync()
     env.remove("/d/a")
     assert {tuple(env.crash_clone(0.5, seed).list_dir("/d")) for seed in SEEDS} == {
-        ("a",), ("a", "b"), (), ("b",),
-    }  # fmt: skip
+        ("a",),
+        ("a", "b"),
+        (),
+        ("b",),
+    }
 
 
 def test_changes_of_one_name_keep_their_order() -> None:
@@ -423,10 +431,10 @@ def could_be(found: bytes, current: bytes, durable: bytes) -> bool:
     room = max(len(found), len(current), len(durable)) + BLOCK
     new, old = current.ljust(room, b"\0"), durable.ljust(room, b"\0")
     return len(found) in ends and all(
-        found[at : at + BLOCK] in (new[at : at + BLOCK][: len(found) - at],
-                                   old[at : at + BLOCK][: len(found) - at])
+        found[at : at + BLOCK]
+        in (new[at : at + BLOCK][: len(found) - at], old[at : at + BLOCK][: len(found) - at])
         for at in range(0, len(found), BLOCK)
-    )  # fmt: skip
+    )
 
 
 def test_a_clone_of_a_small_store_costs_microseconds() -> None:
@@ -557,8 +565,11 @@ def test_mutate_and_put_file_are_durable_at_once_and_unannounced() -> None:
     env.put_file("/a/b/g", b"first")
     env.put_file("/a/b/g", b"again")
     assert tree(env.crash_clone(0, 0)) == {
-        "/a": None, "/a/b": None, "/a/b/f": b"012!!56789", "/a/b/g": b"again",
-    }  # fmt: skip
+        "/a": None,
+        "/a/b": None,
+        "/a/b/f": b"012!!56789",
+        "/a/b/g": b"again",
+    }
     assert env.total_calls == 0
 
 

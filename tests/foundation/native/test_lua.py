@@ -76,8 +76,14 @@ def test_values_come_and_go(lua: Mirror) -> None:
     assert lua.do("return prefix") == b"p"
     assert lua.do("return (...)[1] .. #select(2, ...)", b"\0a", b"b", b"c", keys=1) == b"\0a2"
     assert lua.do("return host(nil, true, 'x\\0', 1, -2^53, 2^70, 0.5)") == (
-        None, True, b"x\0", 1, -(2**53), 2.0**70, 0.5,
-    )  # fmt: skip
+        None,
+        True,
+        b"x\0",
+        1,
+        -(2**53),
+        2.0**70,
+        0.5,
+    )
     assert [type(value) for value in lua.heard[0][3:]] == [int, int, float, float]
     lua.do("host({}, function() end)")
     assert not any(isinstance(value, bytes | int | None) for value in lua.heard[1])
@@ -101,8 +107,9 @@ def test_only_what_is_a_list_is_plain(lua: Mirror) -> None:
     for text in ("{a = 1}", "{1, a = 2}", "{nil, 2}", "{{err = 'x'}}", "{type}"):
         assert lua.do(told % text) == b"no"
     assert lua.do(told % "{1, 'a', {2.5, false, true, {}}}") in (
-        b"no", [1, b"a", [2, None, 1, []]],
-    )  # fmt: skip
+        b"no",
+        [1, b"a", [2, None, 1, []]],
+    )
 
 
 def test_a_reply_in_resp_is_what_redis_gives(lua: Mirror) -> None:

@@ -10,9 +10,17 @@ from marram.foundation.native.elements import score_bytes, step
 from marram.foundation.native.rdb_items import length_of, skip_items, string_of, strings_of
 
 INTEGERS = {
-    0: "c000", 127: "c07f", -128: "c080", 128: "c18000", -129: "c17fff", 32767: "c1ff7f",
-    -32768: "c10080", 32768: "c200800000", 2**31 - 1: "c2ffffff7f", -(2**31): "c200000080",
-}  # fmt: skip
+    0: "c000",
+    127: "c07f",
+    -128: "c080",
+    128: "c18000",
+    -129: "c17fff",
+    32767: "c1ff7f",
+    -32768: "c10080",
+    32768: "c200800000",
+    2**31 - 1: "c2ffffff7f",
+    -(2**31): "c200000080",
+}
 OTHERS = [b"", b"-", b"-0", b"00", b"-01", b"+1", b"1 ", b"--1", b"1:", b"/", b"2147483648"]
 OTHERS += [b"-2147483649", b"99999999999", b"1" * 12, b"x" * 64, b"x" * (1 << 14)]
 STRINGS = {b"%d" % value: bytes.fromhex(code) for value, code in INTEGERS.items()}

@@ -279,16 +279,32 @@ def test_the_fast_path_takes_what_the_model_has(commands: list[list[bytes]], noi
 @pytest.mark.parametrize(
     "odd",
     [
-        b"*1\r\n$04\r\nPING\r\n", b"*01\r\n$4\r\nPING\r\n", b"*1\r\n$+4\r\nPING\r\n",
-        b"*1\r\n$4\r\nPINGED\r\n", b"*1\r\n$4\r\nPING\rX", b"*1\r\n$4\r\nPINGX\n",
-        b"*1\r\n$4\nPING\r\n", b"*1\n$4\r\nPING\r\n", b"*1\rX$4\r\nPING\r\n",
-        b"*1\r\n$4\rXPING\r\n", b"*1\r\n$\r\n\r\n", b"*1\r\n$00\r\n\r\n", b"*1\r\n$-1\r\n",
-        b"*1\r\n$4 \r\nPING\r\n", b"*\r\n$4\r\nPING\r\n", b"*0\r\n", b"*-1\r\n",
-        b"*1\r\n+4\r\nPING\r\n", b"PING\r\n", b"\r\n", b"*2\r\n$4\r\nPING\r\n*1\r\n",
-        b"*1\r\n$99999999999999999999\r\n", b"*99999999999999999999\r\n",
+        b"*1\r\n$04\r\nPING\r\n",
+        b"*01\r\n$4\r\nPING\r\n",
+        b"*1\r\n$+4\r\nPING\r\n",
+        b"*1\r\n$4\r\nPINGED\r\n",
+        b"*1\r\n$4\r\nPING\rX",
+        b"*1\r\n$4\r\nPINGX\n",
+        b"*1\r\n$4\nPING\r\n",
+        b"*1\n$4\r\nPING\r\n",
+        b"*1\rX$4\r\nPING\r\n",
+        b"*1\r\n$4\rXPING\r\n",
+        b"*1\r\n$\r\n\r\n",
+        b"*1\r\n$00\r\n\r\n",
+        b"*1\r\n$-1\r\n",
+        b"*1\r\n$4 \r\nPING\r\n",
+        b"*\r\n$4\r\nPING\r\n",
+        b"*0\r\n",
+        b"*-1\r\n",
+        b"*1\r\n+4\r\nPING\r\n",
+        b"PING\r\n",
+        b"\r\n",
+        b"*2\r\n$4\r\nPING\r\n*1\r\n",
+        b"*1\r\n$99999999999999999999\r\n",
+        b"*99999999999999999999\r\n",
         encode_command([b"x"] * MOST),
     ],
-)  # fmt: skip
+)
 def test_the_fast_path_leaves_whatever_is_odd_to_the_walker(odd: bytes) -> None:
     command = [b"SET", b"k", b""]
     good = encode_command(command)

@@ -17,11 +17,20 @@ READS = Workload(read=1, update=0, records=100)
 def about(**more: Any) -> dict[str, Any]:
     """What a result was measured on."""
     return {
-        "cpu": "Some CPU", "cpus": 2, "memory_bytes": 8 << 30, "file_system": "ext4 on /dev/sda",
-        "kernel": "6.1", "python": "3.11.7", "marram": "0.1.0", "commit": "abc1234",
-        "command": COMMAND, "started": "2026-01-01T00:00:00Z",
-        "versions": {"marram (memory)": "0.1.0"}, "durability": "sync", **more,
-    }  # fmt: skip
+        "cpu": "Some CPU",
+        "cpus": 2,
+        "memory_bytes": 8 << 30,
+        "file_system": "ext4 on /dev/sda",
+        "kernel": "6.1",
+        "python": "3.11.7",
+        "marram": "0.1.0",
+        "commit": "abc1234",
+        "command": COMMAND,
+        "started": "2026-01-01T00:00:00Z",
+        "versions": {"marram (memory)": "0.1.0"},
+        "durability": "sync",
+        **more,
+    }
 
 
 def load_of(endpoint: Endpoint = ENDPOINT, workload: Workload = READS, **options: Any) -> Load:

@@ -32,9 +32,22 @@ def test_without_a_server_it_starts_one_of_its_own(cli, tmp_path):
 @pytest.mark.slow
 def test_json_is_the_result(cli, tmp_path):
     text = cli.ok(
-        "bench", "--dir", tmp_path, "--durability", "none", "--engine", "lsm", "--protocol",
-        "frame", *SMALL, "--read-ratio", "0", "--size", "0-9", "--json",
-    )  # fmt: skip
+        "bench",
+        "--dir",
+        tmp_path,
+        "--durability",
+        "none",
+        "--engine",
+        "lsm",
+        "--protocol",
+        "frame",
+        *SMALL,
+        "--read-ratio",
+        "0",
+        "--size",
+        "0-9",
+        "--json",
+    )
     result = json.loads(text)
     assert (result["requests"], result["errors"], result["unsent"]) == (300, 0, 0)
     assert result["settings"]["size_bytes"] == [0, 9]
@@ -71,9 +84,21 @@ def test_no_fill_leaves_out_the_load_phase(cli, tmp_path):
 @pytest.mark.slow
 def test_an_open_loop_of_seconds_by_two_processes(cli, tmp_path):
     text = cli.ok(
-        "bench", "--dir", tmp_path, "--rate", "500", "--seconds", "0.5", "--processes", "2",
-        "--clients", "4", "--keys", "9", "--json",
-    )  # fmt: skip
+        "bench",
+        "--dir",
+        tmp_path,
+        "--rate",
+        "500",
+        "--seconds",
+        "0.5",
+        "--processes",
+        "2",
+        "--clients",
+        "4",
+        "--keys",
+        "9",
+        "--json",
+    )
     result = json.loads(text)
     assert result["requests"] == 250
     assert result["settings"]["rate_per_s"] == 500
@@ -93,9 +118,19 @@ def test_error_replies_make_it_fail(cli, tmp_path):
     with serving(tmp_path, memory_limit=3000) as running:
         host, port = running.address()
         done = cli(
-            "bench", "--connect", f"{host}:{port}", "--requests", "10", "--clients", "1",
-            "--size", "2000", "--read-ratio", "0", "--no-fill",
-        )  # fmt: skip
+            "bench",
+            "--connect",
+            f"{host}:{port}",
+            "--requests",
+            "10",
+            "--clients",
+            "1",
+            "--size",
+            "2000",
+            "--read-ratio",
+            "0",
+            "--no-fill",
+        )
     assert done.code == 1
     assert "9 error replies, the last one: OOM" in done.error
     assert "10 requests in" in done.text
@@ -106,8 +141,9 @@ def test_on_a_terminal_it_shows_how_far_it_is_and_how_fast(monkeypatch, capfd):
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "100")
     for plan in (
-        load_of(requests=1000, fill=True), load_of(requests=None, seconds=2.0, fill=True),
-    ):  # fmt: skip
+        load_of(requests=1000, fill=True),
+        load_of(requests=None, seconds=2.0, fill=True),
+    ):
         with _live(plan) as on_progress:
             assert on_progress is not None
             on_progress("fill", 50, 0.5)

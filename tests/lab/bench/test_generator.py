@@ -204,10 +204,18 @@ def test_a_load_and_what_it_measured_survive_json():
 
 @pytest.mark.parametrize(
     "options",
-    [{"requests": None}, {"seconds": 1.0}, {"clients": 0}, {"depth": 0}, {"processes": 3},
-     {"requests": 1, "processes": 2},
-     {"rate": 0.0}, {"requests": 0}, {"requests": None, "seconds": -1.0}],
-)  # fmt: skip
+    [
+        {"requests": None},
+        {"seconds": 1.0},
+        {"clients": 0},
+        {"depth": 0},
+        {"processes": 3},
+        {"requests": 1, "processes": 2},
+        {"rate": 0.0},
+        {"requests": 0},
+        {"requests": None, "seconds": -1.0},
+    ],
+)
 def test_an_invalid_load_is_refused(options):
     with pytest.raises(InvalidArgument):
         load_of(**options)

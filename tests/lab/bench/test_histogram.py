@@ -94,9 +94,17 @@ def test_an_empty_histogram_has_figures_too():
 
 @pytest.mark.parametrize(
     "change",
-    [{"sub_bits": 5}, {"count": 7}, {"buckets": [[-1, 1]]}, {"buckets": [[0]]}, {"buckets": None},
-     {"buckets": [[1, 0]]}, {"buckets": [[10**6, 1]]}, {"total": "much"}],
-)  # fmt: skip
+    [
+        {"sub_bits": 5},
+        {"count": 7},
+        {"buckets": [[-1, 1]]},
+        {"buckets": [[0]]},
+        {"buckets": None},
+        {"buckets": [[1, 0]]},
+        {"buckets": [[10**6, 1]]},
+        {"total": "much"},
+    ],
+)
 def test_an_invalid_histogram_is_refused(change: dict[str, Any]):
     given_json = {**recorded([1]).as_json(), **change}
     with pytest.raises(InvalidArgument):

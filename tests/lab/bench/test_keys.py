@@ -86,7 +86,12 @@ def test_draws_are_in_range_and_follow_from_the_seed(name, count):
 
 
 def test_impossible_parameters_are_refused():
-    for name, count, theta in (("normal", 1, 1.0), ("uniform", 0, 1.0), ("zipfian", 0, 1.0),
-                               ("zipfian", 5, 0.0), ("latest", 5, 11.0)):  # fmt: skip
+    for name, count, theta in (
+        ("normal", 1, 1.0),
+        ("uniform", 0, 1.0),
+        ("zipfian", 0, 1.0),
+        ("zipfian", 5, 0.0),
+        ("latest", 5, 11.0),
+    ):
         with pytest.raises(InvalidArgument):
             make_chooser(name, count, theta, Random(0))

@@ -43,8 +43,12 @@ def test_a_spread_is_median_and_range():
 
 def test_ratios_have_the_digits_that_say_something():
     assert [short(one) for one in (0.049, 1.0, 99.994, 432.1, 4321.0)] == [
-        "0.05", "1.00", "99.99", "432", "4,321"
-    ]  # fmt: skip
+        "0.05",
+        "1.00",
+        "99.99",
+        "432",
+        "4,321",
+    ]
 
 
 def test_a_table_shows_the_figures_and_what_they_were_measured_on(capsys):
@@ -60,8 +64,10 @@ def test_servers_side_by_side_are_compared_turn_by_turn(capsys):
     turns = [[measured_sample(2.0), measured_sample(seconds)] for seconds in (4.0, 1.0, 8.0)]
     result = beside_result(loads, turns, about())
     assert result["ratios"][str(loads[1].endpoint)]["requests_per_s"] == {
-        "median": 2.0, "min": 0.5, "max": 4.0,
-    }  # fmt: skip
+        "median": 2.0,
+        "min": 0.5,
+        "max": 4.0,
+    }
     print_result(result)
     out = capsys.readouterr().out
     assert "500 [2.00 (0.50-4.00)]" in out

@@ -35,12 +35,17 @@ TARGET = Target("127.0.0.1", 7379)
 # Each reply is (its bytes, whether it is an error, whether it is a miss).
 RESP_VALUES = st.recursive(
     st.one_of(
-        st.binary(max_size=40), st.just(b"x" * 100), st.just(OK), st.just(Simple("PONG")),
-        st.integers(-(2**63), 2**63 - 1), st.none(), st.just(NULL_ARRAY),
+        st.binary(max_size=40),
+        st.just(b"x" * 100),
+        st.just(OK),
+        st.just(Simple("PONG")),
+        st.integers(-(2**63), 2**63 - 1),
+        st.none(),
+        st.just(NULL_ARRAY),
     ),
     lambda inner: st.lists(inner, max_size=4),
     max_leaves=8,
-)  # fmt: skip
+)
 RESP = st.one_of(
     RESP_VALUES.map(lambda value: (encode(value, 2), False, value is None or value is NULL_ARRAY)),
     st.just((encode(ErrorReply("ERR no $5\r\n"), 2), True, False)),
@@ -108,13 +113,19 @@ def test_a_long_run_may_end_in_another_size_a_miss_or_an_error():
 @pytest.mark.parametrize(
     ("kind", "data"),
     [
-        (RespReplies, b"hello\r\n"), (RespReplies, b"$x\r\n"), (RespReplies, b"*-2\r\n"),
-        (RespReplies, b"+" * 70_000), (RespReplies, b"\r\n"), (RespReplies, b"$9999999999999\r\n"),
-        (FrameReplies, b"\0\0\0\0\0"), (FrameReplies, b"\5\0\0\0\7"),
-        (HttpReplies, b"SSH-2.0\r\n\r\n"), (HttpReplies, b"HTTP/1.1 200 OK\r\n\r\n"),
+        (RespReplies, b"hello\r\n"),
+        (RespReplies, b"$x\r\n"),
+        (RespReplies, b"*-2\r\n"),
+        (RespReplies, b"+" * 70_000),
+        (RespReplies, b"\r\n"),
+        (RespReplies, b"$9999999999999\r\n"),
+        (FrameReplies, b"\0\0\0\0\0"),
+        (FrameReplies, b"\5\0\0\0\7"),
+        (HttpReplies, b"SSH-2.0\r\n\r\n"),
+        (HttpReplies, b"HTTP/1.1 200 OK\r\n\r\n"),
         (HttpReplies, b"x" * 70_000),
     ],
-)  # fmt: skip
+)
 def test_a_malformed_reply_is_refused(kind, data):
     with pytest.raises(ProtocolError):
         kind().feed(data)
@@ -125,9 +136,12 @@ def test_resp_requests_are_the_commands_they_should_be():
     greeting, count = wire.greeting()
     data = greeting + wire.get(b"k\r\n") + wire.put(b"k", b"\0v") + wire.scan(b"k", 7)
     assert RequestParser().feed(data) == [
-        [b"AUTH", b"u", b"p"], [b"SELECT", b"3"], [b"GET", b"k\r\n"], [b"SET", b"k", b"\0v"],
+        [b"AUTH", b"u", b"p"],
+        [b"SELECT", b"3"],
+        [b"GET", b"k\r\n"],
+        [b"SET", b"k", b"\0v"],
         [b"SCANRANGE", b"k", b"", b"LIMIT", b"7"],
-    ]  # fmt: skip
+    ]
     assert count == 2
 
 
@@ -135,8 +149,10 @@ def test_frame_requests_are_the_frames_they_should_be():
     wire = make_wire(Endpoint("frame", Target("h", 1, password="pw")))
     data = wire.greeting()[0] + wire.get(b"k") + wire.put(b"k", b"v")
     assert [tuple(one) for one in FrameParser().feed(data)] == [
-        (Op.PING, b"pw", b""), (Op.GET, b"k", b""), (Op.PUT, b"k", b"v"),
-    ]  # fmt: skip
+        (Op.PING, b"pw", b""),
+        (Op.GET, b"k", b""),
+        (Op.PUT, b"k", b"v"),
+    ]
     with pytest.raises(InvalidArgument):
         wire.scan(b"k", 1)
 
@@ -164,12 +180,17 @@ def test_http_errors_are_reported_with_their_message():
 @pytest.mark.parametrize(
     ("text", "protocol", "address"),
     [
-        ("h:1", "resp", "h:1"), ("h", "resp", "h:7379"), ("marram://h", "resp", "h:7379"),
-        ("redis://h", "resp", "h:6379"), ("redis://h:7/2", "resp", "h:7"),
-        ("http://h", "http", "h:7380"), ("http://h:80/", "http", "h:80"),
-        ("frame://[::1]", "frame", "[::1]:7381"), ("frame://[::1]:9", "frame", "[::1]:9"),
+        ("h:1", "resp", "h:1"),
+        ("h", "resp", "h:7379"),
+        ("marram://h", "resp", "h:7379"),
+        ("redis://h", "resp", "h:6379"),
+        ("redis://h:7/2", "resp", "h:7"),
+        ("http://h", "http", "h:7380"),
+        ("http://h:80/", "http", "h:80"),
+        ("frame://[::1]", "frame", "[::1]:7381"),
+        ("frame://[::1]:9", "frame", "[::1]:9"),
     ],
-)  # fmt: skip
+)
 def test_an_endpoint_is_a_url_or_an_address(text, protocol, address):
     endpoint = parse_endpoint(text)
     assert (endpoint.protocol, endpoint.target.address) == (protocol, address)

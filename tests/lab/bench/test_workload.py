@@ -147,9 +147,16 @@ def test_a_workload_survives_json():
 
 @pytest.mark.parametrize(
     "values",
-    [{"read": 0.6}, {"read": -0.5, "update": 1.5}, {"records": 0}, {"distribution": "normal"},
-     {"size_min": 5, "size_max": 4}, {"size_max": 1 << 30}, {"scan_max": 0}],
-)  # fmt: skip
+    [
+        {"read": 0.6},
+        {"read": -0.5, "update": 1.5},
+        {"records": 0},
+        {"distribution": "normal"},
+        {"size_min": 5, "size_max": 4},
+        {"size_max": 1 << 30},
+        {"scan_max": 0},
+    ],
+)
 def test_an_invalid_workload_is_refused(values):
     with pytest.raises(InvalidArgument):
         Workload(**values)

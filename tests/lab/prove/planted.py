@@ -38,70 +38,95 @@ class Bug(NamedTuple):
 
 BUGS = {
     "lost sync": Bug(
-        "server", "the log is written, and never synced",
-        "storage/log/writer.py", "            self.file.sync_data()\n", "",
+        "server",
+        "the log is written, and never synced",
+        "storage/log/writer.py",
+        "            self.file.sync_data()\n",
+        "",
     ),
     "full disk ignored": Bug(
-        "embedded", "a write that the disk has no room for is acknowledged",
-        "api/embedded/transaction.py", "sequence = store.write(Batch(None, changes))",
+        "embedded",
+        "a write that the disk has no room for is acknowledged",
+        "api/embedded/transaction.py",
+        "sequence = store.write(Batch(None, changes))",
         "import contextlib, marram; sequence = 0\n"
         "            with contextlib.suppress(marram.StoreFull):"
         " sequence = store.write(Batch(None, changes))",
     ),
     "write skew": Bug(
-        "embedded", "a transaction checks only the keys that it writes for conflicts",
-        "api/embedded/transaction.py", "for key in done.keys]",
+        "embedded",
+        "a transaction checks only the keys that it writes for conflicts",
+        "api/embedded/transaction.py",
+        "for key in done.keys]",
         "for key in done.keys if key in done.written.newest]",
     ),
     "stale cache": Bug(
-        "shared", "the owner changes a key without invalidating the clients' caches",
+        "shared",
+        "the owner changes a key without invalidating the clients' caches",
         "foundation/env/key_versions.py",
-        '"""Announce that this key is about to change."""', "return",
+        '"""Announce that this key is about to change."""',
+        "return",
     ),
     "doubt called failure": Bug(
-        "server", "a write whose connection broke is reported as not made",
-        "api/client/connection.py", "return OutcomeUnknown(", "return ConnectionLost(",
+        "server",
+        "a write whose connection broke is reported as not made",
+        "api/client/connection.py",
+        "return OutcomeUnknown(",
+        "return ConnectionLost(",
     ),
     "stale read": Bug(
-        "cluster", "the leader answers reads without a heartbeat",
-        "server/shard/membership.py", "else election.last_heartbeat + 1", "else 0",
+        "cluster",
+        "the leader answers reads without a heartbeat",
+        "server/shard/membership.py",
+        "else election.last_heartbeat + 1",
+        "else 0",
     ),
     "lease by the wall clock": Bug(
-        "cluster --lease", "the election and its read lease use the wall clock",
-        "server/shard/member.py", "self._now = env.monotonic_ns",
+        "cluster --lease",
+        "the election and its read lease use the wall clock",
+        "server/shard/member.py",
+        "self._now = env.monotonic_ns",
         "self._now = lambda: env.wall_ms() * _MS_NS\n"
         "        self.tick = lambda _: type(self).tick(self, self._now())",
     ),
     "vote counted twice": Bug(
-        "cluster", "a candidate counts its own vote twice",
-        "cluster/replication/election.py", "self._granted[self._me] = 1",
+        "cluster",
+        "a candidate counts its own vote twice",
+        "cluster/replication/election.py",
+        "self._granted[self._me] = 1",
         "self._granted = dict.fromkeys([self._me, *self._voters[:1]], 1)",
     ),
     "vote for an old log": Bug(
-        "cluster", "a node votes for a candidate whose log is older",
-        "cluster/replication/election.py", "= request.tip >= tip", "= tip",
+        "cluster",
+        "a node votes for a candidate whose log is older",
+        "cluster/replication/election.py",
+        "= request.tip >= tip",
+        "= tip",
     ),
     "ack before sync": Bug(
-        "cluster", "a follower acknowledges batches that it has not synced",
+        "cluster",
+        "a follower acknowledges batches that it has not synced",
         "server/replication/upstream_connection.py",
         "self.do(self.follower.appended(store.last, self._now()))",
         "self.do(self.follower.appended(store.last, self._now()))\n"
         "        self.do(self.follower.synced(store.last, self._now()))",
     ),
     "slot with two owners": Bug(
-        "shards", "a shard goes on serving slots that it has given away",
+        "shards",
+        "a shard goes on serving slots that it has given away",
         "server/shard/own_slots.py",
         "self.own, self.served = own, None if own == ALL_SLOTS else own.flags",
         'self.had = getattr(self, "had", own) | own\n'
         "            self.own, self.served = own, self.had.flags",
     ),
     "move drops changes": Bug(
-        "shards", "a shard takes slots before their last changes have arrived",
+        "shards",
+        "a shard takes slots before their last changes have arrived",
         "server/shard/slot_migration.py",
         "        else:\n            self._fetch(arrival)\n\n    def _take",
         "        else:\n            self._take(arrival, *self._given)\n\n    def _take",
     ),
-}  # fmt: skip
+}
 
 
 def planted(bug: Bug) -> str:

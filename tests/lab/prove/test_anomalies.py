@@ -18,10 +18,11 @@ def history(*lines: str) -> list[Operation]:
     for line in lines:
         times, outcome, *words = line.split()
         steps = [
-            Step("append", word[0], int(word[2:])) if word[1] == "+"
+            Step("append", word[0], int(word[2:]))
+            if word[1] == "+"
             else Step("read", word[0], [int(number) for number in word[2:].split(",") if number])
             for word in words
-        ]  # fmt: skip
+        ]
         operations.append(Operation(0, *map(float, times.split("-")), outcome, steps))
     return operations
 

@@ -101,7 +101,7 @@ def test_a_leader_may_lose_a_batch_that_it_sent_ahead_and_did_not_commit() -> No
         ("c start 2 2,71 c 1", "c start 2 2,71 c 0", "c: it has forgotten its epoch or its vote"),
         ("b win", "c ack 2 1,70 - 1 70\nb win", "c: it acknowledges batches to the leader"),
     ],
-)  # fmt: skip
+)
 def test_a_step_that_the_model_lacks_is_found(right: str, wrong: str, said: str) -> None:
     assert right in RIGHT
     (finding,) = replayed(RIGHT.replace(right, wrong)).findings

@@ -112,14 +112,17 @@ def test_no_script_ends_the_process_by_taking_all_memory() -> None:
 
 def test_a_script_that_has_much_does_not_collect_garbage_all_the_time() -> None:
     lua = Lua(Commands(), "7.0.15", MAX_BYTES // 16)
-    collections = run(lua, """
+    collections = run(
+        lua,
+        """
         local much, weak, count = {}, setmetatable({}, {__mode = 'k'}), 0
         for i = 1, 100000 do much[i] = {i} end
         for _ = 1, 1000000 do
           if not next(weak) then weak[{}], count = true, count + 1 end
         end
         return count
-    """)  # fmt: skip
+    """,
+    )
     assert isinstance(collections, int)
     assert collections < 5
 

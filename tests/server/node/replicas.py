@@ -323,9 +323,10 @@ class Net:
         due = [self.now_ms // TICK_MS * TICK_MS + TICK_MS]
         due += [wire.inbox[0][0] for wire in self.wires if wire.inbox and not wire.is_paused]
         due += [
-            self.now_ms + left_ms for world in self.worlds.values()
+            self.now_ms + left_ms
+            for world in self.worlds.values()
             if (left_ms := world.loop.left_ms()) is not None
-        ]  # fmt: skip
+        ]
         return max(self.now_ms + 1, min(due))
 
     def _pass_ms(self, ms: int) -> None:

@@ -137,8 +137,13 @@ SCRIPTS = {
 }
 
 
-OF_OUR_OWN = {"auth": {"no_multi"}, "hello": {"no_multi"}, "replicaof": {"no_multi"},
-              "slaveof": {"no_multi"}, "client|reply": {"no_multi"}}  # fmt: skip
+OF_OUR_OWN = {
+    "auth": {"no_multi"},
+    "hello": {"no_multi"},
+    "replicaof": {"no_multi"},
+    "slaveof": {"no_multi"},
+    "client|reply": {"no_multi"},
+}
 """Flags that Redis's commands do not have (docs/protocols/deviations.md)."""
 
 
@@ -147,11 +152,15 @@ SINCE_7_2 = {
     **{
         name: {"flags": {"write", "blocking", *more.split()}}  # without noscript
         for name, more in {
-            b"blpop": "", b"brpop": "", b"blmove": "denyoom", b"brpoplpush": "denyoom",
-            b"bzpopmin": "fast", b"bzpopmax": "fast",
+            b"blpop": "",
+            b"brpop": "",
+            b"blmove": "denyoom",
+            b"brpoplpush": "denyoom",
+            b"bzpopmin": "fast",
+            b"bzpopmax": "fast",
         }.items()
     },
-}  # fmt: skip
+}
 """What later versions of Redis describe differently."""
 
 
@@ -206,8 +215,20 @@ def test_login_refusals_are_equal(redis: Connection, client: Client) -> None:
         ask(b"CONFIG", b"SET", b"requirepass", b"secret")
         ask(b"RESET")
     try:
-        for line in ("get a", "multi", "hello", "hello 2", "auth", "auth wrong", "auth x secret",
-                     "auth default wrong", "nosuch", "get", "auth secret", "get a"):  # fmt: skip
+        for line in (
+            "get a",
+            "multi",
+            "hello",
+            "hello 2",
+            "auth",
+            "auth wrong",
+            "auth x secret",
+            "auth default wrong",
+            "nosuch",
+            "get",
+            "auth secret",
+            "get a",
+        ):
             args = [word.encode() for word in line.split()]
             assert ours(client, args) == redis.ask(*args), line
     finally:

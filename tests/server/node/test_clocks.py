@@ -37,10 +37,16 @@ def check_times(client: Client) -> None:
         "EXPIREAT": lambda: client("EXPIREAT", "k", NOW_S + 60),
         "COMMITIF": lambda: client("COMMITIF", 0, 1, "PUT", "k", "v", (NOW_S + 60) * 1000),
         "COMMITAT": lambda: client(
-            "COMMITAT", client("SNAPSHOT", "OPEN")[0], "WRITES", 1, "PUT", "k", "v",
+            "COMMITAT",
+            client("SNAPSHOT", "OPEN")[0],
+            "WRITES",
+            1,
+            "PUT",
+            "k",
+            "v",
             (NOW_S + 60) * 1000,
         ),
-    }  # fmt: skip
+    }
     for name, way in ways.items():
         client("SET", "k", "v")
         way()

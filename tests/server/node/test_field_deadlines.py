@@ -87,10 +87,20 @@ def test_subscribers_watchers_and_caches_are_notified_of_fields_that_expire() ->
         world.settle()
     channels = [message.items[2] for message in listener.messages if len(message.items) == 4]
     assert b" ".join(channels).replace(b"__keyevent@0__:", b"").decode().split() == [
-        "hset", "hexpire", "hexpire", "hpersist", "hexpire",
-        "hset", "hexpire", "hpersist", "hdel", "del",
-        "hexpired", "hexpired", "del",
-    ]  # fmt: skip
+        "hset",
+        "hexpire",
+        "hexpire",
+        "hpersist",
+        "hexpire",
+        "hset",
+        "hexpire",
+        "hpersist",
+        "hdel",
+        "del",
+        "hexpired",
+        "hexpired",
+        "del",
+    ]
     other("MULTI")
     assert other("EXEC") is NULL_ARRAY
     assert [message.items[1] for message in cache.messages] == [[b"h"]]

@@ -154,5 +154,6 @@ def test_a_member_whose_store_failed_says_so_and_another_one_leads(net: Net, nam
     assert group_commit.failure is not None
     assert leader(net) not in ("", name)
     assert net.worlds[leader(net)].client()("SET", "k", "v") == OK
-    assert any("cannot write: " in each and "restart it" in each
-               for each in problems(net, leader(net)))  # fmt: skip
+    assert any(
+        "cannot write: " in each and "restart it" in each for each in problems(net, leader(net))
+    )

@@ -75,8 +75,11 @@ def write_as_first_release(env: MemoryEnv) -> None:
     fields = json.loads(file.read(4096, 0))
     file.close()
     kept = {name: fields[name] for name in ("node", "epoch", "vote")}
-    write_new(env, f"/data/{NEW_MEMBER}",
-              lambda file: json.dumps({**kept, "file": file.identity()}).encode())  # fmt: skip
+    write_new(
+        env,
+        f"/data/{NEW_MEMBER}",
+        lambda file: json.dumps({**kept, "file": file.identity()}).encode(),
+    )
     put_in_place(env, "/data", NEW_MEMBER, MEMBER)
 
 

@@ -526,9 +526,8 @@ class Story:
     def leaders(self) -> list[str]:
         """Who leads, of each group that has a leader."""
         return [
-            name for name in self.names
-            if self.net.worlds[name].node.replication.membership.leads
-        ]  # fmt: skip
+            name for name in self.names if self.net.worlds[name].node.replication.membership.leads
+        ]
 
     def find(self, key: str) -> Client | None:
         """A client of the member that answers for a key, as clients find it; None: nobody does."""
@@ -748,9 +747,11 @@ def reads_on_ahead_of_the_giver(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 PLANTS = {
-    keeps_what_it_gives: 0, takes_without_the_tail: 5, shows_what_arrives: 0,
+    keeps_what_it_gives: 0,
+    takes_without_the_tail: 5,
+    shows_what_arrives: 0,
     reads_on_ahead_of_the_giver: 11,
-}  # fmt: skip
+}
 """Mistakes, and the first story that finds each; later ones do as well."""
 
 

@@ -177,8 +177,10 @@ def test_the_log_names_the_context_and_the_real_client(world: World, client: Cli
     ann("EXEC")
     entries = client("ACL", "LOG")[::-1]
     assert [(each[b"entry-id"], each[b"context"], each[b"object"]) for each in entries] == [
-        (0, b"toplevel", b"c"), (1, b"lua", b"c"), (2, b"multi", b"incr"),
-    ]  # fmt: skip
+        (0, b"toplevel", b"c"),
+        (1, b"lua", b"c"),
+        (2, b"multi", b"incr"),
+    ]
     for entry, command in zip(entries, (b"mget", b"eval", b"exec"), strict=True):
         assert entry[b"client-info"].startswith(b"id=%d " % ann.session.id)
         assert b" cmd=%b " % command in entry[b"client-info"]

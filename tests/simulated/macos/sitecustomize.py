@@ -56,11 +56,18 @@ _LACKING = {
 }
 
 linux = SimpleNamespace(
-    open=io.open, readlink=os.readlink, fsync=os.fsync, fcntl=fcntl.fcntl, fchmod=os.fchmod,
-    boot_s=time.time() - time.clock_gettime(time.CLOCK_BOOTTIME), peercred=socket.SO_PEERCRED,
-    keepidle=socket.TCP_KEEPIDLE, socket=socket.socket.__base__, library=ctypes.CDLL.__getattr__,
+    open=io.open,
+    readlink=os.readlink,
+    fsync=os.fsync,
+    fcntl=fcntl.fcntl,
+    fchmod=os.fchmod,
+    boot_s=time.time() - time.clock_gettime(time.CLOCK_BOOTTIME),
+    peercred=socket.SO_PEERCRED,
+    keepidle=socket.TCP_KEEPIDLE,
+    socket=socket.socket.__base__,
+    library=ctypes.CDLL.__getattr__,
     popen=subprocess.Popen.__init__,
-)  # fmt: skip
+)
 
 
 def error(code, *path):

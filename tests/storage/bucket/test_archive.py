@@ -226,8 +226,10 @@ def test_a_copy_of_an_lsm_store_uploads_only_new_tables(world: World) -> None:
     before = set(world.objects.names("files"))
     successor.write()
     successor.copy()
-    tables = [{n.rpartition("-")[2] for n in names if ".sst" in n} for names in
-              (before, set(world.objects.names("files")) - before)]  # fmt: skip
+    tables = [
+        {n.rpartition("-")[2] for n in names if ".sst" in n}
+        for names in (before, set(world.objects.names("files")) - before)
+    ]
     assert tables[0] and tables[1] and not tables[0] & tables[1]
     assert world.restored() == successor.state
 
@@ -322,9 +324,10 @@ def test_a_wrong_or_missing_key_is_told_from_damage(world: World) -> None:
     sealed.create("sealed", b"text", compress=True)
     assert sealed.read("sealed") == b"text"
     for bucket, name, why in [
-        (plain, "sealed", "is encrypted: name"), (other, "sealed", "another key"),
+        (plain, "sealed", "is encrypted: name"),
+        (other, "sealed", "another key"),
         (sealed, "plain", "not encrypted"),
-    ]:  # fmt: skip
+    ]:
         with pytest.raises(InvalidArgument, match=why):
             bucket.read(name)
 
@@ -799,8 +802,9 @@ def test_objects_in_a_directory_survive_a_power_cut_and_are_not_overwritten(worl
     assert not objects.create(segment_name(1), b"other") and len(objects.sizes("log")) == 3
     world.objects.objects |= {
         f"{folder}/{name}": objects.read(f"{folder}/{name}")
-        for folder in ("log", "copies", "files") for name in objects.sizes(folder)
-    }  # fmt: skip
+        for folder in ("log", "copies", "files")
+        for name in objects.sizes(folder)
+    }
     world.archive = Archive(Bucket(world.env, world.objects))  # the layout is the same
     assert world.restored() == writer.state
 

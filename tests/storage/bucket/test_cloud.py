@@ -55,10 +55,14 @@ def endpoint(monkeypatch: pytest.MonkeyPatch) -> Iterator[Endpoint]:
                 monkeypatch.delenv(name)
         url = f"http://127.0.0.1:{server.server_port}"
         for name, value in {
-            "AWS_ENDPOINT_URL": url, "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret",
-            "AZURE_STORAGE_ENDPOINT": url, "AZURE_STORAGE_ACCOUNT_NAME": "account",
-            "AZURE_STORAGE_ACCOUNT_KEY": "a2V5", "AZURE_ALLOW_HTTP": "true",
-        }.items():  # fmt: skip
+            "AWS_ENDPOINT_URL": url,
+            "AWS_ACCESS_KEY_ID": "id",
+            "AWS_SECRET_ACCESS_KEY": "secret",
+            "AZURE_STORAGE_ENDPOINT": url,
+            "AZURE_STORAGE_ACCOUNT_NAME": "account",
+            "AZURE_STORAGE_ACCOUNT_KEY": "a2V5",
+            "AZURE_ALLOW_HTTP": "true",
+        }.items():
             monkeypatch.setenv(name, value)
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
@@ -86,9 +90,13 @@ def test_a_put_has_a_checksum_unless_the_environment_says_no(
     ],
 )
 def test_client_settings_apply_and_a_missing_bucket_does_not_look_empty(
-    endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch, url: str, prefix: str, no_object: str,
+    endpoint: Endpoint,
+    monkeypatch: pytest.MonkeyPatch,
+    url: str,
+    prefix: str,
+    no_object: str,
     no_bucket: str,
-) -> None:  # fmt: skip
+) -> None:
     monkeypatch.setenv(f"{prefix}_USER_AGENT", "mine")
     objects, endpoint.missing = CloudObjects(posix_env(), url), no_object
     assert objects.read("a") is None and endpoint.headers["User-Agent"] == "mine"

@@ -137,8 +137,9 @@ def test_batches_of_differing_epochs_never_share_a_frame() -> None:
     assert store.epoch == 4
     store.wait(4)
     assert [(f.first_sequence, f.count, f.epoch) for f in read_all(store, 0)] == [
-        (1, 2, 1), (3, 2, 4),
-    ]  # fmt: skip
+        (1, 2, 1),
+        (3, 2, 4),
+    ]
     assert [store.history.mark(n).epoch for n in range(1, 5)] == [1, 1, 4, 4]  # type: ignore[union-attr]
 
 
@@ -460,8 +461,9 @@ def test_the_log_of_a_replica_is_read_like_any_other() -> None:
     header = read_header(file)
     assert header is not None
     assert [(b.sequence, b.epoch, b.time_ms) for b in LogReader(file, header)] == [
-        (1, 2, 7), (2, 2, 7),
-    ]  # fmt: skip
+        (1, 2, 7),
+        (2, 2, 7),
+    ]
 
 
 def test_with_very_many_uncommitted_keys_every_read_waits() -> None:

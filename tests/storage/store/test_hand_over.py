@@ -114,13 +114,26 @@ def test_every_later_call_raises_moved_and_changes_no_file(
     db.store.hand_over()
     before = contents(path.parent)
     calls: list[Callable[[], object]] = [
-        lambda: db.get(b"k0001"), lambda: db.get_many([b"k0001"]), lambda: db.ttl(b"k0001"),
-        lambda: db.put(b"a", b"1"), lambda: db.delete(b"k0001"), lambda: db.increment(b"n"),
-        lambda: len(db), lambda: list(db.scan()), lambda: fields.get(b"f"),
+        lambda: db.get(b"k0001"),
+        lambda: db.get_many([b"k0001"]),
+        lambda: db.ttl(b"k0001"),
+        lambda: db.put(b"a", b"1"),
+        lambda: db.delete(b"k0001"),
+        lambda: db.increment(b"n"),
+        lambda: len(db),
+        lambda: list(db.scan()),
+        lambda: fields.get(b"f"),
         lambda: db.backup(path.parent / "copy"),
-        db.clear, db.snapshot, db.transaction, db.watch, db.checkpoint, db.compact, db.verify,
-        db.sync, db.stats,
-    ]  # fmt: skip
+        db.clear,
+        db.snapshot,
+        db.transaction,
+        db.watch,
+        db.checkpoint,
+        db.compact,
+        db.verify,
+        db.sync,
+        db.stats,
+    ]
     for call in calls:
         with pytest.raises(Moved):
             call()

@@ -51,8 +51,10 @@ def owner_of(path: Path) -> Iterator[int]:
     """A process that has locked a directory and has not said in LOCK who it is."""
     with subprocess.Popen(
         [sys.executable, "-c", OWNER, str(path)],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-    ) as process:  # fmt: skip
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "locked\n"
         yield process.pid
@@ -84,8 +86,10 @@ def test_an_owner_stays_the_owner_without_its_lock_file(
         code = "import marram, sys; marram.open(sys.argv[1])"
         second = subprocess.run(
             [sys.executable, "-c", code, str(tmp_path / "db")],
-            capture_output=True, text=True, check=False,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         holder = f"pid {os.getpid()}" if IS_LINUX or copied else "another handle"
         assert f"in use by {holder}" in second.stderr
         db.put(b"k", b"v")

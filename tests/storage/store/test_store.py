@@ -707,10 +707,19 @@ def test_a_closed_handle_says_so_everywhere(tmp_path: pathlib.Path) -> None:
     db.close()
     db.close()
     uses = [
-        lambda: db.get(b"a"), lambda: db.put(b"a", b"2"), lambda: db.delete(b"a"), lambda: len(db),
-        lambda: list(db), lambda: b"a" in db, lambda: db.checkpoint(), lambda: db.snapshot(),
-        lambda: snapshot.get(b"a"), lambda: db.stats(), lambda: db.ttl(b"a"), lambda: db.clear(),
-    ]  # fmt: skip
+        lambda: db.get(b"a"),
+        lambda: db.put(b"a", b"2"),
+        lambda: db.delete(b"a"),
+        lambda: len(db),
+        lambda: list(db),
+        lambda: b"a" in db,
+        lambda: db.checkpoint(),
+        lambda: db.snapshot(),
+        lambda: snapshot.get(b"a"),
+        lambda: db.stats(),
+        lambda: db.ttl(b"a"),
+        lambda: db.clear(),
+    ]
     for use in uses:
         with pytest.raises(Closed) as caught:
             use()

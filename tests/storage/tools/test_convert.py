@@ -29,9 +29,11 @@ def rows_of(store: Store) -> list[Row]:
 def files_of(env: MemoryEnv, directory: str) -> dict[str, bytes]:
     found = {}
     names = env.list_dir(directory)
-    names += [f"tables/{name}" for name in env.list_dir(f"{directory}/tables")] if (
-        "tables" in names
-    ) else []  # fmt: skip
+    names += (
+        [f"tables/{name}" for name in env.list_dir(f"{directory}/tables")]
+        if ("tables" in names)
+        else []
+    )
     for name in names:
         if name != "tables":
             file = env.open(f"{directory}/{name}")

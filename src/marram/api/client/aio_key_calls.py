@@ -52,9 +52,14 @@ class AsyncKeyCalls(AsyncRemoteDB):
         return default if found is None else found
 
     async def put(
-        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False,
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
         acks: int | Acks = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         call = acked(calls.put(key, value, ttl, keep_ttl), acks)
         near = self._home.near
         if near is not None and ttl is None and not keep_ttl:
@@ -81,9 +86,14 @@ class AsyncKeyCalls(AsyncRemoteDB):
         return await self._send(acked(calls.compare_and_set(key, expected, new, ttl_ms), acks))
 
     async def _commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
-        timeout_s: float, acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
+        ttl_ms: int,
+        timeout_s: float,
+        acks: Acks | None,
+    ) -> Outcome:
         until_ms = ttl_ms and ttl_ms + await self._send(calls.time_ms(next(iter(writes))))
         wait = calls.lock_wait(timeout_s, self._home.timeout_s)
         call = commit_if_call(expected, writes, add, wait, self._home.near, until_ms)

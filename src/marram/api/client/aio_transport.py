@@ -66,7 +66,7 @@ class SharedConnection:
         "route",
         "shards",
         "timeout_s",
-    )  # fmt: skip
+    )
 
     def __init__(
         self, shards: Shards, route: Route, keyspace: int, timeout_s: float | None

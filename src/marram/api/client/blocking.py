@@ -61,9 +61,14 @@ class BlockingDB(RemoteDB):
         return block_on(self._db.get(key, default, at_least=at_least))
 
     def put(
-        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False,
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
         acks: int | Acks = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         block_on(self._db.put(key, value, ttl, keep_ttl=keep_ttl, acks=acks))
 
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
@@ -79,9 +84,11 @@ class BlockingDB(RemoteDB):
         block_on(self._db.checkpoint())
 
     def compact(
-        self, start: bytes | None = None, stop: bytes | None = None,
+        self,
+        start: bytes | None = None,
+        stop: bytes | None = None,
         progress: Progress | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         block_on(self._db.compact(start, stop))
 
     def verify(self, progress: Progress | None = None) -> Report:

@@ -24,9 +24,13 @@ _BAD_SUMS: Final = ("ERR value is not an integer", "ERR increment or decrement")
 
 
 def commit_if_call(
-    expected: Values, writes: Values, add: Mapping[bytes, int] | None, wait: LockWait,
-    near: NearCache | None, until_ms: int = 0,
-) -> Call[Outcome]:  # fmt: skip
+    expected: Values,
+    writes: Values,
+    add: Mapping[bytes, int] | None,
+    wait: LockWait,
+    near: NearCache | None,
+    until_ms: int = 0,
+) -> Call[Outcome]:
     """Return the call. near: caches what it writes, or what it finds. Raises InvalidArgument.
 
     until_ms: the deadline of the keys in `writes`, in ms since 1970; 0 for none.
@@ -39,9 +43,14 @@ def commit_if_call(
 
 
 def batch_call(
-    expected: dict[bytes, bytes | None], writes: dict[bytes, bytes | None], steps: dict[bytes, int],
-    wait: LockWait, near: NearCache | None, cached: Collection[bytes], until_ms: int,
-) -> Call[Outcome]:  # fmt: skip
+    expected: dict[bytes, bytes | None],
+    writes: dict[bytes, bytes | None],
+    steps: dict[bytes, int],
+    wait: LockWait,
+    near: NearCache | None,
+    cached: Collection[bytes],
+    until_ms: int,
+) -> Call[Outcome]:
     """commit_if_call() for arguments that need no checks. cached: the keys for `near`."""
     batch = _Batch(expected, writes, steps, near, cached)
     command = batch.command(decimal(b"", until_ms, b""))
@@ -53,9 +62,12 @@ def batch_call(
 
 
 def call_of(
-    commands: list[list[bytes]], read: Callable[[list[Reply]], T], writes: bool, patient: bool,
+    commands: list[list[bytes]],
+    read: Callable[[list[Reply]], T],
+    writes: bool,
+    patient: bool,
     key: bytes | None,
-) -> Call[T]:  # fmt: skip
+) -> Call[T]:
     """Return a Call. HOT: a named tuple's own constructor is interpreted."""
     return tuple.__new__(Call, (commands, read, writes, patient, key))
 
@@ -66,9 +78,13 @@ class _Batch:
     __slots__ = ("counts", "expected", "near", "steps", "writes")
 
     def __init__(
-        self, expected: dict[bytes, bytes | None], writes: dict[bytes, bytes | None],
-        steps: dict[bytes, int], near: NearCache | None, cached: Collection[bytes],
-    ) -> None:  # fmt: skip
+        self,
+        expected: dict[bytes, bytes | None],
+        writes: dict[bytes, bytes | None],
+        steps: dict[bytes, int],
+        near: NearCache | None,
+        cached: Collection[bytes],
+    ) -> None:
         self.expected = expected
         self.writes = writes
         self.steps = steps

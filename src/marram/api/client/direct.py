@@ -93,9 +93,12 @@ class DirectCalls:
         self._remote.put(key, value)
 
     def commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None,
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
         timeout: Duration | None,
-    ) -> Outcome:  # fmt: skip
+    ) -> Outcome:
         """Write one atomic batch if keys have the expected values."""
         call = commit_if_call(expected, writes, add, self._wait_of(timeout), self._pool.near)
         return self._run(call)
@@ -114,9 +117,16 @@ class DirectCalls:
         return self._run(call)
 
     def increment_at(
-        self, key: bytes, at: int, by: int, expected_at: int, expected: bytes, new_at: int,
-        new: bytes, timeout: Duration | None,
-    ) -> Any:  # fmt: skip
+        self,
+        key: bytes,
+        at: int,
+        by: int,
+        expected_at: int,
+        expected: bytes,
+        new_at: int,
+        new: bytes,
+        timeout: Duration | None,
+    ) -> Any:
         """INCRAT (commands/conditional.py): return the sum, or else the key's value."""
         wait = self._wait_of(timeout)
         command = [b"INCRAT", key, decimal(b"", at, b""), decimal(b"", by, b"")]

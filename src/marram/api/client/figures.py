@@ -15,9 +15,16 @@ _INTEGER = re.compile(r"-?[0-9]{1,19}")
 _DECIMAL = re.compile(r"-?[0-9]{1,19}\.[0-9]{1,19}")
 
 STATS_COMMAND = (
-    b"INFO", b"server", b"memory", b"marram", b"lsm", b"stats", b"clients", b"keyspace",
+    b"INFO",
+    b"server",
+    b"memory",
+    b"marram",
+    b"lsm",
+    b"stats",
+    b"clients",
+    b"keyspace",
     b"replication",
-)  # fmt: skip
+)
 """The command whose reply has all the sections that store_figures() reads."""
 
 

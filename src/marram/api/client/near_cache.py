@@ -76,9 +76,16 @@ class NearCache:
     """The cached values of one keyspace."""
 
     __slots__ = (
-        "_again_ns", "_entries", "_keyspace", "_lock", "_most_bytes", "_now_ns", "shared",
-        "size_bytes", "versions",
-    )  # fmt: skip
+        "_again_ns",
+        "_entries",
+        "_keyspace",
+        "_lock",
+        "_most_bytes",
+        "_now_ns",
+        "shared",
+        "size_bytes",
+        "versions",
+    )
 
     def __init__(
         self,

@@ -20,9 +20,15 @@ from marram.api.client.tls import FILES, Tls
 from marram.errors import InvalidArgument
 
 __all__ = [
-    "SCHEME", "Target", "address_of", "hosts_of", "parse_address", "parse_url", "query_of",
+    "SCHEME",
+    "Target",
+    "address_of",
+    "hosts_of",
+    "parse_address",
+    "parse_url",
+    "query_of",
     "tls_of",
-]  # fmt: skip
+]
 
 _URL = re.compile(
     r"marram(?P<tls>s?)://"

@@ -265,9 +265,13 @@ class RemoteTransactionView(RemoteView):
     __slots__ = ("_acks", "_is_exclusive", "_near")
 
     def __init__(
-        self, snapshots: list[SnapshotConnection], acks: Acks | None, near: NearCache | None, *,
+        self,
+        snapshots: list[SnapshotConnection],
+        acks: Acks | None,
+        near: NearCache | None,
+        *,
         is_exclusive: bool = False,
-    ) -> None:  # fmt: skip
+    ) -> None:
         super().__init__(snapshots)
         self._acks = acks
         self._near = near

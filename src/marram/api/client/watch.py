@@ -30,9 +30,14 @@ class AsyncRemoteSource:
         self._is_now = after is None and not copies
         self._is_unchecked = after is not None or not copies
         self._new_feeds = partial(
-            Feeds, router.shards, home.keyspace, prefix, after,
-            copies=copies, timeout_s=home.timeout_s,
-        )  # fmt: skip
+            Feeds,
+            router.shards,
+            home.keyspace,
+            prefix,
+            after,
+            copies=copies,
+            timeout_s=home.timeout_s,
+        )
         self._feeds = self._new_feeds()
         self._timeouts = Timeouts(home.timeout_s)
         self._connections: dict[Route, DedicatedConnection] = {}

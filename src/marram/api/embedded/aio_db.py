@@ -251,9 +251,14 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
                 await self._await_commit()
 
     async def put(
-        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False,
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
         acks: int | Acks = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         if self._store.writer.is_locked:
             await self._write(self._db.put, key, value, ttl, keep_ttl=keep_ttl, acks=acks)
             return
@@ -270,18 +275,23 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         await self._in_thread(lambda: self._blocking.checkpoint(progress))
 
     async def compact(
-        self, start: bytes | None = None, stop: bytes | None = None,
+        self,
+        start: bytes | None = None,
+        stop: bytes | None = None,
         progress: Progress | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         await self._in_thread(lambda: self._blocking.compact(start, stop, progress))
 
     async def sync(self) -> None:
         await self._in_thread(self._blocking.sync)
 
     async def backup(
-        self, target: str | os.PathLike[str], progress: Progress | None = None, *,
+        self,
+        target: str | os.PathLike[str],
+        progress: Progress | None = None,
+        *,
         key_file: str | os.PathLike[str] | None = None,
-    ) -> Position:  # fmt: skip
+    ) -> Position:
         """Write a consistent copy into the new directory `target`, or to a URL, as DB.backup()."""
         blocking = self._blocking
         if key_file is not None or "://" in str(target):
@@ -396,9 +406,14 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         return await self._write(self._db._expire_many, keys, ttl_ms)
 
     async def _commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
-        timeout_s: float, acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
+        ttl_ms: int,
+        timeout_s: float,
+        acks: Acks | None,
+    ) -> Outcome:
         write = partial(self._db._commit_if, expected, writes, add, ttl_ms, timeout_s, None)
         if self._store.writer.is_locked:
             return await self._write_in_turn(timeout_s, write)

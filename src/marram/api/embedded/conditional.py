@@ -18,9 +18,13 @@ from marram.foundation.coding.entry import deadline_of, string_of
 
 
 def commit_if(
-    db: KeyMethods, expected: Values, writes: Values, add: Mapping[bytes, int] | None,
-    timeout_s: float, ttl_ms: int,
-) -> Outcome:  # fmt: skip
+    db: KeyMethods,
+    expected: Values,
+    writes: Values,
+    add: Mapping[bytes, int] | None,
+    timeout_s: float,
+    ttl_ms: int,
+) -> Outcome:
     """See DB.commit_if(). ttl_ms: the time to live of the keys in `writes`; 0 for none."""
     wanted = checked_values(expected, "expected", db._max_key, db._max_value)
     new = checked_values(writes, "writes", db._max_key, db._max_value)
@@ -60,9 +64,12 @@ def _present(db: KeyMethods, keys: dict[bytes, bytes | None]) -> dict[bytes, byt
 
 
 def _batch(
-    db: KeyMethods, writes: dict[bytes, bytes | None], until_ms: int, steps: dict[bytes, int],
+    db: KeyMethods,
+    writes: dict[bytes, bytes | None],
+    until_ms: int,
+    steps: dict[bytes, int],
     sums: dict[bytes, int],
-) -> Batch:  # fmt: skip
+) -> Batch:
     """Return the batch to write, and fill in `sums`."""
     if len(writes) == 1 and not steps:
         for key, value in writes.items():
@@ -72,9 +79,12 @@ def _batch(
 
 
 def _changes(
-    db: KeyMethods, writes: dict[bytes, bytes | None], until_ms: int, steps: dict[bytes, int],
+    db: KeyMethods,
+    writes: dict[bytes, bytes | None],
+    until_ms: int,
+    steps: dict[bytes, int],
     sums: dict[bytes, int],
-) -> list[Change]:  # fmt: skip
+) -> list[Change]:
     keyspace = db._keyspace
     changes: list[Change] = []
     for key, value in writes.items():

@@ -148,8 +148,9 @@ def open_db(
     if not store.read_only and store.env.exists(f"{path}/{ROLE}"):
         _logger.warning(
             "%s belongs to a replica or a deposed primary: writes made here are moved to "
-            "diverged-*.log when it follows its primary again", path,
-        )  # fmt: skip
+            "diverged-*.log when it follows its primary again",
+            path,
+        )
     catch_up(store)
     return DB(store)
 
@@ -218,9 +219,12 @@ class DB(KeyMethods, Handle):
         self._store.sync()
 
     def backup(
-        self, target: str | os.PathLike[str], progress: Progress | None = None, *,
+        self,
+        target: str | os.PathLike[str],
+        progress: Progress | None = None,
+        *,
         key_file: str | os.PathLike[str] | None = None,
-    ) -> Position:  # fmt: skip
+    ) -> Position:
         """Write a consistent copy of the current state into the new directory `target`.
 
         target: or a URL such as "s3://bucket/app", which gets what it lacks, encrypted with the key
@@ -437,9 +441,14 @@ class DB(KeyMethods, Handle):
 
     @shielded_if_plain
     def _commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
-        timeout_s: float, acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
+        ttl_ms: int,
+        timeout_s: float,
+        acks: Acks | None,
+    ) -> Outcome:
         return conditional.commit_if(self, expected, writes, add, timeout_s, ttl_ms)
 
     def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:

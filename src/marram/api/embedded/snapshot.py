@@ -171,9 +171,14 @@ class SnapshotView(View):
     @shielded_if_plain
     def _begin(self, low: bytes, high: bytes | None, reverse: bool, wanted: int) -> Iterator[Rows]:
         return self._pin.scan(
-            self._keyspace, low, high, self._now_ms, reverse=reverse, chunk=wanted,
+            self._keyspace,
+            low,
+            high,
+            self._now_ms,
+            reverse=reverse,
+            chunk=wanted,
             lock=self._store.lock,
-        )  # fmt: skip
+        )
 
     @shielded_if_plain
     def _next(self, scan: Iterator[Rows]) -> Rows | None:

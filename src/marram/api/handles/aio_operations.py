@@ -104,9 +104,14 @@ class AsyncOperations(AsyncHandleOperators):
 
     @abstractmethod
     async def put(
-        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False,
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
         acks: int | Acks = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Set `key` to `value`, and return once that is as durable as the store's options require.
 
         ttl: the time to live in seconds; None for no expiry.
@@ -122,9 +127,15 @@ class AsyncOperations(AsyncHandleOperators):
         """Delete `key`; return whether it existed."""
 
     async def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *,
-        ttl: Duration | None = None, keep_ttl: bool = False, acks: int | Acks = 0,
-    ) -> bool:  # fmt: skip
+        self,
+        key: bytes,
+        expected: bytes | None,
+        new: bytes | None,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        acks: int | Acks = 0,
+    ) -> bool:
         """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
 
         expected: None means that the key must be missing.
@@ -242,10 +253,14 @@ class AsyncOperations(AsyncHandleOperators):
             await self._put_many(pairs, ttl_ms, level)
 
     async def commit_if(
-        self, expected: Mapping[bytes, bytes | None], writes: Mapping[bytes, bytes | None],
-        add: Mapping[bytes, int] | None = None, *, timeout: Duration | None = LOCK_WAIT_S,
+        self,
+        expected: Mapping[bytes, bytes | None],
+        writes: Mapping[bytes, bytes | None],
+        add: Mapping[bytes, int] | None = None,
+        *,
+        timeout: Duration | None = LOCK_WAIT_S,
         acks: int | Acks = 0,
-    ) -> Outcome:  # fmt: skip
+    ) -> Outcome:
         """Write one atomic batch if keys have the expected values; the result is true if so.
 
         expected: the value of each key; None means that it must be missing.
@@ -262,9 +277,13 @@ class AsyncOperations(AsyncHandleOperators):
         await self._clear()
 
     async def count(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None, *,
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        *,
         type: str | None = None,
-    ) -> int:  # fmt: skip
+    ) -> int:
         """Return the number of keys with start <= key < stop and the prefix; by default, of all.
 
         type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
@@ -275,9 +294,13 @@ class AsyncOperations(AsyncHandleOperators):
         return await self._count(low, high, type)
 
     async def keys_of(
-        self, type: str | None = None, prefix: bytes = b"", start: bytes | None = None,
-        stop: bytes | None = None, limit: int | None = None,
-    ) -> list[bytes]:  # fmt: skip
+        self,
+        type: str | None = None,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        limit: int | None = None,
+    ) -> list[bytes]:
         """Return the keys of a type with start <= key < stop and the prefix, in order.
 
         type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
@@ -289,9 +312,15 @@ class AsyncOperations(AsyncHandleOperators):
         return await self._keys_of(low, high, type, checked_count(limit, "limit"))
 
     def scan(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
-        reverse: bool = False, limit: int | None = None, *, at_least: Position | None = None,
-    ) -> AsyncRows:  # fmt: skip
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        at_least: Position | None = None,
+    ) -> AsyncRows:
         """Iterate over the pairs with start <= key < stop and the prefix, in key order.
 
         The scan is point-in-time consistent, as of its first row. Of several shards each is read at
@@ -302,10 +331,16 @@ class AsyncOperations(AsyncHandleOperators):
         return async_rows(self._chunks(wanted, at_least))
 
     def scan_chunks(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
-        reverse: bool = False, limit: int | None = None, chunk: int | None = None, *,
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        chunk: int | None = None,
+        *,
         at_least: Position | None = None,
-    ) -> AsyncChunks:  # fmt: skip
+    ) -> AsyncChunks:
         """Like scan(), but yield lists of at most `chunk` pairs, which costs fewer calls.
 
         Over a network, each is a round trip. By default the back end chooses their size.
@@ -314,9 +349,14 @@ class AsyncOperations(AsyncHandleOperators):
         return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk), at_least)
 
     def watch(
-        self, prefix: bytes = b"", after: str | Position | None = None, *, snapshot: bool = False,
-        timeout: Duration | None = None, timeout_s: Duration | None = NOT_GIVEN,
-    ) -> AsyncWatch:  # fmt: skip
+        self,
+        prefix: bytes = b"",
+        after: str | Position | None = None,
+        *,
+        snapshot: bool = False,
+        timeout: Duration | None = None,
+        timeout_s: Duration | None = NOT_GIVEN,
+    ) -> AsyncWatch:
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
         The feed resumes by itself after a broken connection or a change of leader. With asyncio it
@@ -354,9 +394,12 @@ class AsyncOperations(AsyncHandleOperators):
         return Opening(opened)
 
     def transaction(
-        self, *, acks: int | Acks = 0, exclusive: bool = False,
+        self,
+        *,
+        acks: int | Acks = 0,
+        exclusive: bool = False,
         timeout: Duration | None = LOCK_WAIT_S,
-    ) -> Opening[AsyncTransaction]:  # fmt: skip
+    ) -> Opening[AsyncTransaction]:
         """`async with db.transaction() as t`: read from a snapshot, and commit at the end.
 
         The commit raises Conflict if something that the transaction read has changed since, or if a
@@ -388,9 +431,11 @@ class AsyncOperations(AsyncHandleOperators):
         self._refuse("checkpoint")
 
     async def compact(
-        self, start: bytes | None = None, stop: bytes | None = None,
+        self,
+        start: bytes | None = None,
+        stop: bytes | None = None,
         progress: Progress | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Flush, and compact the store: drop deleted and overwritten data (engine "lsm").
 
         start, stop: compact only the keys in [start, stop); None for no bound. Without either, all
@@ -515,9 +560,14 @@ class AsyncOperations(AsyncHandleOperators):
         return bool(await self._in_transaction({key: expected}, {key: new}, {}, ttl_ms, acks))
 
     async def _commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
-        timeout_s: float, acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
+        ttl_ms: int,
+        timeout_s: float,
+        acks: Acks | None,
+    ) -> Outcome:
         """The back end checks the mappings (conditional.py). ttl_ms: that of `writes`, or 0."""
         wanted = checked_values(expected, "expected", MAX_KEY_BYTES, MAX_VALUE_BYTES)
         new = checked_values(writes, "writes", MAX_KEY_BYTES, MAX_VALUE_BYTES)
@@ -585,9 +635,13 @@ class AsyncOperations(AsyncHandleOperators):
         return self._chunks(Scan(b"", b"", None, reverse, None, self._chunk_rows, True), None)
 
     async def _in_transaction(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int], ttl_ms: int,
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int],
+        ttl_ms: int,
         acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+    ) -> Outcome:
         """Do what commit_if() does, in a transaction that is repeated until it commits."""
         ttl, reads = ttl_ms / 1000 if ttl_ms > 0 else None, [*expected, *add]
         while True:

@@ -57,9 +57,12 @@ class AsyncHandleOperators(_AsyncReadable):
         return await self._position()
 
     async def load(
-        self, items: Items | AsyncIterable[Pair], ttl: Duration | None = None, *,
+        self,
+        items: Items | AsyncIterable[Pair],
+        ttl: Duration | None = None,
+        *,
         acks: int | Acks = 0,
-    ) -> int:  # fmt: skip
+    ) -> int:
         """Store any number of pairs, as fast as possible and in bounded memory; return how many.
 
         ttl, acks: as for put_many().

@@ -161,16 +161,25 @@ class _AsyncReads(ABC):
         return default if value is None else value
 
     def scan(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
-        reverse: bool = False, limit: int | None = None,
-    ) -> AsyncRows:  # fmt: skip
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> AsyncRows:
         """Iterate over the pairs with start <= key < stop and the prefix, in key order."""
         return self._rows(self.scan_chunks(prefix, start, stop, reverse, limit))
 
     def scan_chunks(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
-        reverse: bool = False, limit: int | None = None, chunk: int | None = None,
-    ) -> AsyncChunks:  # fmt: skip
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        chunk: int | None = None,
+    ) -> AsyncChunks:
         """Like scan(), but yield lists of at most `chunk` pairs."""
         chunk = self._view.chunk_rows if chunk is None else chunk
         return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk))

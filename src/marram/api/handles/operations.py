@@ -100,9 +100,14 @@ class Operations(HandleOperators):
 
     @abstractmethod
     def put(
-        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False,
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
         acks: int | Acks = 0,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Set `key` to `value`, and return once that is as durable as the store's options require.
 
         ttl: the time to live in seconds; None for no expiry.
@@ -118,9 +123,15 @@ class Operations(HandleOperators):
         """Delete `key`; return whether it existed."""
 
     def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *,
-        ttl: Duration | None = None, keep_ttl: bool = False, acks: int | Acks = 0,
-    ) -> bool:  # fmt: skip
+        self,
+        key: bytes,
+        expected: bytes | None,
+        new: bytes | None,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        acks: int | Acks = 0,
+    ) -> bool:
         """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
 
         expected: None means that the key must be missing.
@@ -236,10 +247,14 @@ class Operations(HandleOperators):
             self._put_many(pairs, ttl_ms, level)
 
     def commit_if(
-        self, expected: Mapping[bytes, bytes | None], writes: Mapping[bytes, bytes | None],
-        add: Mapping[bytes, int] | None = None, *, timeout: Duration | None = LOCK_WAIT_S,
+        self,
+        expected: Mapping[bytes, bytes | None],
+        writes: Mapping[bytes, bytes | None],
+        add: Mapping[bytes, int] | None = None,
+        *,
+        timeout: Duration | None = LOCK_WAIT_S,
         acks: int | Acks = 0,
-    ) -> Outcome:  # fmt: skip
+    ) -> Outcome:
         """Write one atomic batch if keys have the expected values; the result is true if so.
 
         expected: the value of each key; None means that it must be missing.
@@ -256,9 +271,13 @@ class Operations(HandleOperators):
         self._clear()
 
     def count(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None, *,
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        *,
         type: str | None = None,
-    ) -> int:  # fmt: skip
+    ) -> int:
         """Return the number of keys with start <= key < stop and the prefix; by default, of all.
 
         type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
@@ -269,9 +288,13 @@ class Operations(HandleOperators):
         return self._count(low, high, type)
 
     def keys_of(
-        self, type: str | None = None, prefix: bytes = b"", start: bytes | None = None,
-        stop: bytes | None = None, limit: int | None = None,
-    ) -> list[bytes]:  # fmt: skip
+        self,
+        type: str | None = None,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        limit: int | None = None,
+    ) -> list[bytes]:
         """Return the keys of a type with start <= key < stop and the prefix, in order.
 
         type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
@@ -283,9 +306,15 @@ class Operations(HandleOperators):
         return self._keys_of(low, high, type, checked_count(limit, "limit"))
 
     def scan(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
-        reverse: bool = False, limit: int | None = None, *, at_least: Position | None = None,
-    ) -> Rows:  # fmt: skip
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        at_least: Position | None = None,
+    ) -> Rows:
         """Iterate over the pairs with start <= key < stop and the prefix, in key order.
 
         The scan is point-in-time consistent, as of its first row. Of several shards each is read at
@@ -296,10 +325,16 @@ class Operations(HandleOperators):
         return rows(self._chunks(wanted, at_least))
 
     def scan_chunks(
-        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None,
-        reverse: bool = False, limit: int | None = None, chunk: int | None = None, *,
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        chunk: int | None = None,
+        *,
         at_least: Position | None = None,
-    ) -> Chunks:  # fmt: skip
+    ) -> Chunks:
         """Like scan(), but yield lists of at most `chunk` pairs, which costs fewer calls.
 
         Over a network, each is a round trip. By default the back end chooses their size.
@@ -308,9 +343,14 @@ class Operations(HandleOperators):
         return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk), at_least)
 
     def watch(
-        self, prefix: bytes = b"", after: str | Position | None = None, *, snapshot: bool = False,
-        timeout: Duration | None = None, timeout_s: Duration | None = NOT_GIVEN,
-    ) -> Watch:  # fmt: skip
+        self,
+        prefix: bytes = b"",
+        after: str | Position | None = None,
+        *,
+        snapshot: bool = False,
+        timeout: Duration | None = None,
+        timeout_s: Duration | None = NOT_GIVEN,
+    ) -> Watch:
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
         The feed resumes by itself after a broken connection or a change of leader. With asyncio it
@@ -347,9 +387,12 @@ class Operations(HandleOperators):
         return opened()
 
     def transaction(
-        self, *, acks: int | Acks = 0, exclusive: bool = False,
+        self,
+        *,
+        acks: int | Acks = 0,
+        exclusive: bool = False,
         timeout: Duration | None = LOCK_WAIT_S,
-    ) -> Transaction:  # fmt: skip
+    ) -> Transaction:
         """`with db.transaction() as t`: read from a snapshot, and commit at the end.
 
         The commit raises Conflict if something that the transaction read has changed since, or if a
@@ -381,9 +424,11 @@ class Operations(HandleOperators):
         self._refuse("checkpoint")
 
     def compact(
-        self, start: bytes | None = None, stop: bytes | None = None,
+        self,
+        start: bytes | None = None,
+        stop: bytes | None = None,
         progress: Progress | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Flush, and compact the store: drop deleted and overwritten data (engine "lsm").
 
         start, stop: compact only the keys in [start, stop); None for no bound. Without either, all
@@ -504,9 +549,14 @@ class Operations(HandleOperators):
         return bool(self._in_transaction({key: expected}, {key: new}, {}, ttl_ms, acks))
 
     def _commit_if(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int] | None, ttl_ms: int,
-        timeout_s: float, acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int] | None,
+        ttl_ms: int,
+        timeout_s: float,
+        acks: Acks | None,
+    ) -> Outcome:
         """The back end checks the mappings (conditional.py). ttl_ms: that of `writes`, or 0."""
         wanted = checked_values(expected, "expected", MAX_KEY_BYTES, MAX_VALUE_BYTES)
         new = checked_values(writes, "writes", MAX_KEY_BYTES, MAX_VALUE_BYTES)
@@ -574,9 +624,13 @@ class Operations(HandleOperators):
         return self._chunks(Scan(b"", b"", None, reverse, None, self._chunk_rows, True), None)
 
     def _in_transaction(
-        self, expected: Values, writes: Values, add: Mapping[bytes, int], ttl_ms: int,
+        self,
+        expected: Values,
+        writes: Values,
+        add: Mapping[bytes, int],
+        ttl_ms: int,
         acks: Acks | None,
-    ) -> Outcome:  # fmt: skip
+    ) -> Outcome:
         """Do what commit_if() does, in a transaction that is repeated until it commits."""
         ttl, reads = ttl_ms / 1000 if ttl_ms > 0 else None, [*expected, *add]
         while True:

@@ -42,9 +42,13 @@ class Scan(NamedTuple):
 
 
 def checked_scan(
-    prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool, limit: int | None,
+    prefix: bytes,
+    start: bytes | None,
+    stop: bytes | None,
+    reverse: bool,
+    limit: int | None,
     chunk: int,
-) -> Scan:  # fmt: skip
+) -> Scan:
     """Return the arguments of scan_chunks() as a Scan. Raises InvalidType, InvalidArgument."""
     low, high = scan_bounds(prefix, start, stop)
     most, per_chunk = checked_count(limit, "limit"), checked_count(chunk, "chunk") or 1

@@ -64,9 +64,14 @@ class _Part(Writes, Protocol):
     async def contains(self, key: bytes, /) -> bool: ...
 
     def scan(
-        self, prefix: bytes, start: bytes | None = None, stop: bytes | None = None,
-        reverse: bool = False, limit: int | None = None, /,
-    ) -> AsyncRows: ...  # fmt: skip
+        self,
+        prefix: bytes,
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        /,
+    ) -> AsyncRows: ...
 
 
 class _AsyncReads(Coded[K, V]):
@@ -91,18 +96,36 @@ class _AsyncReads(Coded[K, V]):
 
     @overload
     def scan(
-        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
-        reverse: bool = False, limit: int | None = None, *, keys_only: Literal[False] = False,
-    ) -> Decoded[tuple[K, V]]: ...  # fmt: skip
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: Literal[False] = False,
+    ) -> Decoded[tuple[K, V]]: ...
     @overload
     def scan(
-        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
-        reverse: bool = False, limit: int | None = None, *, keys_only: Literal[True],
-    ) -> Decoded[K]: ...  # fmt: skip
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: Literal[True],
+    ) -> Decoded[K]: ...
     def scan(
-        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
-        reverse: bool = False, limit: int | None = None, *, keys_only: bool = False,
-    ) -> Decoded[Any]:  # fmt: skip
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: bool = False,
+    ) -> Decoded[Any]:
         """`async for key, value in view.scan()`: the pairs with start <= key < stop, in key order.
 
         prefix: only keys that start with it. For str and bytes keys it is their first characters;
@@ -158,9 +181,10 @@ class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
         return AsyncTypedPart(part, self._keys, self._values, self._prefix)  # type: ignore[arg-type]  # see _Part
 
     async def load(
-        self, items: Mapping[K, V] | Iterable[tuple[K, V]] | AsyncIterable[tuple[K, V]],
+        self,
+        items: Mapping[K, V] | Iterable[tuple[K, V]] | AsyncIterable[tuple[K, V]],
         ttl: Duration | None = None,
-    ) -> int:  # fmt: skip
+    ) -> int:
         """Store any number of pairs in bounded memory, but not atomically; return how many."""
         if isinstance(items, AsyncIterable):
             numbers = count(1)

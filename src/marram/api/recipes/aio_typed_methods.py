@@ -79,9 +79,15 @@ class AsyncTypedMethods(Coded[K, V]):
 
     @overload
     async def update(
-        self, key: K, function: Callable[[V], V | None], /, *, default: V = ...,
-        ttl: Duration | None = None, keep_ttl: bool = True,
-    ) -> V: ...  # fmt: skip
+        self,
+        key: K,
+        function: Callable[[V], V | None],
+        /,
+        *,
+        default: V = ...,
+        ttl: Duration | None = None,
+        keep_ttl: bool = True,
+    ) -> V: ...
     @overload
     async def update(self, items: Any = (), /, **more: V) -> None: ...
     async def update(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -193,9 +199,13 @@ class AsyncTypedMethods(Coded[K, V]):
         await self.clear(None, start, stop)
 
     def watch(
-        self, prefix: Any = None, after: str | Position | None = None, *, snapshot: bool = False,
+        self,
+        prefix: Any = None,
+        after: str | Position | None = None,
+        *,
+        snapshot: bool = False,
         timeout: Duration | None = None,
-    ) -> AsyncTypedWatch[K, V]:  # fmt: skip
+    ) -> AsyncTypedWatch[K, V]:
         """`async for event in view.watch()`: the view's changes, with decoded keys and values.
 
         prefix: as for scan(). The other arguments are those of the handle's watch().
@@ -209,9 +219,14 @@ class AsyncTypedMethods(Coded[K, V]):
     # -- private -----------------------------------------------------------------------------------
 
     async def _update(
-        self, key: K, function: Callable[[V], V | None], *, default: Any = MISSING,
-        ttl: Duration | None = None, keep_ttl: bool = True,
-    ) -> V:  # fmt: skip
+        self,
+        key: K,
+        function: Callable[[V], V | None],
+        *,
+        default: Any = MISSING,
+        ttl: Duration | None = None,
+        keep_ttl: bool = True,
+    ) -> V:
         stored_key, keep_ttl = self.key(key), keep_ttl and ttl is None
         while True:
             data = await self._db.get(stored_key)

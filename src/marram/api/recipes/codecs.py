@@ -132,8 +132,10 @@ def _functions_of(kind: Any) -> _Functions:
     if _has_attribute(kind, "__pydantic_core_schema__"):
         pydantic = import_module("pydantic")
         if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
-            raise Unsupported(f"pydantic {pydantic.VERSION} cannot read what it wrote by name: "
-                              "it has to be 2.11 or newer")  # fmt: skip
+            raise Unsupported(
+                f"pydantic {pydantic.VERSION} cannot read what it wrote by name: "
+                "it has to be 2.11 or newer"
+            )
         adapter = pydantic.TypeAdapter(kind)
         # Write the fields' own names: a model may use other aliases for input than for output.
         return _Functions(
@@ -205,7 +207,11 @@ def _numpy(kind: Any = None) -> _Functions:
 
 
 CODECS: Final[dict[str, Callable[[], _Functions]]] = {
-    "bytes": _bytes, "str": _str, "json": _json, "msgpack": _msgpack, "numpy": _numpy,
+    "bytes": _bytes,
+    "str": _str,
+    "json": _json,
+    "msgpack": _msgpack,
+    "numpy": _numpy,
     "plain": _plain,
-}  # fmt: skip
+}
 """For each codec name, what returns its functions."""

@@ -72,9 +72,12 @@ class PlainCodec(Codec[Any]):
     """
 
     def __init__(
-        self, types: Iterable[type] = (), fallback: Codec[Any] | None = None, *,
+        self,
+        types: Iterable[type] = (),
+        fallback: Codec[Any] | None = None,
+        *,
         max_bytes: int = MAX_BYTES,
-    ) -> None:  # fmt: skip
+    ) -> None:
         if not isinstance(fallback, Codec | None):
             raise InvalidType(f"fallback must be a marram.Codec, not {type(fallback).__name__}")
         if type(max_bytes) is not int or not 0 < max_bytes < 1 << 63:
@@ -253,11 +256,17 @@ _RECORDS: Final = (
     _Record(0xA6, "uuid.UUID", (bytes,), lambda v: (v.bytes,), lambda kind, b: kind(bytes=b)),
     _Record(0xA7, "datetime.date", (int,) * 3, attrgetter(*_DAY)),
     _Record(0xA8, "datetime.time", _CLOCK_TYPES, attrgetter(*_CLOCK), _with_fold),
-    _Record(0xA9, "datetime.datetime", (int,) * 3 + _CLOCK_TYPES, attrgetter(*_DAY, *_CLOCK),
-            _with_fold),
+    _Record(
+        0xA9, "datetime.datetime", (int,) * 3 + _CLOCK_TYPES, attrgetter(*_DAY, *_CLOCK), _with_fold
+    ),
     _Record(0xAA, "datetime.timedelta", (int,) * 3, attrgetter("days", "seconds", "microseconds")),
-    _Record(0xAB, "datetime.timezone", (object, str | None),
-            lambda v: (*v.__getinitargs__(), None)[:2], _timezone),
+    _Record(
+        0xAB,
+        "datetime.timezone",
+        (object, str | None),
+        lambda v: (*v.__getinitargs__(), None)[:2],
+        _timezone,
+    ),
     _Record(0xAC, "zoneinfo.ZoneInfo", (str,), lambda v: (_zone_key(v.key),), _zone),
     _Record(0xAD, "pathlib.PosixPath", (str,), _text),
     _Record(0xAE, "pathlib.PurePosixPath", (str,), _text),
@@ -265,11 +274,21 @@ _RECORDS: Final = (
     _Record(0xB0, "collections.OrderedDict", (dict,), lambda v: (dict(v),)),
     _Record(0xB1, "collections.Counter", (dict,), lambda v: (dict(v),)),
     _Record(0xB2, "collections.deque", (list, int | None), lambda v: (list(v), v.maxlen)),
-    _Record(0xB3, "numpy.ndarray", (bytes,), lambda v: (_arrays().encode(v),),
-            lambda _, data: _arrays().decode(data)),
-    _Record(0xB4, "numpy.generic", (bytes,), lambda v: (_arrays().encode(v.__array__()),),
-            lambda _, data: _arrays().decode(data).reshape(())[()]),
-)  # fmt: skip
+    _Record(
+        0xB3,
+        "numpy.ndarray",
+        (bytes,),
+        lambda v: (_arrays().encode(v),),
+        lambda _, data: _arrays().decode(data),
+    ),
+    _Record(
+        0xB4,
+        "numpy.generic",
+        (bytes,),
+        lambda v: (_arrays().encode(v.__array__()),),
+        lambda _, data: _arrays().decode(data).reshape(())[()],
+    ),
+)
 _BY_TAG: Final = {record.tag: record for record in _RECORDS}
 _BY_NAME: Final = {record.name: record for record in _RECORDS}
 _by_class: Final[dict[type, _Record]] = {}  # the records that were used so far

@@ -40,9 +40,14 @@ class _Part(Writes, Protocol):
     def __contains__(self, key: bytes, /) -> bool: ...
 
     def scan_chunks(
-        self, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool,
-        limit: int | None, /,
-    ) -> Chunks: ...  # fmt: skip
+        self,
+        prefix: bytes,
+        start: bytes | None,
+        stop: bytes | None,
+        reverse: bool,
+        limit: int | None,
+        /,
+    ) -> Chunks: ...
 
 
 class TypedPart(Coded[K, V]):
@@ -71,18 +76,36 @@ class TypedPart(Coded[K, V]):
 
     @overload
     def scan(
-        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
-        reverse: bool = False, limit: int | None = None, *, keys_only: Literal[False] = False,
-    ) -> Iterator[tuple[K, V]]: ...  # fmt: skip
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: Literal[False] = False,
+    ) -> Iterator[tuple[K, V]]: ...
     @overload
     def scan(
-        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
-        reverse: bool = False, limit: int | None = None, *, keys_only: Literal[True],
-    ) -> Iterator[K]: ...  # fmt: skip
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: Literal[True],
+    ) -> Iterator[K]: ...
     def scan(
-        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
-        reverse: bool = False, limit: int | None = None, *, keys_only: bool = False,
-    ) -> Iterator[Any]:  # fmt: skip
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: bool = False,
+    ) -> Iterator[Any]:
         """Iterate over the (key, value) pairs with start <= key < stop, in key order.
 
         prefix: only keys that start with it. For str and bytes keys it is their first characters;

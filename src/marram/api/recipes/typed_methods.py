@@ -78,9 +78,15 @@ class TypedMethods(Coded[K, V]):
 
     @overload
     def update(
-        self, key: K, function: Callable[[V], V | None], /, *, default: V = ...,
-        ttl: Duration | None = None, keep_ttl: bool = True,
-    ) -> V: ...  # fmt: skip
+        self,
+        key: K,
+        function: Callable[[V], V | None],
+        /,
+        *,
+        default: V = ...,
+        ttl: Duration | None = None,
+        keep_ttl: bool = True,
+    ) -> V: ...
     @overload
     def update(self, items: Any = (), /, **more: V) -> None: ...
     def update(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -190,9 +196,13 @@ class TypedMethods(Coded[K, V]):
         self.clear(None, start, stop)
 
     def watch(
-        self, prefix: Any = None, after: str | Position | None = None, *, snapshot: bool = False,
+        self,
+        prefix: Any = None,
+        after: str | Position | None = None,
+        *,
+        snapshot: bool = False,
         timeout: Duration | None = None,
-    ) -> TypedWatch[K, V]:  # fmt: skip
+    ) -> TypedWatch[K, V]:
         """`for event in view.watch()`: the view's changes, with decoded keys and values.
 
         prefix: as for scan(). The other arguments are those of the handle's watch().
@@ -206,9 +216,14 @@ class TypedMethods(Coded[K, V]):
     # -- private -----------------------------------------------------------------------------------
 
     def _update(
-        self, key: K, function: Callable[[V], V | None], *, default: Any = MISSING,
-        ttl: Duration | None = None, keep_ttl: bool = True,
-    ) -> V:  # fmt: skip
+        self,
+        key: K,
+        function: Callable[[V], V | None],
+        *,
+        default: Any = MISSING,
+        ttl: Duration | None = None,
+        keep_ttl: bool = True,
+    ) -> V:
         stored_key, keep_ttl = self.key(key), keep_ttl and ttl is None
         while True:
             data = self._db.get(stored_key)

@@ -34,9 +34,14 @@ from marram.foundation.env import Env, posix_env
 
 _SHOWN_BYTES = 60
 _KINDS = {
-    PUT: "put", DELETE: "delete", EXPIRE: "expire", PATCH: "patch", DELETE_RANGE: "delete_range",
-    SWAP: "swap", EDIT: "edit",
-}  # fmt: skip
+    PUT: "put",
+    DELETE: "delete",
+    EXPIRE: "expire",
+    PATCH: "patch",
+    DELETE_RANGE: "delete_range",
+    SWAP: "swap",
+    EDIT: "edit",
+}
 
 _KeyId = tuple[int, bytes]  # keyspace, key
 
@@ -44,8 +49,12 @@ _KeyId = tuple[int, bytes]  # keyspace, key
 @click.command()
 @click.argument("directory", metavar="DIR", type=UserPath())
 @click.argument("name", required=False, metavar="[FILE]")
-@click.option("--replay", "address", metavar="HOST:PORT",
-              help="Write FILE's changes to this server, overwriting its values.")  # fmt: skip
+@click.option(
+    "--replay",
+    "address",
+    metavar="HOST:PORT",
+    help="Write FILE's changes to this server, overwriting its values.",
+)
 @click.option("--missing", is_flag=True, help="With --replay: only keys that don't exist there.")
 @json_option
 def diverged(

@@ -182,10 +182,16 @@ class LocalCluster:
         founder = group * self._nodes * PORTS_APART if member else 0
         joins = f"{self._host}:{self._port + founder + _LISTENERS.index('frame')}"
         command = [
-            sys.executable, "-m", "marram.cli.cluster.local_server", "serve", *self._options,
-            "--dir", str(self._directory / f"node{number + 1}"),
-            "--cluster", joins if number else "new",
-        ]  # fmt: skip
+            sys.executable,
+            "-m",
+            "marram.cli.cluster.local_server",
+            "serve",
+            *self._options,
+            "--dir",
+            str(self._directory / f"node{number + 1}"),
+            "--cluster",
+            joins if number else "new",
+        ]
         if group and not member:
             command += ["--group", "new"]
         for flag, place in self._backups.items():
@@ -214,13 +220,17 @@ class LocalCluster:
         """Whether every shard has a leader, all its nodes connected, and all its voters."""
         voting = self._nodes - (self._nodes + 1) % 2
         is_changing = any("being changed" in each for each in found["problems"])
-        return len(found["groups"]) == self._groups and not is_changing and all(
-            len(group["members"]) == self._nodes
-            and group["leader"]
-            and all(member["connected"] for member in group["members"])
-            and sum(member["role"] != "learner" for member in group["members"]) >= voting
-            for group in found["groups"]
-        )  # fmt: skip
+        return (
+            len(found["groups"]) == self._groups
+            and not is_changing
+            and all(
+                len(group["members"]) == self._nodes
+                and group["leader"]
+                and all(member["connected"] for member in group["members"])
+                and sum(member["role"] != "learner" for member in group["members"]) >= voting
+                for group in found["groups"]
+            )
+        )
 
 
 def _interrupt(*_: object) -> None:

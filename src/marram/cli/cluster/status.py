@@ -95,8 +95,11 @@ def ask_status(server: Target) -> Json:
     problems.sort(key=lambda each: (not each["since_ms"], each["since_ms"]))
     sentences = [". ".join(filter(None, (each["text"], each["advice"]))) for each in problems]
     return first | {
-        "healthy": not problems, "problems": sentences, "details": problems, "groups": shards,
-    }  # fmt: skip
+        "healthy": not problems,
+        "problems": sentences,
+        "details": problems,
+        "groups": shards,
+    }
 
 
 def problem(reason: str, text: str, advice: str) -> Json:
@@ -133,8 +136,9 @@ def _by_leader(server: Target, report: Json) -> tuple[Json, list[Json]]:
         return shard, [*report["details"], problem("leader_silent", text, advice)]
     # A node knows best why it has a problem, so its own account replaces the leader's.
     mine = [
-        each for each in report["details"]
+        each
+        for each in report["details"]
         if each["node"] == own or each["reason"] in _ONLY_SEEN_BY_ONE
-    ]  # fmt: skip
+    ]
     named = {each["node"] for each in mine}
     return leading["groups"][0], mine + [e for e in leading["details"] if e["node"] not in named]

@@ -82,17 +82,22 @@ class _Plan:
 @click.option("--table", metavar="NAME", help="The table to copy, if an sqlitedict has several.")
 @click.option("--prefix", default="", help="A prefix to add to every key, such as 'users/'.")
 @click.option(
-    "--value", "codec", type=click.Choice(sorted(CODECS)), metavar="|".join(sorted(CODECS)),
+    "--value",
+    "codec",
+    type=click.Choice(sorted(CODECS)),
+    metavar="|".join(sorted(CODECS)),
     help="The codec for values, as in db.typed(str, ...) [bytes unchanged, text, numbers].",
-)  # fmt: skip
+)
 @click.option(
-    "--allow-pickle", is_flag=True,
+    "--allow-pickle",
+    is_flag=True,
     help="Read pickles that contain only plain data; needs --value. No pickled code is run.",
-)  # fmt: skip
+)
 @click.option(
-    "--tags", metavar="PREFIX",
+    "--tags",
+    metavar="PREFIX",
     help="Keep diskcache's tags, as keys PREFIX + tag + '/' + key whose value is the key.",
-)  # fmt: skip
+)
 @click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
 @json_option

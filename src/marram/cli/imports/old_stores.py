@@ -126,16 +126,20 @@ def _sqlitedict(path: str, wanted: str | None) -> Iterator[Item]:
         names = database.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
         tables = {name: '"' + name.replace('"', '""') + '"' for (name,) in names}
         found = [
-            name for name, table in tables.items()
+            name
+            for name, table in tables.items()
             if [row[1] for row in database.execute(f"PRAGMA table_info({table})")]
-            == ["key", "value"] and wanted in (None, name)
-        ]  # fmt: skip
+            == ["key", "value"]
+            and wanted in (None, name)
+        ]
         if not found:
             which = "" if wanted is None else f" that is called {wanted!r}"
             raise InvalidArgument(f"{path} has no table of sqlitedict's{which}: key, value")
         if len(found) > 1:  # the same keys may be in each
-            raise InvalidArgument(f"{path} has the tables {', '.join(found)}: choose one with "
-                                  "--table, and a --prefix for each")  # fmt: skip
+            raise InvalidArgument(
+                f"{path} has the tables {', '.join(found)}: choose one with "
+                "--table, and a --prefix for each"
+            )
         for key, value in database.execute(f"SELECT key, value FROM {tables[found[0]]}"):
             yield Item(key, _guessed(value))
 

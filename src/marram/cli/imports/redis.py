@@ -86,25 +86,34 @@ def _tls_options(function: Any) -> Any:
 @store_options
 @click.option("--db", "database", metavar="N|all", help="Which database [the URL's, or all].")
 @click.option(
-    "-n", "--keyspace", "chosen", type=click.IntRange(0, KEYSPACES - 1),
+    "-n",
+    "--keyspace",
+    "chosen",
+    type=click.IntRange(0, KEYSPACES - 1),
     help="The keyspace to copy a single database into [the one with its number].",
-)  # fmt: skip
+)
 @click.option("--match", "pattern", metavar="PATTERN", help="Only matching keys, as in 'user:*'.")
 @click.option(
-    "--replace/--keep-existing", "replaces", default=True,
+    "--replace/--keep-existing",
+    "replaces",
+    default=True,
     help="What to do with keys that exist already [replace].",
-)  # fmt: skip
+)
 @click.option(
     "--skip-other-types", is_flag=True, help="Skip the types that marram lacks without failing."
 )
 @click.option(
-    "--batch", type=click.IntRange(1, 10_000), default=1000, metavar="N",
+    "--batch",
+    type=click.IntRange(1, 10_000),
+    default=1000,
+    metavar="N",
     help="Keys per round trip; raise it if the Redis is far away [1000].",
-)  # fmt: skip
+)
 @click.option(
-    "--ask-redis-password", is_flag=True,
+    "--ask-redis-password",
+    is_flag=True,
     help="Ask for the Redis's password; the URL's or REDISCLI_AUTH is used otherwise.",
-)  # fmt: skip
+)
 @_tls_options
 @click.option("--no-create", is_flag=True, help="Fail if the directory has no store.")
 @engine_option
@@ -166,8 +175,10 @@ def import_(
             plan = _Plan(
                 [(from_, to) for from_, to, _ in databases],
                 None if pattern is None else os.fsencode(pattern),
-                batch, replaces, total,
-            )  # fmt: skip
+                batch,
+                replaces,
+                total,
+            )
             sink = _sink(stack, location, create=not no_create, engine=engine)
             on_progress = stack.enter_context(progress.show("import"))
             _Copy(source, Importer(sink, tally, replaces=replaces), plan, on_progress).run()

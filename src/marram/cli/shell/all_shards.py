@@ -94,8 +94,11 @@ def _merged(args: Sequence[bytes], replies: list[Any]) -> Reply:
     options = [word.upper() for word in args[3:]]
     reverse, step = b"REV" in options, 1 if b"KEYS" in options else 2
     limit = int(options[options.index(b"LIMIT") + 1]) if b"LIMIT" in options else None
-    parts = [[tuple(reply[at : at + step]) for at in range(0, len(reply), step)]
-             for reply in replies if reply]  # fmt: skip
+    parts = [
+        [tuple(reply[at : at + step]) for at in range(0, len(reply), step)]
+        for reply in replies
+        if reply
+    ]
     rows = sorted((row for part in parts for row in part), reverse=reverse)
     if rows:
         ends = [part[-1] for part in parts]

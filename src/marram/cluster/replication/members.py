@@ -165,9 +165,11 @@ class Roster:
         """Remove a member. It must be committed that it is leaving (rule removed-for-good)."""
         addresses = {each: at for each, at in self.addresses.items() if each != member}
         return replace(
-            self, members=self.members.change([(Kind.REMOVED, member)]), addresses=addresses,
+            self,
+            members=self.members.change([(Kind.REMOVED, member)]),
+            addresses=addresses,
             removed=(*self.removed, member)[-_REMOVED_MAX:],
-        )  # fmt: skip
+        )
 
     def encode(self) -> bytes:
         """The row's value: JSON, with ids in hex. Fields with decode()'s default are left out."""

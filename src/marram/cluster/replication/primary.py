@@ -492,9 +492,16 @@ class ReplicaFeed:
             effects.append(Hold(self.sent.sequence))
         heartbeat_ms = self._options.heartbeat_ns // _MS_NS
         message = Welcome(
-            self._handshake.proof(), host.store_id, host.epoch, self._newest, plan, diverged_after,
-            host.primary, heartbeat_ms, (host.run_id, *host.route),
-        )  # fmt: skip
+            self._handshake.proof(),
+            host.store_id,
+            host.epoch,
+            self._newest,
+            plan,
+            diverged_after,
+            host.primary,
+            heartbeat_ms,
+            (host.run_id, *host.route),
+        )
         return [*effects, Send(message)]
 
     def _begin(self) -> list[Effect]:
@@ -567,10 +574,15 @@ class ReplicaFeed:
             chain = crc32(payload, chain) if known is None else known
             self._pending.append(
                 Batches(
-                    sequence + 1, count, frame.epoch, frame.time_ms, self._status.committed,
-                    chain, payload,
+                    sequence + 1,
+                    count,
+                    frame.epoch,
+                    frame.time_ms,
+                    self._status.committed,
+                    chain,
+                    payload,
                 )
-            )  # fmt: skip
+            )
             sequence += count
 
     def _acknowledged(self, ack: Ack, now_ns: int) -> list[Effect]:
@@ -603,10 +615,15 @@ class ReplicaFeed:
         behind = self.lag(now_ns)
         return Send(
             Heartbeat(
-                status.newest, status.committed, status.time_ms, self.stream,
-                behind.bytes, int(behind.seconds * 1000), status.ahead_ms,
+                status.newest,
+                status.committed,
+                status.time_ms,
+                self.stream,
+                behind.bytes,
+                int(behind.seconds * 1000),
+                status.ahead_ms,
             )
-        )  # fmt: skip
+        )
 
     # -- private: the end --------------------------------------------------------------------------
 

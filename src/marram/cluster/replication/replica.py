@@ -442,9 +442,16 @@ class Follower:
         self.state = State.LOGIN
         self.heard_ns = now_ns
         login = Login(
-            self._handshake.proof(), own.store_id, self._node_id, own.epoch, own.newest, own.oldest,
-            own.floor, self._options.window_bytes, self._address,
-        )  # fmt: skip
+            self._handshake.proof(),
+            own.store_id,
+            self._node_id,
+            own.epoch,
+            own.newest,
+            own.oldest,
+            own.floor,
+            self._options.window_bytes,
+            self._address,
+        )
         return [Send(login)]
 
     def _compares(self, message: Compare, now_ns: int) -> list[Effect]:

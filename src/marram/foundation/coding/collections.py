@@ -331,8 +331,12 @@ class Remaining(Hash):
     def halves(self) -> list[bytes]:
         """See Table."""
         both = self._whole.halves()
-        return [both[at + half] for at in range(0, len(both), 2) if self.has(both[at])
-                for half in (0, 1)]  # fmt: skip
+        return [
+            both[at + half]
+            for at in range(0, len(both), 2)
+            if self.has(both[at])
+            for half in (0, 1)
+        ]
 
     def bulks(self, halves: int, kind: int) -> Bulks:
         """See Table."""

@@ -263,6 +263,7 @@ def _move_of(key: bytes, value: bytes) -> Event:
 
 def _within(changes: Sequence[Change]) -> str:
     """The slots that a batch's range deletions apply to, as text; "" for all."""
-    found = (value for _, where, key, value, *_ in changes
-             if where == OWN_KEYSPACE and key == WITHIN_KEY)  # fmt: skip
+    found = (
+        value for _, where, key, value, *_ in changes if where == OWN_KEYSPACE and key == WITHIN_KEY
+    )
     return (next(found, None) or b"").decode()

@@ -40,9 +40,13 @@ from marram.foundation.native.elements import Collection, read_items, read_steps
 _CLASSES: Final = {kind.type: kind for kind in (Hash, List, Set, SortedSet, Stream)}
 
 TYPE_NAMES: Final = {
-    TYPE_STRING: "string", List.type: "list", Set.type: "set", SortedSet.type: "zset",
-    Hash.type: "hash", Stream.type: "stream",
-}  # fmt: skip
+    TYPE_STRING: "string",
+    List.type: "list",
+    Set.type: "set",
+    SortedSet.type: "zset",
+    Hash.type: "hash",
+    Stream.type: "stream",
+}
 """What Redis calls the types."""
 DECODED: Final = 4
 """Roughly how much larger a live value is than its bytes, as a factor."""

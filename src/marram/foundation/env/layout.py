@@ -60,9 +60,25 @@ LEFT_BY_SYSTEM = frozenset((LOST_FOUND, ".DS_Store"))
 """A directory that has only these counts as empty. macOS's Finder leaves the second."""
 
 _NAMES = frozenset(
-    {LOCK, VERSION, NEW_VERSION, NEW_LOG, TABLES, ROLE, NEW_ROLE, MEMBER, NEW_MEMBER, CLOCK,
-     NEW_CLOCK, COMPRESSION, NEW_COMPRESSION, COPYING, UPGRADE, RESERVE}
-)  # fmt: skip
+    {
+        LOCK,
+        VERSION,
+        NEW_VERSION,
+        NEW_LOG,
+        TABLES,
+        ROLE,
+        NEW_ROLE,
+        MEMBER,
+        NEW_MEMBER,
+        CLOCK,
+        NEW_CLOCK,
+        COMPRESSION,
+        NEW_COMPRESSION,
+        COPYING,
+        UPGRADE,
+        RESERVE,
+    }
+)
 _MAGICS = (b"marramLG", b"marramMF", b"marramST", b"marramBL")  # of logs, manifests, tables, blobs
 _COPY_SIZE = knob("env.layout.copy_size", 1024 * 1024)
 

@@ -1,6 +1,6 @@
 """How much of its limits the process has left.
 
-Not here: raising a limit, which only a server does (server/app.py).
+Not here: raising a limit, which only a server does (server/process.py).
 Threading: any thread.
 """
 

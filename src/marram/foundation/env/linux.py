@@ -21,9 +21,19 @@ if TYPE_CHECKING:
     import socket
 
 __all__ = [
-    "DRAINS_AFTER_SHUTDOWN", "O_LOOKUP", "SOCKET_PATH_MAX", "File", "admit_to_socket", "is_at",
-    "is_stopped", "lock_holder", "peer_of", "place_of", "short_path", "sync",
-]  # fmt: skip
+    "DRAINS_AFTER_SHUTDOWN",
+    "O_LOOKUP",
+    "SOCKET_PATH_MAX",
+    "File",
+    "admit_to_socket",
+    "is_at",
+    "is_stopped",
+    "lock_holder",
+    "peer_of",
+    "place_of",
+    "short_path",
+    "sync",
+]
 
 O_LOOKUP: Final = getattr(os, "O_PATH", 0)  # Windows imports this module, too
 """The flag that opens a directory only to look up names in it."""

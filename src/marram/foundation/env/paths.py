@@ -25,8 +25,12 @@ def expand_home(path: str, *, keep_literal: bool = True) -> str:
     literal = os.path.abspath(path)
     _logger.warning(
         "%s is taken to mean %s, because that exists, in a folder named %s. To use the home "
-        "directory, move it to %s", path, literal, path.partition("/")[0], expanded,
-    )  # fmt: skip
+        "directory, move it to %s",
+        path,
+        literal,
+        path.partition("/")[0],
+        expanded,
+    )
     return literal
 
 

@@ -264,9 +264,13 @@ def start_detached(module: str, argument: str, inherited: Sequence[int], log: st
         # Not through `subprocess` or `os`. gevent replaces them, with a fork that runs Python's
         # hooks, and with waits that work only on the main thread.
         pid = posix.posix_spawn(
-            command[0], command, isolated_variables(), file_actions=actions, setpgroup=0,
+            command[0],
+            command,
+            isolated_variables(),
+            file_actions=actions,
+            setpgroup=0,
             setsigmask=(),
-        )  # fmt: skip
+        )
     code = 0
     with suppress(ChildProcessError):  # the host reaps all children
         code = os.waitstatus_to_exitcode(posix.waitpid(pid, 0)[1])

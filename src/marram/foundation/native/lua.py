@@ -127,9 +127,12 @@ class Interpreter:
 
         self._errors = lua51.LuaError
         self._lua = lua51.LuaRuntime(
-            encoding=None, register_eval=False, register_builtins=False,
-            unpack_returned_tuples=True, max_memory=max_bytes,
-        )  # fmt: skip
+            encoding=None,
+            register_eval=False,
+            register_builtins=False,
+            unpack_returned_tuples=True,
+            max_memory=max_bytes,
+        )
         self._run: Any = None
 
     def begin(self, text: bytes, name: bytes, *given: Any) -> Any:
@@ -139,9 +142,17 @@ class Interpreter:
         self._run, ready, call, pcall, is_plain = self._lua.execute(
             _TABLES, lambda *words: own().called(list(words)), name=b"=tables"
         )
-        return ready(*self._lua.execute(
-            text, call, pcall, lambda *asked: own().asked(list(asked)), is_plain, *given, name=name
-        ))  # fmt: skip
+        return ready(
+            *self._lua.execute(
+                text,
+                call,
+                pcall,
+                lambda *asked: own().asked(list(asked)),
+                is_plain,
+                *given,
+                name=name,
+            )
+        )
 
     def run(
         self, start: Function, body: Function, words: Sequence[bytes], at: int, stop: int

@@ -51,7 +51,7 @@ class Packed:
         "_stored",
         "count",
         "data_bytes",
-    )  # fmt: skip
+    )
 
     count: int
     data_bytes: int

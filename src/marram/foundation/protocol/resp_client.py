@@ -126,9 +126,15 @@ class ReplyParser:
     """
 
     __slots__ = (
-        "_bulk", "_bulk_kind", "_limits", "_open", "_quick_bytes", "_reply_bytes", "_tail",
+        "_bulk",
+        "_bulk_kind",
+        "_limits",
+        "_open",
+        "_quick_bytes",
+        "_reply_bytes",
+        "_tail",
         "error",
-    )  # fmt: skip
+    )
 
     error: ProtocolError | None
     """Why the connection is unusable, or None. Once set, feed() raises it."""

@@ -153,12 +153,20 @@ class _Sizes(click.ParamType[tuple[int, int]]):
     "--no-fill", is_flag=True, help="Skip the load phase, because the records exist already."
 )
 @click.option("--seed", type=int, default=1, help="The random seed [1].")
-@output_options  # fmt: skip
+@output_options
 def bench(
-    addresses: tuple[str, ...], rounds: int, ask_password: bool, directory: str | None,
-    durability: str | None, engine: str | None, protocol: str | None, as_json: bool,
-    output: str | None, plot: str | None, **options: Any,
-) -> int:  # fmt: skip
+    addresses: tuple[str, ...],
+    rounds: int,
+    ask_password: bool,
+    directory: str | None,
+    durability: str | None,
+    engine: str | None,
+    protocol: str | None,
+    as_json: bool,
+    output: str | None,
+    plot: str | None,
+    **options: Any,
+) -> int:
     """Measure a server's throughput and latency under load.
 
     Without --connect it starts a temporary server on an empty store, and stops it afterwards.
@@ -223,9 +231,11 @@ def _workload(options: dict[str, Any]) -> Workload:
     ratio, ycsb = options["read_ratio"], options["ycsb"]
     size: tuple[int, int] = options["sizes"] or ((YCSB_BYTES if ycsb else _SIZE),) * 2
     values: dict[str, Any] = {
-        "records": options["keys"], "theta": options["theta"],
-        "size_min": size[0], "size_max": size[1],
-    }  # fmt: skip
+        "records": options["keys"],
+        "theta": options["theta"],
+        "size_min": size[0],
+        "size_max": size[1],
+    }
     if ycsb:
         if ratio is not None:
             raise click.UsageError("--ycsb sets the mix; leave out --read-ratio")
@@ -249,9 +259,17 @@ def _load(endpoint: Endpoint, workload: Workload, options: dict[str, Any]) -> Lo
         requests = 100_000
     try:
         return Load(
-            endpoint, workload, options["clients"], options["pipeline"], requests, seconds,
-            options["rate"], options["processes"], options["seed"], not options["no_fill"],
-        )  # fmt: skip
+            endpoint,
+            workload,
+            options["clients"],
+            options["pipeline"],
+            requests,
+            seconds,
+            options["rate"],
+            options["processes"],
+            options["seed"],
+            not options["no_fill"],
+        )
     except InvalidArgument as error:
         raise click.UsageError(str(error)) from None
 
@@ -309,9 +327,11 @@ def _live(plan: Load) -> Iterator[Progress | None]:
     from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
     columns = (
-        TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn(),
+        TextColumn("{task.description}"),
+        BarColumn(),
+        TimeElapsedColumn(),
         TextColumn("{task.fields[rate]}"),
-    )  # fmt: skip
+    )
     # The callback redraws once a second. A refresh thread would disturb the latencies more often.
     with Progress(
         *columns, console=Console(stderr=True), transient=True, auto_refresh=False

@@ -269,9 +269,15 @@ class OpenLoop:
     """A request is due every 1 / rate seconds, however fast the server replies."""
 
     def __init__(
-        self, stream: Stream, tally: Tally, clock: Clock, depth: int, rate: float, requests: int,
+        self,
+        stream: Stream,
+        tally: Tally,
+        clock: Clock,
+        depth: int,
+        rate: float,
+        requests: int,
         alarms: Alarms,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """depth: requests in flight per connection. rate: per second. requests: the total."""
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._stream = stream

@@ -295,15 +295,22 @@ def stream_of(load: Load, share: int, shares: int) -> Stream:
 
 
 async def fill(
-    load: Load, connect: Connect, clock: Clock = time.perf_counter_ns,
+    load: Load,
+    connect: Connect,
+    clock: Clock = time.perf_counter_ns,
     progress: Progress | None = None,
-) -> Measured:  # fmt: skip
+) -> Measured:
     """Write all records. Raises ServerError if one is refused."""
     clients = min(FILL_CLIENTS, load.clients)
     filling = replace(
-        load, clients=clients, depth=FILL_DEPTH, requests=load.workload.records, seconds=None,
-        rate=None, processes=1,
-    )  # fmt: skip
+        load,
+        clients=clients,
+        depth=FILL_DEPTH,
+        requests=load.workload.records,
+        seconds=None,
+        rate=None,
+        processes=1,
+    )
     stream = Fill(make_wire(load.endpoint), load.workload, load.seed)
     measured = await drive(filling, connect, stream, clock=clock, progress=progress, title="fill")
     if measured.errors:
@@ -312,10 +319,16 @@ async def fill(
 
 
 async def drive(
-    load: Load, connect: Connect, stream: Stream, *, clock: Clock = time.perf_counter_ns,
-    alarms: Alarms = make_alarm, progress: Progress | None = None, title: str = "load",
+    load: Load,
+    connect: Connect,
+    stream: Stream,
+    *,
+    clock: Clock = time.perf_counter_ns,
+    alarms: Alarms = make_alarm,
+    progress: Progress | None = None,
+    title: str = "load",
     ready: Callable[[], Awaitable[None]] | None = None,
-) -> Measured:  # fmt: skip
+) -> Measured:
     """Run a load in this process. ready: awaited between connecting and beginning.
 
     Raises ConnectionLost, ServerError: the greeting was refused.
@@ -352,9 +365,14 @@ async def drive(
 
 
 async def _open(
-    load: Load, connect: Connect, wire: Wire, tally: Tally, stream: Stream, clock: Clock,
+    load: Load,
+    connect: Connect,
+    wire: Wire,
+    tally: Tally,
+    stream: Stream,
+    clock: Clock,
     made: list[Connection],
-) -> None:  # fmt: skip
+) -> None:
     """Append connections that are connected and greeted to `made`."""
     name = load.endpoint.target.address
 
@@ -371,9 +389,14 @@ async def _open(
 
 
 async def _watch(
-    load: Load, pace: Pace, tally: Tally, clock: Clock, timeline: list[tuple[float, int]],
-    progress: Progress | None, title: str,
-) -> None:  # fmt: skip
+    load: Load,
+    pace: Pace,
+    tally: Tally,
+    clock: Clock,
+    timeline: list[tuple[float, int]],
+    progress: Progress | None,
+    title: str,
+) -> None:
     """Wait for the end of the run and sample its progress. Raises ConnectionLost if it stalls."""
     started_ns = moved_ns = clock()
     before = 0

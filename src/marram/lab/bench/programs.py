@@ -94,10 +94,23 @@ class Marram:
             for word in (f"--{name}-port", "0" if name in self._listens else "off")
         ]
         command = [
-            self._python, "-m", "marram.cli.main", "serve", "--dir", f"{directory}/data",
-            "--durability", durability, "--engine", self.engine, "--host", HOST,
-            "--log-level", "error", *ports, *self._options,
-        ]  # fmt: skip
+            self._python,
+            "-m",
+            "marram.cli.main",
+            "serve",
+            "--dir",
+            f"{directory}/data",
+            "--durability",
+            durability,
+            "--engine",
+            self.engine,
+            "--host",
+            HOST,
+            "--log-level",
+            "error",
+            *ports,
+            *self._options,
+        ]
         with started(command, directory, self.name) as process:
             assert process.stdout is not None
             ready = process.stdout.readline().decode().split()
@@ -127,11 +140,16 @@ def started(command: Sequence[str], directory: str, name: str) -> Iterator[subpr
     stdout = subprocess.PIPE if name == "marram" else subprocess.DEVNULL
     with open(_log(directory), "wb") as log:
         process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=stdout, stderr=log, cwd=directory, env=env,
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=stdout,
+            stderr=log,
+            cwd=directory,
+            env=env,
             # A Ctrl-C is for this process, which then stops the server. A new session would also
             # have its own share of the processors (autogroup), and ignore the caller's priority.
             process_group=0,
-        )  # fmt: skip
+        )
     try:
         yield process
     finally:

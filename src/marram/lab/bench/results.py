@@ -85,7 +85,9 @@ def load_result(load: Load, measured: Measured, about: Mapping[str, Any]) -> dic
             "records_per_s": round(workload.records / measured.fill_s, 1),
         }
     return envelope(
-        "load", about, settings,
+        "load",
+        about,
+        settings,
         target=str(load.endpoint),
         requests=measured.requests,
         errors=measured.errors,
@@ -99,7 +101,7 @@ def load_result(load: Load, measured: Measured, about: Mapping[str, Any]) -> dic
         fill=filled,
         timeline=[[round(seconds, 3), done] for seconds, done in measured.timeline],
         histogram=overall.as_json(),
-    )  # fmt: skip
+    )
 
 
 def latency_ms(found: Histogram) -> dict[str, float]:

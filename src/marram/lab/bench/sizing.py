@@ -32,22 +32,48 @@ _PATIENT = ("--election-timeout-ms", "10000")  # the nodes compete for one machi
 
 
 @click.command()
-@click.option("--keys", type=click.IntRange(1, 10**9), default=1_000_000,
-              help="How many keys, of 16 bytes each [1000000].")  # fmt: skip
-@click.option("--size", type=click.IntRange(0, 64 << 20), default=100,
-              help="Value size in bytes; the values do not compress [100].")  # fmt: skip
-@click.option("--nodes", type=click.Choice(["1", "3", "5"]), default="1",
-              help="A single server, or a shard of so many nodes on this machine [1].")  # fmt: skip
+@click.option(
+    "--keys",
+    type=click.IntRange(1, 10**9),
+    default=1_000_000,
+    help="How many keys, of 16 bytes each [1000000].",
+)
+@click.option(
+    "--size",
+    type=click.IntRange(0, 64 << 20),
+    default=100,
+    help="Value size in bytes; the values do not compress [100].",
+)
+@click.option(
+    "--nodes",
+    type=click.Choice(["1", "3", "5"]),
+    default="1",
+    help="A single server, or a shard of so many nodes on this machine [1].",
+)
 @click.option("--engine", type=click.Choice(ENGINES), default="memory", help="[memory]")
-@click.option("--seconds", type=click.FloatRange(0, 10**6, min_open=True), default=10.0,
-              help="How long to measure writes [10].")  # fmt: skip
-@click.option("--dir", "directory", metavar="DIR", type=UserPath(exists=True, file_okay=False),
-              help="On the disk to measure [the temp directory].")  # fmt: skip
+@click.option(
+    "--seconds",
+    type=click.FloatRange(0, 10**6, min_open=True),
+    default=10.0,
+    help="How long to measure writes [10].",
+)
+@click.option(
+    "--dir",
+    "directory",
+    metavar="DIR",
+    type=UserPath(exists=True, file_okay=False),
+    help="On the disk to measure [the temp directory].",
+)
 @json_option
 def sizing(
-    keys: int, size: int, nodes: str, engine: str, seconds: float, directory: str | None,
+    keys: int,
+    size: int,
+    nodes: str,
+    engine: str,
+    seconds: float,
+    directory: str | None,
     as_json: bool,
-) -> None:  # fmt: skip
+) -> None:
     """Measure the memory, disk and writes a second for a number of keys.
 
     Writes are durable, from 50 clients. See docs/tuning.md.

@@ -49,8 +49,12 @@ class HttpWire:
         """PUT /v1/kv/KEY."""
         body = b'{"value":"%b"}' % b64encode(value)
         return b"PUT /v1/kv/%b HTTP/1.1\r\n%b%b\r\nContent-Length: %d\r\n\r\n%b" % (
-            _segment(key), self._head, b"Content-Type: application/json", len(body), body
-        )  # fmt: skip
+            _segment(key),
+            self._head,
+            b"Content-Type: application/json",
+            len(body),
+            body,
+        )
 
     def scan(self, key: bytes, count: int) -> bytes:
         """GET /v1/kv?start=KEY. Raises InvalidArgument: a page has no more than 1000."""

@@ -35,9 +35,12 @@ async def _work(plan: dict[str, Any]) -> None:
     load = Load.from_json(plan["load"])
     stream = stream_of(load, plan["share"], plan["shares"])
     measured = await drive(
-        load, connect_to(load.endpoint), stream,
-        progress=lambda title, done, seconds: _send(done=done), ready=_wait_for_go,
-    )  # fmt: skip
+        load,
+        connect_to(load.endpoint),
+        stream,
+        progress=lambda title, done, seconds: _send(done=done),
+        ready=_wait_for_go,
+    )
     _send(measured=measured.as_json())
 
 

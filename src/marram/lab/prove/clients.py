@@ -142,10 +142,11 @@ class RespClient:
 
     def _ask(self, port: int, steps: list[Step]) -> Result:
         commands = [
-            [b"GET", step.key.encode()] if step.value is None
+            [b"GET", step.key.encode()]
+            if step.value is None
             else [b"SET" if step.verb == "put" else b"APPEND", step.key.encode(), _encoded(step)]
             for step in steps
-        ]  # fmt: skip
+        ]
         is_single = steps[0].verb in ("get", "put")
         if not is_single:
             commands = [[b"MULTI"], *commands, [b"EXEC"]]

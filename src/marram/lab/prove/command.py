@@ -33,31 +33,71 @@ _OPERATIONS_MAX = 2_000_000  # a history is checked in memory
 
 @click.command()
 @click.argument("systems", nargs=-1, type=click.Choice(list(SYSTEMS)), metavar="[SYSTEM]...")
-@click.option("--seconds", type=click.IntRange(1, 3600), default=_USUAL.seconds, show_default=True,
-              help="How long each system runs.")  # fmt: skip
-@click.option("--rate", type=click.IntRange(6, 10_000), default=_USUAL.rate, show_default=True,
-              help="The most operations a second.")  # fmt: skip
-@click.option("--calm", "calm_s", type=click.IntRange(0, 3600), default=_USUAL.calm_s,
-              show_default=True, help="The mean seconds between faults.")  # fmt: skip
-@click.option("--faults", default="", metavar="NAME,...",
-              help=f"Inject only these: {', '.join(HOW)}.")  # fmt: skip
-@click.option("--engine", type=click.Choice(["memory", "lsm"]), default=_USUAL.engine,
-              show_default=True, help="marram's storage engine.")  # fmt: skip
-@click.option("--durability", type=click.Choice(["sync", "interval", "none"]),
-              default=_USUAL.durability, show_default=True,
-              help="For Redis: appendfsync always, everysec, no.")  # fmt: skip
+@click.option(
+    "--seconds",
+    type=click.IntRange(1, 3600),
+    default=_USUAL.seconds,
+    show_default=True,
+    help="How long each system runs.",
+)
+@click.option(
+    "--rate",
+    type=click.IntRange(6, 10_000),
+    default=_USUAL.rate,
+    show_default=True,
+    help="The most operations a second.",
+)
+@click.option(
+    "--calm",
+    "calm_s",
+    type=click.IntRange(0, 3600),
+    default=_USUAL.calm_s,
+    show_default=True,
+    help="The mean seconds between faults.",
+)
+@click.option(
+    "--faults", default="", metavar="NAME,...", help=f"Inject only these: {', '.join(HOW)}."
+)
+@click.option(
+    "--engine",
+    type=click.Choice(["memory", "lsm"]),
+    default=_USUAL.engine,
+    show_default=True,
+    help="marram's storage engine.",
+)
+@click.option(
+    "--durability",
+    type=click.Choice(["sync", "interval", "none"]),
+    default=_USUAL.durability,
+    show_default=True,
+    help="For Redis: appendfsync always, everysec, no.",
+)
 @click.option("--lease", "has_lease", is_flag=True, help="Run clusters with a read lease.")
 @click.option("--seed", type=int, help="Chooses operations and faults. By default a random one.")
-@click.option("--dir", "parent", type=UserPath(exists=True, file_okay=False, path_type=Path),
-              help="Work in new folders below this one, by default the temporary one.")  # fmt: skip
+@click.option(
+    "--dir",
+    "parent",
+    type=UserPath(exists=True, file_okay=False, path_type=Path),
+    help="Work in new folders below this one, by default the temporary one.",
+)
 @click.option("--keep", is_flag=True, help="Keep the files of runs that pass, too.")
-@click.option("--check", "kept", type=UserPath(exists=True, file_okay=False, path_type=Path),
-              help="Run nothing, and check the kept folder of a run again.")  # fmt: skip
+@click.option(
+    "--check",
+    "kept",
+    type=UserPath(exists=True, file_okay=False, path_type=Path),
+    help="Run nothing, and check the kept folder of a run again.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def prove(
-    systems: tuple[str, ...], faults: str, seed: int | None, parent: Path | None, keep: bool,
-    kept: Path | None, as_json: bool, **options: Any,
-) -> int:  # fmt: skip
+    systems: tuple[str, ...],
+    faults: str,
+    seed: int | None,
+    parent: Path | None,
+    keep: bool,
+    kept: Path | None,
+    as_json: bool,
+    **options: Any,
+) -> int:
     """Test the promises on this machine, under kills, power cuts and other faults.
 
     It starts its own servers on loopback, and touches no other. It needs Linux, and no root. The

@@ -41,12 +41,15 @@ def shape_of(world: World) -> str:
     size_ranks = sorted({0, told, *(size for four in sizes for size in four)})
     described = [
         (
-            each.role, each.voted, each.upstream != NO_NODE,
+            each.role,
+            each.voted,
+            each.upstream != NO_NODE,
             each.role != LEADER and sum(each.heard),
-            *map(epoch_ranks.index, own_epochs), *map(size_ranks.index, own_sizes),
+            *map(epoch_ranks.index, own_epochs),
+            *map(size_ranks.index, own_sizes),
         )
         for each, own_epochs, own_sizes in zip(members, epochs, sizes, strict=True)
-    ]  # fmt: skip
+    ]
     return _name(size_ranks.index(told), *sorted(described))
 
 

@@ -102,9 +102,14 @@ class Machine:
         command += self.command
         with (self.folder / "log").open("ab") as log:
             started = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=env,
-                cwd=self.folder, process_group=0,
-            )  # fmt: skip
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env=env,
+                cwd=self.folder,
+                process_group=0,
+            )
         self._supervisors.append(started)
         assert started.stdout is not None
         with started.stdout:

@@ -376,13 +376,17 @@ def canonical(world: World, kinds: tuple[int, ...]) -> World:
 def exchanged(world: World, order: Sequence[int]) -> World:
     """With the members in that order."""
     place = {old: new for new, old in enumerate(order)} | {NO_NODE: NO_NODE}
-    members = tuple([
-        each if each.upstream == NO_NODE and not each.heard else each._replace(
-            upstream=place[each.upstream],
-            heard=tuple([each.heard[i] for i in order]) if each.heard else (),
-        )
-        for each in [world.members[i] for i in order]
-    ])  # fmt: skip
+    members = tuple(
+        [
+            each
+            if each.upstream == NO_NODE and not each.heard
+            else each._replace(
+                upstream=place[each.upstream],
+                heard=tuple([each.heard[i] for i in order]) if each.heard else (),
+            )
+            for each in [world.members[i] for i in order]
+        ]
+    )
     answers = tuple([world.answers[i] for i in order]) if world.answers else ()
     return World(members, world.told, world.told_by, place[world.reader], answers)
 

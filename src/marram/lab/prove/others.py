@@ -61,10 +61,22 @@ class Redis(_Other):
         machine, port = self.add(name, is_for_nodes=name != "redis")
         machine.data.mkdir()
         machine.command = [
-            program, "--port", str(port), "--bind", HOST, "--dir", str(machine.data), "--save", "",
-            "--appendonly", "yes", "--appendfsync", FSYNC[self.plan.durability],
-            "--repl-diskless-sync-delay", "0",
-        ]  # fmt: skip
+            program,
+            "--port",
+            str(port),
+            "--bind",
+            HOST,
+            "--dir",
+            str(machine.data),
+            "--save",
+            "",
+            "--appendonly",
+            "yes",
+            "--appendfsync",
+            FSYNC[self.plan.durability],
+            "--repl-diskless-sync-delay",
+            "0",
+        ]
 
 
 class RedisFailover(Redis):
@@ -103,13 +115,26 @@ def etcd_command(name: str, data: Path, client: str, peers: dict[str, str]) -> l
     Raises Unsupported if etcd is not installed.
     """
     return [
-        _installed("etcd", "etcd-server"), "--name", name, "--data-dir", str(data),
-        "--listen-client-urls", client, "--advertise-client-urls", client,
-        "--listen-peer-urls", peers[name].replace(RELAY_HOST, HOST),
-        "--initial-advertise-peer-urls", peers[name],
-        "--initial-cluster", ",".join(f"{each}={url}" for each, url in peers.items()),
-        "--logger", "zap", "--log-outputs", "stderr",
-    ]  # fmt: skip
+        _installed("etcd", "etcd-server"),
+        "--name",
+        name,
+        "--data-dir",
+        str(data),
+        "--listen-client-urls",
+        client,
+        "--advertise-client-urls",
+        client,
+        "--listen-peer-urls",
+        peers[name].replace(RELAY_HOST, HOST),
+        "--initial-advertise-peer-urls",
+        peers[name],
+        "--initial-cluster",
+        ",".join(f"{each}={url}" for each, url in peers.items()),
+        "--logger",
+        "zap",
+        "--log-outputs",
+        "stderr",
+    ]
 
 
 class Etcd(_Other):
@@ -181,9 +206,20 @@ class Postgres(_Other):
         self._password = secrets.token_hex(16)
         machine.user = create_postgres(machine.folder, self._password).get("user")
         machine.command = [
-            str(postgres_programs() / "postgres"), "-D", "data", "-h", HOST, "-p", str(port),
-            "-k", "", "-c", "shared_buffers=16MB", "-c", "dynamic_shared_memory_type=mmap",
-        ]  # fmt: skip
+            str(postgres_programs() / "postgres"),
+            "-D",
+            "data",
+            "-h",
+            HOST,
+            "-p",
+            str(port),
+            "-k",
+            "",
+            "-c",
+            "shared_buffers=16MB",
+            "-c",
+            "dynamic_shared_memory_type=mmap",
+        ]
 
     def close(self) -> None:
         for machine in self.machines:

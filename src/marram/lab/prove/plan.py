@@ -33,10 +33,13 @@ class Plan(NamedTuple):
         """The command line that runs it again."""
         words = [f"marram prove {self.system} --seed {self.seed} --seconds {self.seconds}"]
         flags = {
-            "rate": f"--rate {self.rate}", "calm_s": f"--calm {self.calm_s}",
-            "engine": f"--engine {self.engine}", "durability": f"--durability {self.durability}",
-            "has_lease": "--lease", "faults": f"--faults {','.join(self.faults)}",
-        }  # fmt: skip
+            "rate": f"--rate {self.rate}",
+            "calm_s": f"--calm {self.calm_s}",
+            "engine": f"--engine {self.engine}",
+            "durability": f"--durability {self.durability}",
+            "has_lease": "--lease",
+            "faults": f"--faults {','.join(self.faults)}",
+        }
         usual = self._field_defaults
         return " ".join(
             words + [flags[name] for name in flags if getattr(self, name) != usual[name]]

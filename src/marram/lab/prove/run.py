@@ -42,9 +42,16 @@ from marram.lab.prove.systems import (
 from marram.lab.prove.workload import Workload
 
 SYSTEMS: Final[dict[str, type[System]]] = {
-    "embedded": Embedded, "shared": Shared, "server": Server, "cluster": Cluster, "shards": Shards,
-    "etcd": Etcd, "postgres": Postgres, "redis": Redis, "redis-failover": RedisFailover,
-}  # fmt: skip
+    "embedded": Embedded,
+    "shared": Shared,
+    "server": Server,
+    "cluster": Cluster,
+    "shards": Shards,
+    "etcd": Etcd,
+    "postgres": Postgres,
+    "redis": Redis,
+    "redis-failover": RedisFailover,
+}
 
 Json = dict[str, Any]
 
@@ -82,10 +89,15 @@ def run(plan: Plan, folder: Path) -> None:
         workload.stop(2 * TIMEOUT_S)  # no client may connect once the ports are free
         system.close()
     recorded = {
-        "plan": plan._asdict(), "version": system.version(), "began": began, "seconds": seconds,
-        "faults": faults.counts, "left_out": left_out, "undone_writes": faults.undone_writes,
+        "plan": plan._asdict(),
+        "version": system.version(),
+        "began": began,
+        "seconds": seconds,
+        "faults": faults.counts,
+        "left_out": left_out,
+        "undone_writes": faults.undone_writes,
         "findings": findings + workload.errors,
-    }  # fmt: skip
+    }
     (folder / "run.json").write_text(json.dumps(recorded))
     (folder / "faults.txt").write_text("".join(f"{line}\n" for line in faults.lines))
     with (folder / "history.jsonl").open("w") as file:

@@ -170,9 +170,13 @@ class Embedded(System):
         for number in range(1, self._processes + 1):
             machine, port = self.add(f"process{number}", data=data)
             machine.command = [
-                sys.executable, "-m", "marram.lab.prove.worker", str(port), str(data),
+                sys.executable,
+                "-m",
+                "marram.lab.prove.worker",
+                str(port),
+                str(data),
                 json.dumps(options),
-            ]  # fmt: skip
+            ]
 
     def client(self, number: int) -> Client:
         return WorkerClient((HOST, self.ports[self.machines[number % self._processes]]))
@@ -208,10 +212,15 @@ class Server(System):
     def _add_server(self, name: str, module: str, frame_port: object, *flags: str) -> None:
         machine, port = self.add(name)
         options = _store_options(self.plan) | {
-            "dir": machine.data, "host": HOST, "announce": RELAY_HOST, "resp_port": port,
-            "frame_port": frame_port, "http_port": "off", "grpc_port": "off",
+            "dir": machine.data,
+            "host": HOST,
+            "announce": RELAY_HOST,
+            "resp_port": port,
+            "frame_port": frame_port,
+            "http_port": "off",
+            "grpc_port": "off",
             "replica_log_bytes": 1 << 17,
-        }  # fmt: skip
+        }
         given = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
         given = [flag.replace("--mapped-log=False", "--no-mapped-log") for flag in given]
         machine.command = [sys.executable, "-m", module, "serve", *given, *flags]

@@ -22,12 +22,26 @@ def _module_list(context: Context, args: Args) -> Reply:
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
-        "module", "server", "Modules: there are none.",
+        "module",
+        "server",
+        "Modules: there are none.",
         (
-            row("server", "module|list", _module_list, 2, "admin noscript", "",
-                "Gives an empty list: there are no modules.", since="4.0.0",
-                support=Support.PARTIAL, tips="nondeterministic_output_order", control=True),
+            row(
+                "server",
+                "module|list",
+                _module_list,
+                2,
+                "admin noscript",
+                "",
+                "Gives an empty list: there are no modules.",
+                since="4.0.0",
+                support=Support.PARTIAL,
+                tips="nondeterministic_output_order",
+                control=True,
+            ),
         ),
-        since="4.0.0", support=Support.PARTIAL, note="There are no modules.",
+        since="4.0.0",
+        support=Support.PARTIAL,
+        note="There are no modules.",
     ),
-)  # fmt: skip
+)

@@ -109,9 +109,19 @@ def _ranges(args: Args) -> list[KeyRange]:
 # -- the table -------------------------------------------------------------------------------------
 
 ROWS: Final[tuple[Command, ...]] = (
-    row("marram", "changes", _changes, -2, "readonly noscript blocking no_multi",
+    row(
+        "marram",
+        "changes",
+        _changes,
+        -2,
+        "readonly noscript blocking no_multi",
         "position [PREFIX prefix] [SLOTS slots] [COUNT count] [BLOCK milliseconds] [SNAPSHOT] "
-        "[MOVES]", "Gives the changes after a position, in order, each change once.", since="0.3.0",
-        complexity="O(N) for N changes since", support=Support.OWN, find_ranges=_ranges,
-        control=True),
-)  # fmt: skip
+        "[MOVES]",
+        "Gives the changes after a position, in order, each change once.",
+        since="0.3.0",
+        complexity="O(N) for N changes since",
+        support=Support.OWN,
+        find_ranges=_ranges,
+        control=True,
+    ),
+)

@@ -103,9 +103,15 @@ def _migrate(context: Context, args: Args) -> Answer:
     if context.in_transaction:
         raise CommandError("ERR MIGRATE blocks, so it is not allowed inside MULTI")
     move = MigrateRequest(
-        args[1].decode("utf-8", "replace"), port, found, database,
-        timeout_ms if timeout_ms > 0 else _DEFAULT_MS, copies, replaces, login,
-    )  # fmt: skip
+        args[1].decode("utf-8", "replace"),
+        port,
+        found,
+        database,
+        timeout_ms if timeout_ms > 0 else _DEFAULT_MS,
+        copies,
+        replaces,
+        login,
+    )
     return context.node.copies.migrate(context.session, move)
 
 
@@ -138,18 +144,52 @@ _MIGRATE_SPECS: Final = (  # one key, or those after KEYS
 _row: Final = partial(row, "server", support=Support.PARTIAL, control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("replconf", _replconf, -1, "admin noscript loading stale allow_busy", "",
-         "Says what SYNC should send; redis-cli --rdb does.", since="3.0.0",
-         note="Only the options that a one-time copy needs."),
-    _row("sync", _sync, 1, "admin no_async_loading no_multi noscript", "",
-         "Sends all data as an RDB file.", note=_NOTE),
-    _row("psync", _sync, -3, "admin no_async_loading no_multi noscript", "replicationid offset",
-         "SYNC, as newer tools send it.", since="2.8.0", note=_NOTE),
-    row("generic", "migrate", _migrate, -6, "write movablekeys",
+    _row(
+        "replconf",
+        _replconf,
+        -1,
+        "admin noscript loading stale allow_busy",
+        "",
+        "Says what SYNC should send; redis-cli --rdb does.",
+        since="3.0.0",
+        note="Only the options that a one-time copy needs.",
+    ),
+    _row(
+        "sync",
+        _sync,
+        1,
+        "admin no_async_loading no_multi noscript",
+        "",
+        "Sends all data as an RDB file.",
+        note=_NOTE,
+    ),
+    _row(
+        "psync",
+        _sync,
+        -3,
+        "admin no_async_loading no_multi noscript",
+        "replicationid offset",
+        "SYNC, as newer tools send it.",
+        since="2.8.0",
+        note=_NOTE,
+    ),
+    row(
+        "generic",
+        "migrate",
+        _migrate,
+        -6,
+        "write movablekeys",
         "host port key destination-db timeout [COPY] [REPLACE] [AUTH password] [AUTH2 (auth2: "
         "username password)] [KEYS key...]",
         "Moves keys to another Redis or marram server, without blocking other clients.",
-        since="2.6.0", complexity="O(N)", keys=(3, 3, 1), find_keys=_moved_keys,
-        key_specs=_MIGRATE_SPECS, access="RW access delete, RW access delete incomplete",
-        categories="keyspace dangerous", tips="nondeterministic_output", control=True),
-)  # fmt: skip
+        since="2.6.0",
+        complexity="O(N)",
+        keys=(3, 3, 1),
+        find_keys=_moved_keys,
+        key_specs=_MIGRATE_SPECS,
+        access="RW access delete, RW access delete incomplete",
+        categories="keyspace dangerous",
+        tips="nondeterministic_output",
+        control=True,
+    ),
+)

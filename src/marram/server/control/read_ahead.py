@@ -94,8 +94,18 @@ def _neighbours(space: Space, key: bytes, reverse: bool) -> Iterator[bytes]:
 
 
 ROWS: Final = (
-    row("marram", "getahead", getahead, 2, "readonly noscript", "key",
+    row(
+        "marram",
+        "getahead",
+        getahead,
+        2,
+        "readonly noscript",
+        "key",
         "Gives a string; a shared directory's owner also copies it and its neighbours to shared "
-        "memory.", since="0.3.0", complexity="O(log(N)) for N keys stored", support=Support.OWN,
-        control=True),
-)  # fmt: skip
+        "memory.",
+        since="0.3.0",
+        complexity="O(log(N)) for N keys stored",
+        support=Support.OWN,
+        control=True,
+    ),
+)

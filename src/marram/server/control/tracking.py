@@ -137,11 +137,15 @@ def _tracking_info(context: Context, args: Args) -> Reply:
     session, is_in_exec = context.session, context.node.execution is not None
     caching = (session.request if is_in_exec else session.next_request).caching
     flags = [
-        (b"on", True), (b"bcast", options.is_broadcast), (b"optin", options.is_opt_in),
-        (b"caching-yes", caching is True), (b"optout", options.is_opt_out),
-        (b"caching-no", caching is False), (b"noloop", options.no_loop),
+        (b"on", True),
+        (b"bcast", options.is_broadcast),
+        (b"optin", options.is_opt_in),
+        (b"caching-yes", caching is True),
+        (b"optout", options.is_opt_out),
+        (b"caching-no", caching is False),
+        (b"noloop", options.no_loop),
         (b"broken_redirect", is_broken),
-    ]  # fmt: skip
+    ]
     return {
         b"flags": SetReply([name for name, is_set in flags if is_set]),
         b"redirect": options.redirect,
@@ -158,13 +162,37 @@ def _getredir(context: Context, args: Args) -> Reply:
 _row: Final = partial(row, "connection", since="6.0.0", control=True)
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("client|tracking", _tracking, -3, "loading noscript stale",
-         "(ON|OFF) [REDIRECT client-id] [PREFIX prefix...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-         "Sends the client invalidations for keys that it read, or for key prefixes."),
-    _row("client|trackinginfo", _tracking_info, 2, "loading noscript stale", "",
-         "Gives the tracking options.", since="6.2.0"),
-    _row("client|caching", _caching, 3, "loading noscript stale", "(YES|NO)",
-         "Says whether the client caches what the next command gives."),
-    _row("client|getredir", _getredir, 2, "loading noscript stale", "",
-         "Gives the connection that receives this one's invalidations."),
-)  # fmt: skip
+    _row(
+        "client|tracking",
+        _tracking,
+        -3,
+        "loading noscript stale",
+        "(ON|OFF) [REDIRECT client-id] [PREFIX prefix...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+        "Sends the client invalidations for keys that it read, or for key prefixes.",
+    ),
+    _row(
+        "client|trackinginfo",
+        _tracking_info,
+        2,
+        "loading noscript stale",
+        "",
+        "Gives the tracking options.",
+        since="6.2.0",
+    ),
+    _row(
+        "client|caching",
+        _caching,
+        3,
+        "loading noscript stale",
+        "(YES|NO)",
+        "Says whether the client caches what the next command gives.",
+    ),
+    _row(
+        "client|getredir",
+        _getredir,
+        2,
+        "loading noscript stale",
+        "",
+        "Gives the connection that receives this one's invalidations.",
+    ),
+)

@@ -481,9 +481,12 @@ class Connection(PendingReplies):
         """Close at once, dropping unsent replies, and log the reason."""
         if not self.transport.is_closing():
             event(
-                _logger, logging.WARNING, "client cut off",
-                reason=reason, client=address_of(self.transport, "peername"),
-            )  # fmt: skip
+                _logger,
+                logging.WARNING,
+                "client cut off",
+                reason=reason,
+                client=address_of(self.transport, "peername"),
+            )
         self.abort_silently()
 
     def unsent_bytes(self) -> int:

@@ -94,9 +94,11 @@ class KeyValues(KVServicer):
             await self._calls.wait_committed(call, value)
             self._calls.raise_for(deadline_ms)  # the user may be allowed GET, and not this
         return messages.GetReply(
-            found=value is not None, value=value or b"", deadline_ms=max(0, deadline_ms),
+            found=value is not None,
+            value=value or b"",
+            deadline_ms=max(0, deadline_ms),
             position=self._position(max(call.position, self._store.committed)),
-        )  # fmt: skip
+        )
 
     async def Put(self, request: messages.PutRequest, context: Context) -> messages.WriteReply:
         """Store a value."""
@@ -238,9 +240,12 @@ class KeyValues(KVServicer):
 def _event(event: Event) -> messages.Event:
     kind, key, value, number, position, type_ = event
     message = messages.Event(
-        position=position, kind=messages.Event.Kind.Value(kind.upper()), key=key,
-        deadline_ms=event.deadline_ms, expired=event.is_expired,
-    )  # fmt: skip
+        position=position,
+        kind=messages.Event.Kind.Value(kind.upper()),
+        key=key,
+        deadline_ms=event.deadline_ms,
+        expired=event.is_expired,
+    )
     if kind == "delete_range":
         message.stop = value or b""
     else:

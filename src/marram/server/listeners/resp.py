@@ -234,9 +234,12 @@ class RespConnection(Connection):
         if parser.error is not None and not self.stalled:
             self._registry.protocol_errors += 1
             event(
-                _logger, logging.INFO, "protocol error",
-                client=self.session.address, error=parser.error,
-            )  # fmt: skip
+                _logger,
+                logging.INFO,
+                "protocol error",
+                client=self.session.address,
+                error=parser.error,
+            )
             self._reply(ErrorReply("ERR " + parser.error), 0)
             self.close_after_error()
 
@@ -283,9 +286,21 @@ class EpollTransport(Polled):
     """One client's socket, as a Transport (transport.py)."""
 
     __slots__ = (
-        "_batch", "_batch_number", "_connection", "_high", "_is_closing", "_is_full", "_is_lost",
-        "_is_reading", "_sock", "_unsent", "_unsent_bytes", "_watched", "last_round", "listener",
-    )  # fmt: skip
+        "_batch",
+        "_batch_number",
+        "_connection",
+        "_high",
+        "_is_closing",
+        "_is_full",
+        "_is_lost",
+        "_is_reading",
+        "_sock",
+        "_unsent",
+        "_unsent_bytes",
+        "_watched",
+        "last_round",
+        "listener",
+    )
 
     def __init__(
         self, listener: EpollListener, sock: socket.socket, connection: RespConnection
@@ -542,10 +557,24 @@ class EpollListener:
     """Accepts the clients of one listening socket, and serves them in turns."""
 
     __slots__ = (
-        "_active", "_backlog", "_backoff", "_by_fd", "_committer", "_epoll", "_factory",
-        "_is_crowd", "_is_open", "_round", "_round_clients", "_round_ns", "_skips", "batch", "loop",
-        "sockets", "to_answer",
-    )  # fmt: skip
+        "_active",
+        "_backlog",
+        "_backoff",
+        "_by_fd",
+        "_committer",
+        "_epoll",
+        "_factory",
+        "_is_crowd",
+        "_is_open",
+        "_round",
+        "_round_clients",
+        "_round_ns",
+        "_skips",
+        "batch",
+        "loop",
+        "sockets",
+        "to_answer",
+    )
 
     def __init__(
         self,

@@ -117,9 +117,21 @@ class _Item(NamedTuple):
 
 
 _SIZES: Final = {
-    "b": 1, "B": 1, "h": 2, "H": 2, "i": 4, "I": 4, "l": 8, "L": 8, "T": 8, "f": 4, "d": 8, "x": 1,
-    "c": 1, "s": 0,
-}  # fmt: skip
+    "b": 1,
+    "B": 1,
+    "h": 2,
+    "H": 2,
+    "i": 4,
+    "I": 4,
+    "l": 8,
+    "L": 8,
+    "T": 8,
+    "f": 4,
+    "d": 8,
+    "x": 1,
+    "c": 1,
+    "s": 0,
+}
 
 
 def _items(layout: bytes, function: str) -> Iterator[_Item]:

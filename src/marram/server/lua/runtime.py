@@ -107,9 +107,13 @@ class Lua(Interpreter):
         self._host = host
         self._registered: list[Function] = []  # by the library that is being loaded
         self._compile, self._start, self._load = self.begin(
-            _source("sandbox"), b"=sandbox", _source("cjson"), _source("cmsgpack"),
-            max_bytes >> 10, version.encode(),
-        )  # fmt: skip
+            _source("sandbox"),
+            b"=sandbox",
+            _source("cjson"),
+            _source("cmsgpack"),
+            max_bytes >> 10,
+            version.encode(),
+        )
         self._answers: dict[bytes, Callable[..., Any]] = {
             b"look": self._look,
             b"allows": self._allows,

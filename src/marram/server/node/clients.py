@@ -54,10 +54,15 @@ class Clients:
     """The open sessions by id, and their held commands."""
 
     def __init__(
-        self, env: Env, loop: Loop, resume: Resume, settle: Settle, on_change: Callable[[], None],
+        self,
+        env: Env,
+        loop: Loop,
+        resume: Resume,
+        settle: Settle,
+        on_change: Callable[[], None],
         may_write: Callable[[Row, list[bytes]], bool],
         refuse: Callable[[Session, Row, str], ErrorReply],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """on_change: called when `paused` may have changed. may_write: whether a call may write.
 
         refuse: returns the error reply for a command that is not run.

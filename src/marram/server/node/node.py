@@ -93,9 +93,14 @@ class Node(Pipeline):
     """SHUTDOWN calls on_shutdown(save)."""
 
     def __init__(
-        self, store: Store, settings: Settings, env: Env, loop: Loop,
-        commands: Iterable[Command], make_context: Callable[[Node], object],
-    ) -> None:  # fmt: skip
+        self,
+        store: Store,
+        settings: Settings,
+        env: Env,
+        loop: Loop,
+        commands: Iterable[Command],
+        make_context: Callable[[Node], object],
+    ) -> None:
         """commands: the command table (server/control/table.py).
 
         make_context: makes the first argument of its control handlers (context.py).

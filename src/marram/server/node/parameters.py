@@ -429,11 +429,18 @@ class Parameters:
 
 # -- the parameters that options declare -----------------------------------------------------------
 
-_POLICY: Final = _translated({
-    "volatile-lru": "volatile-lru", "volatile-lfu": "volatile-lfu",
-    "volatile-random": "volatile-random", "volatile-ttl": "ttl", "allkeys-lru": "lru",
-    "allkeys-lfu": "lfu", "allkeys-random": "random", "noeviction": "none",
-})  # fmt: skip
+_POLICY: Final = _translated(
+    {
+        "volatile-lru": "volatile-lru",
+        "volatile-lfu": "volatile-lfu",
+        "volatile-random": "volatile-random",
+        "volatile-ttl": "ttl",
+        "allkeys-lru": "lru",
+        "allkeys-lfu": "lfu",
+        "allkeys-random": "random",
+        "noeviction": "none",
+    }
+)
 
 _SPECIAL_FORMATS: Final[dict[str, _Format]] = {
     "notify-keyspace-events": _EVENTS,
@@ -605,38 +612,65 @@ def _from_start(settings: Settings) -> dict[bytes, _Parameter]:
 
 
 _OLD_NAMES: Final = {
-    "slaveof": "replicaof", "slave-read-only": "replica-read-only",
-    "slave-ignore-maxmemory": "replica-ignore-maxmemory", "slave-lazy-flush": "replica-lazy-flush",
-    "slave-priority": "replica-priority", "slave-serve-stale-data": "replica-serve-stale-data",
+    "slaveof": "replicaof",
+    "slave-read-only": "replica-read-only",
+    "slave-ignore-maxmemory": "replica-ignore-maxmemory",
+    "slave-lazy-flush": "replica-lazy-flush",
+    "slave-priority": "replica-priority",
+    "slave-serve-stale-data": "replica-serve-stale-data",
     "min-slaves-max-lag": "min-replicas-max-lag",
     "repl-ping-slave-period": "repl-ping-replica-period",
     "list-max-ziplist-size": "list-max-listpack-size",
-}  # fmt: skip
+}
 """The names of older versions of Redis, which it still accepts, with the current ones."""
 
 _COMPAT_NUMBERS: Final = {
-    "active-defrag-cycle-max": 25, "active-defrag-cycle-min": 1,
-    "active-defrag-max-scan-fields": 1000, "active-defrag-threshold-lower": 10,
-    "active-defrag-threshold-upper": 100, "active-expire-effort": 1,
-    "auto-aof-rewrite-percentage": 100, "hz": 10, "list-compress-depth": 0,
-    "maxmemory-eviction-tenacity": 10, "min-replicas-max-lag": 10,
-    "repl-backlog-ttl": 3600, "repl-diskless-sync-delay": 5, "repl-ping-replica-period": 10,
-    "repl-timeout": 60, "replica-priority": 100, "set-max-listpack-entries": 128,
-}  # fmt: skip
+    "active-defrag-cycle-max": 25,
+    "active-defrag-cycle-min": 1,
+    "active-defrag-max-scan-fields": 1000,
+    "active-defrag-threshold-lower": 10,
+    "active-defrag-threshold-upper": 100,
+    "active-expire-effort": 1,
+    "auto-aof-rewrite-percentage": 100,
+    "hz": 10,
+    "list-compress-depth": 0,
+    "maxmemory-eviction-tenacity": 10,
+    "min-replicas-max-lag": 10,
+    "repl-backlog-ttl": 3600,
+    "repl-diskless-sync-delay": 5,
+    "repl-ping-replica-period": 10,
+    "repl-timeout": 60,
+    "replica-priority": 100,
+    "set-max-listpack-entries": 128,
+}
 _COMPAT_SIZES: Final = {
-    "active-defrag-ignore-bytes": 100 << 20, "auto-aof-rewrite-min-size": 64 << 20,
-    "repl-backlog-size": 1 << 20, "set-max-listpack-value": 64,
-}  # fmt: skip
+    "active-defrag-ignore-bytes": 100 << 20,
+    "auto-aof-rewrite-min-size": 64 << 20,
+    "repl-backlog-size": 1 << 20,
+    "set-max-listpack-value": 64,
+}
 _COMPAT_SWITCHES: Final = {
-    "activedefrag": False, "activerehashing": True, "aof-load-truncated": True,
-    "aof-rewrite-incremental-fsync": True, "aof-use-rdb-preamble": True, "dynamic-hz": True,
-    "jemalloc-bg-thread": True, "latency-tracking": True, "lazyfree-lazy-eviction": False,
-    "lazyfree-lazy-expire": False, "lazyfree-lazy-server-del": False,
-    "lazyfree-lazy-user-del": False, "lazyfree-lazy-user-flush": False,
-    "no-appendfsync-on-rewrite": False, "rdb-save-incremental-fsync": True, "rdbchecksum": True,
-    "rdbcompression": True, "repl-diskless-sync": True, "replica-lazy-flush": False,
+    "activedefrag": False,
+    "activerehashing": True,
+    "aof-load-truncated": True,
+    "aof-rewrite-incremental-fsync": True,
+    "aof-use-rdb-preamble": True,
+    "dynamic-hz": True,
+    "jemalloc-bg-thread": True,
+    "latency-tracking": True,
+    "lazyfree-lazy-eviction": False,
+    "lazyfree-lazy-expire": False,
+    "lazyfree-lazy-server-del": False,
+    "lazyfree-lazy-user-del": False,
+    "lazyfree-lazy-user-flush": False,
+    "no-appendfsync-on-rewrite": False,
+    "rdb-save-incremental-fsync": True,
+    "rdbchecksum": True,
+    "rdbcompression": True,
+    "repl-diskless-sync": True,
+    "replica-lazy-flush": False,
     "stop-writes-on-bgsave-error": True,
-}  # fmt: skip
+}
 
 
 def _compat() -> dict[bytes, _Parameter]:

@@ -106,9 +106,15 @@ class Pipeline(Runner):
         """Open a session. address, local_address: "host:port". push, close: see Session."""
         self.begin_turn()
         session = Session(
-            self.clients.next_id(), address, local_address, push, close, self._views[0],
-            self.now_ms, self.users.default,
-        )  # fmt: skip
+            self.clients.next_id(),
+            address,
+            local_address,
+            push,
+            close,
+            self._views[0],
+            self.now_ms,
+            self.users.default,
+        )
         if not self.logins.required:
             self.logins.accept(session)
         self.clients.add(session)

@@ -76,10 +76,17 @@ class BucketLink:
         heard_s = round((self._node.env.monotonic_ns() - self._heard_ns) / 1e9, 3)
         is_up = self.is_verified and not self.trouble
         return {
-            "host": self.upstream, "port": 0, "state": "connected" if is_up else "connect",
-            "trouble": self.trouble, "heard_s": heard_s, "primary": {}, "lag_positions": 0,
-            "lag_bytes": 0, "lag_seconds": 0.0 if is_up else heard_s, "full_syncs": 0,
-        }  # fmt: skip
+            "host": self.upstream,
+            "port": 0,
+            "state": "connected" if is_up else "connect",
+            "trouble": self.trouble,
+            "heard_s": heard_s,
+            "primary": {},
+            "lag_positions": 0,
+            "lag_bytes": 0,
+            "lag_seconds": 0.0 if is_up else heard_s,
+            "full_syncs": 0,
+        }
 
     def _fetch(self) -> _Step | None:
         """On the worker: return the next step; None if the archive has no more for now."""

@@ -218,12 +218,18 @@ def members_of(membership: Membership) -> list[GroupMember]:
         role = "voter" if member in roster.members.voting else "learner"
         found.append(
             GroupMember(
-                member.hex(), host.strip("[]"), int(port),
+                member.hex(),
+                host.strip("[]"),
+                int(port),
                 " ".join(f"{name}={address}" for name, address in at.items()),
-                "leader" if member == leader else role, is_own,
-                membership.is_connected(member, now_ns), lag, position, is_following,
+                "leader" if member == leader else role,
+                is_own,
+                membership.is_connected(member, now_ns),
+                lag,
+                position,
+                is_following,
             )
-        )  # fmt: skip
+        )
     return found
 
 
@@ -267,18 +273,24 @@ def status(membership: Membership) -> dict[str, Any]:
             {"time_ms": each.time_ms, "epoch": each.epoch, "leader": each.leader.hex()}
             for each in membership.election_log.leaderships
         ],
-        **_slots_and_members(membership.shard.own, members), **membership.shard.status(),
-    }  # fmt: skip
+        **_slots_and_members(membership.shard.own, members),
+        **membership.shard.status(),
+    }
     others = [
-        {"id": shard.group.hex(), "leader": shard.members[0].node if shard.members else None,
-         **_slots_and_members(shard.slots, shard.members)}
+        {
+            "id": shard.group.hex(),
+            "leader": shard.members[0].node if shard.members else None,
+            **_slots_and_members(shard.slots, shard.members),
+        }
         for shard in shards(membership)[1:]
-    ]  # fmt: skip
+    ]
     return {
-        "healthy": not problems, "problems": [str(each) for each in problems],
-        "details": [each.as_json() for each in problems], "node": membership.node_id.hex(),
+        "healthy": not problems,
+        "problems": [str(each) for each in problems],
+        "details": [each.as_json() for each in problems],
+        "node": membership.node_id.hex(),
         "groups": [own, *others],
-    }  # fmt: skip
+    }
 
 
 def _slots_and_members(slots: Slots, members: list[GroupMember]) -> dict[str, Any]:
@@ -286,9 +298,13 @@ def _slots_and_members(slots: Slots, members: list[GroupMember]) -> dict[str, An
         "slots": [list(run) for run in slots.runs],
         "members": [
             {
-                "node": each.node, "address": each.address, "role": each.role, "lag": each.lag,
-                "connected": each.is_heard, "following": each.is_following,
+                "node": each.node,
+                "address": each.address,
+                "role": each.role,
+                "lag": each.lag,
+                "connected": each.is_heard,
+                "following": each.is_following,
             }
             for each in members
         ],
-    }  # fmt: skip
+    }

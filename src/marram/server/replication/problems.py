@@ -174,9 +174,10 @@ def _of_leadership(membership: Membership) -> Iterator[Problem]:
         yield from _of_replica(membership.replication, membership, advice)
     else:
         fit = {
-            node: 1 for node in membership.roster.members.voting
+            node: 1
+            for node in membership.roster.members.voting
             if membership.is_followed_by(node) and not membership.health.trouble_of(node)
-        }  # fmt: skip
+        }
         if not membership.leads or reached({**fit, me: 1}, *membership.roster.members.sets) != 1:
             yield Problem("no_majority", f"{membership.name_of(me)} {NO_MAJORITY}", FIX_VOTERS, me)
 

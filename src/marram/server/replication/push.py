@@ -40,9 +40,12 @@ class Pusher:
     """Has the links of one node send their replicas what is new."""
 
     def __init__(
-        self, node: NodeState, links: Sequence[ReplicaConnection], levels: AckLevels,
+        self,
+        node: NodeState,
+        links: Sequence[ReplicaConnection],
+        levels: AckLevels,
         note_log_end: Callable[[], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """links: the caller keeps it up to date. note_log_end: called before each push."""
         self._links = links
         self._levels = levels

@@ -123,9 +123,12 @@ def _read_member(env: Env, directory: str) -> tuple[Ballot | None, bool]:
     try:
         epoch = int(fields["epoch"])
         ballot = Ballot(
-            bytes.fromhex(fields["node"]), epoch, bytes.fromhex(fields["vote"]),
-            bool(fields.get("joined", epoch > 0)), bytes.fromhex(fields.get("removed_by", "")),
-        )  # fmt: skip
+            bytes.fromhex(fields["node"]),
+            epoch,
+            bytes.fromhex(fields["vote"]),
+            bool(fields.get("joined", epoch > 0)),
+            bytes.fromhex(fields.get("removed_by", "")),
+        )
         return ballot, fields["file"] == identity
     except (KeyError, TypeError, ValueError):
         raise Corruption("this is no record of a cluster node", f"{directory}/{MEMBER}") from None
@@ -134,9 +137,12 @@ def _read_member(env: Env, directory: str) -> tuple[Ballot | None, bool]:
 def write_ballot(env: Env, directory: str, ballot: Ballot) -> None:
     """Replace the file `member` durably. Raises OSError."""
     fields = {
-        "node": ballot.node_id.hex(), "epoch": ballot.epoch, "vote": ballot.vote.hex(),
-        "joined": ballot.has_joined, "removed_by": ballot.removed_by.hex(),
-    }  # fmt: skip
+        "node": ballot.node_id.hex(),
+        "epoch": ballot.epoch,
+        "vote": ballot.vote.hex(),
+        "joined": ballot.has_joined,
+        "removed_by": ballot.removed_by.hex(),
+    }
 
     def text(file: File) -> bytes:
         return json.dumps({**fields, "file": file.identity()}).encode()

@@ -128,8 +128,9 @@ class ServerRole(ReplicationState):
                 write_record(env, store.directory, wanted)
             record = wanted
         elif record != Record():
-            _logger.warning("%s, and keeps that role; --replica-of none makes it a primary",
-                            _describe(record))  # fmt: skip
+            _logger.warning(
+                "%s, and keeps that role; --replica-of none makes it a primary", _describe(record)
+            )
         self.deposed_by = record.deposed_by
         if record.upstream:
             self.step_down(lambda: None)
@@ -414,8 +415,10 @@ class ServerRole(ReplicationState):
         self.deposed_by = epoch
         _logger.error(
             "deposed: a replica knows of epoch %d, this primary is at %d; it takes no more writes. "
-            "REPLICAOF host port makes it follow the new primary", epoch, self._store.epoch,
-        )  # fmt: skip
+            "REPLICAOF host port makes it follow the new primary",
+            epoch,
+            self._store.epoch,
+        )
         self._update_refusals()
         store, env, record = self._store, self._store.env, Record("", epoch)
         self._work.do(lambda: write_record(env, store.directory, record), self._recorded)
@@ -490,9 +493,14 @@ class ServerRole(ReplicationState):
             primary = " ".join(f"{name}={at}" for name, at in self.primary.items())
             route = self.upstream_connection.follower.route
         return Host(
-            store.store_id, self.run_id, self.epoch, not self.is_replica, self.is_verified,
-            primary, route,
-        )  # fmt: skip
+            store.store_id,
+            self.run_id,
+            self.epoch,
+            not self.is_replica,
+            self.is_verified,
+            primary,
+            route,
+        )
 
     def admit(self, link: ReplicaConnection) -> None:
         """A replica has logged in: close its earlier links."""

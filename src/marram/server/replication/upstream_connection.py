@@ -108,9 +108,13 @@ class UpstreamConnection:
         self._store = replication.node.store
         self._now = replication.node.env.monotonic_ns
         self.follower: Follower = Follower(
-            replication.node_id, replication.run_id, options, address=replication.address,
-            committed=committed, is_member=self._node.is_member,
-        )  # fmt: skip
+            replication.node_id,
+            replication.run_id,
+            options,
+            address=replication.address,
+            committed=committed,
+            is_member=self._node.is_member,
+        )
         self.link: int = 0
         """The number of the present link. Events that carry another number are ignored."""
         self._transport: LinkTransport | None = None
@@ -344,9 +348,12 @@ class UpstreamConnection:
         store = self._store
         store_id = store.store_id if store.last else NO_STORE
         return StoreState(
-            store_id, self._replica.epoch, store.history.newest(), store.history.oldest,
+            store_id,
+            self._replica.epoch,
+            store.history.newest(),
+            store.history.oldest,
             store.generations.position,
-        )  # fmt: skip
+        )
 
     def _close(self, effect: fx.Close) -> None:
         self.link += 1
@@ -423,9 +430,13 @@ class UpstreamConnection:
         try:
             for batches in effect.batches:
                 frame = Frame(
-                    batches.first, batches.count, batches.epoch, batches.time_ms, batches.payload,
+                    batches.first,
+                    batches.count,
+                    batches.epoch,
+                    batches.time_ms,
+                    batches.payload,
                     batches.chain,
-                )  # fmt: skip
+                )
                 self._replication.write_frame(frame)
                 self._note_resumed()
         except (ValueError, Error, OSError) as error:

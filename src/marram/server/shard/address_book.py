@@ -121,6 +121,7 @@ class AddressBook:
     def _incoming(self) -> list[Peer]:
         """The connections that members of this shard opened to us, the newest one last."""
         return [
-            peer for peer in self._mesh.peers
+            peer
+            for peer in self._mesh.peers
             if peer.announced and peer.is_open and not self._mesh.is_foreign(peer)
-        ]  # fmt: skip
+        ]

@@ -127,9 +127,10 @@ class Mesh:
     def reached(self) -> Collection[Peer]:
         """One connection to each connected member of this shard."""
         return {
-            peer.node_id: peer for peer in self.peers
+            peer.node_id: peer
+            for peer in self.peers
             if peer.is_open and peer.node_id in self._state.roster.members.all_nodes
-        }.values()  # fmt: skip
+        }.values()
 
     def send(self, member: bytes, message: ElectionMessage) -> None:
         """Send a message to a member. It is dropped if there is no connection."""

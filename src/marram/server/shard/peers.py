@@ -72,9 +72,14 @@ class Peer:
     """
 
     def __init__(
-        self, member: MemberState, events: PeerEvents, address: str = "", host: str = "", *,
+        self,
+        member: MemberState,
+        events: PeerEvents,
+        address: str = "",
+        host: str = "",
+        *,
         is_probe: bool = False,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.address = address
         self.is_probe = is_probe
         self.host: str = address.rpartition(":")[0] or host
@@ -221,10 +226,13 @@ class Peer:
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # large messages may follow the Reception
         self.send(
             Introduction(
-                self._handshake.proof(), member.shard_id, member.node_id,
-                member.is_joining, self._replication.address,
+                self._handshake.proof(),
+                member.shard_id,
+                member.node_id,
+                member.is_joining,
+                self._replication.address,
             )
-        )  # fmt: skip
+        )
 
     def _introduced(self, message: Introduction) -> None:
         if not self._handshake.accepts(message.proof):

@@ -36,9 +36,12 @@ class Reconfiguration:
     """Changes the membership row. Only a leader uses it."""
 
     def __init__(
-        self, state: MemberState, addresses: AddressBook, write: Callable[[Roster], None],
+        self,
+        state: MemberState,
+        addresses: AddressBook,
+        write: Callable[[Roster], None],
         transfer: Callable[[], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """write: writes a new row. transfer: transfers leadership, if a successor is ready."""
         self._state = state
         self._addresses = addresses

@@ -67,9 +67,12 @@ class SlotImporter:
     """On a leader, imports slots: one Arrival at a time, and one request for changes at a time."""
 
     def __init__(
-        self, shard: OwnSlots, connections: ShardConnections, on_retry: Callable[[], None],
+        self,
+        shard: OwnSlots,
+        connections: ShardConnections,
+        on_retry: Callable[[], None],
         on_taken: Callable[[], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """on_retry: calls advance() after a failed step. on_taken: called once slots are taken."""
         self.rows: int = 0
         """How many changes the present import has applied, including the keys of its copy."""
@@ -131,10 +134,13 @@ class SlotImporter:
             promised = NO_SLOTS if moves.arrival.number == self._unasked else slots
             self._shard.write(
                 moves=replace(
-                    moves, arrival=None, wanted=moves.wanted | slots,
-                    orphaned=moves.orphaned | slots, promised=moves.promised | promised,
+                    moves,
+                    arrival=None,
+                    wanted=moves.wanted | slots,
+                    orphaned=moves.orphaned | slots,
+                    promised=moves.promised | promised,
                 )
-            )  # fmt: skip
+            )
 
     def reset(self) -> None:
         """This node has begun or ceased to lead: drop the state that is not in the log."""
@@ -167,9 +173,16 @@ class SlotImporter:
             self._shard.later(wait_s, lambda: self._fetch(arrival))
             return
         args = [
-            b"CHANGES", self._after, b"SLOTS", str(arrival.slots).encode(), b"SNAPSHOT",
-            b"COUNT", b"%d" % _COUNT, b"BLOCK", b"%d" % (1 if self._given else _WAIT_MS),
-        ]  # fmt: skip
+            b"CHANGES",
+            self._after,
+            b"SLOTS",
+            str(arrival.slots).encode(),
+            b"SNAPSHOT",
+            b"COUNT",
+            b"%d" % _COUNT,
+            b"BLOCK",
+            b"%d" % (1 if self._given else _WAIT_MS),
+        ]
         ask = self._connections.ask
         ask(arrival.source, [b"TIME"], self._time_fetched)
         ask(arrival.source, args, lambda reply: self._fetched(arrival, reply))

@@ -97,9 +97,10 @@ class Series(NamedTuple):
         if to.time_ms > self.end.wall_ms or to.sequence > self.end.mark.sequence:
             return None
         earlier = [
-            each for each in self.copies
+            each
+            for each in self.copies
             if (each.wall_ms <= to.time_ms if to.time_ms else each.sequence <= to.sequence)
-        ]  # fmt: skip
+        ]
         return earlier[-1] if earlier else None
 
 

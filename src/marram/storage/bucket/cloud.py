@@ -32,15 +32,28 @@ _LARGE_WAIT_S: Final = 600  # the wait for an answer includes the time that an u
 _RETRIES: Final = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
 _ENDPOINTS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _KEY_SOURCES: Final = (
-    "AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_SKIP_SIGNATURE",
-)  # fmt: skip
+    "AWS_ACCESS_KEY_ID",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_SKIP_SIGNATURE",
+)
 _PREFIXES: Final = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}
 _CLIENT_OPTIONS: Final = (
-    "allow_http", "allow_invalid_certificates", "connect_timeout", "http1_only", "http2_only",
-    "pool_idle_timeout", "pool_max_idle_per_host", "proxy_ca_certificate", "proxy_excludes",
-    "proxy_url", "read_timeout", "timeout", "user_agent",
-)  # fmt: skip
+    "allow_http",
+    "allow_invalid_certificates",
+    "connect_timeout",
+    "http1_only",
+    "http2_only",
+    "pool_idle_timeout",
+    "pool_max_idle_per_host",
+    "proxy_ca_certificate",
+    "proxy_excludes",
+    "proxy_url",
+    "read_timeout",
+    "timeout",
+    "user_agent",
+)
 _ONE_WORD: Final = re.compile(r"_(ACCESS_KEY(_ID)?|ACCOUNT_NAME|TOKEN|REGION|ENDPOINT(_URL)?)\Z")
 _NO_BUCKET: Final = re.compile("NoSuchBucket|ContainerNotFound")
 

@@ -85,9 +85,10 @@ def restore(
     found, newest = restorable(archive, only_newest=to is None)
     if to is None and found[-1].end != newest:
         _logger.warning(
-            "%s is restored as of %s: later writes lack a copy to begin with", archive.url,
+            "%s is restored as of %s: later writes lack a copy to begin with",
+            archive.url,
             time_text(found[-1].end.wall_ms),
-        )  # fmt: skip
+        )
     ranges = "; ".join(describe(series) for series in found[-3:])
     refusal = InvalidArgument(f"no backup in {archive.url} holds {to}; the newest hold {ranges}")
     for series in reversed(found):
@@ -185,9 +186,13 @@ class _Restore:
         self._end: End  # the last segment that was played
 
     def run(
-        self, series: Series, copy: Copy, progress: Progress | None, to: RestorePoint | None,
+        self,
+        series: Series,
+        copy: Copy,
+        progress: Progress | None,
+        to: RestorePoint | None,
         purpose: Purpose,
-    ) -> None:  # fmt: skip
+    ) -> None:
         env, target, contents = self._env, self._target, read_contents(self._archive.bucket, copy)
         store_id, generation = series.end.store_id, contents.generation
         self._download(contents, store_id, progress)
@@ -263,10 +268,12 @@ class _Restore:
                     self._catch_up(segment)
             end, number = self._end, self._newest.number + 1
             fence = end._replace(
-                number=number, series=end.series if end == self._newest else number,
-                epoch=self._newest.epoch + SKIPPED_EPOCHS, token=env.random_bytes(TOKEN_BYTES),
+                number=number,
+                series=end.series if end == self._newest else number,
+                epoch=self._newest.epoch + SKIPPED_EPOCHS,
+                token=env.random_bytes(TOKEN_BYTES),
                 packed_ms=max(self._newest.packed_ms, env.wall_ms() + end.ahead_ms),
-            )  # fmt: skip
+            )
             if archive.append(fence, pack(Segment(end.mark, [], fence))):
                 is_stale = env.monotonic_ns() - seen_ns > STALE_NS  # rule names-stay-taken
                 if not is_stale or archive.end(number) == fence:

@@ -81,9 +81,15 @@ class Packer:
         """empty: the segment without batches. buffer: is overwritten, and grows as needed."""
         start = empty.mark
         header = LogHeader(
-            empty.store_id, empty.number, 0, start.sequence, empty.epoch, start.epoch,
-            empty.packed_ms, start.chain,
-        )  # fmt: skip
+            empty.store_id,
+            empty.number,
+            0,
+            start.sequence,
+            empty.epoch,
+            start.epoch,
+            empty.packed_ms,
+            start.chain,
+        )
         self.end = empty
         self._buffer = buffer
         buffer[: _PREFIX_SIZE + FILE_HEADER_SIZE] = bytes(_PREFIX_SIZE) + pack_header(header)
@@ -140,9 +146,16 @@ def unpack(body: bytes, path: str) -> Iterator[Segment]:
         frames = list(iter(lambda: scan.next(size), None))  # noqa: B023
         assert scan.end == size >= FILE_HEADER_SIZE + FRAME_HEADER_SIZE
         end = End(
-            header.store_id, header.number, series, Mark(scan.epoch, scan.sequence, scan.chain),
-            header.epoch, mark.time_ms, header.time_ms, ahead_ms, token,
-        )  # fmt: skip
+            header.store_id,
+            header.number,
+            series,
+            Mark(scan.epoch, scan.sequence, scan.chain),
+            header.epoch,
+            mark.time_ms,
+            header.time_ms,
+            ahead_ms,
+            token,
+        )
         yield Segment(
             Mark(header.batch_epoch, header.base_sequence, header.chain), frames, end, path
         )

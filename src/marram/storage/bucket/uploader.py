@@ -341,9 +341,16 @@ class Uploader:
         """Begin the segment after `end`."""
         store, number = self._store, self._next_number()
         empty = End(
-            store.store_id, number, series, start, self._epoch, time_ms, store.now_ms(),
-            store.clock.ahead_ms, self._env.random_bytes(TOKEN_BYTES),
-        )  # fmt: skip
+            store.store_id,
+            number,
+            series,
+            start,
+            self._epoch,
+            time_ms,
+            store.now_ms(),
+            store.clock.ahead_ms,
+            self._env.random_bytes(TOKEN_BYTES),
+        )
         return Packer(empty, self._buffer)
 
     def _fill(self, packer: Packer, last: int) -> None:

@@ -58,8 +58,13 @@ calls pause() in between, which may raise to cancel it."""
 
 
 SPACE_ERRORS = (
-    errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE, errno.ENOMEM,
-)  # fmt: skip
+    errno.ENOSPC,
+    errno.EDQUOT,
+    errno.EFBIG,
+    errno.EMFILE,
+    errno.ENFILE,
+    errno.ENOMEM,
+)
 """The errors that mean a resource has run out for now: disk space, file descriptors or memory.
 
 If one comes from creating a file or reserving space, no existing data was touched, and the store

@@ -44,8 +44,14 @@ _HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)([0-9]{3,4})")
 _HEAD_BYTES: Final = 9
 _READ_BYTES: Final = knob("interchange.rdb_file.read_bytes", 1 << 20)
 _LIBRARY, _AUX, _COUNTS, _UNTIL_MS, _UNTIL_S, _DATABASE, _END = (
-    0xF5, 0xFA, 0xFB, 0xFC, 0xFD, 0xFE, 0xFF,
-)  # fmt: skip
+    0xF5,
+    0xFA,
+    0xFB,
+    0xFC,
+    0xFD,
+    0xFE,
+    0xFF,
+)
 
 
 def pieces_of_file(libraries: Iterable[bytes], rows: Iterable[Row]) -> Iterator[bytes]:

@@ -17,9 +17,14 @@ class Figures:
     BOUNDS_US = tuple(32 << shift for shift in range(17))  # 32 us .. 2.1 s
 
     __slots__ = (
-        "recent_sync_ns", "stall_ns", "stalls", "sync_counts", "sync_max_ns", "sync_sum_ns",
+        "recent_sync_ns",
+        "stall_ns",
+        "stalls",
+        "sync_counts",
+        "sync_max_ns",
+        "sync_sum_ns",
         "syncs",
-    )  # fmt: skip
+    )
 
     def __init__(self) -> None:
         self.stalls: int = 0  # how often writers were stalled

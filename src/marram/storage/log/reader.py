@@ -165,9 +165,15 @@ class FrameReader:
         """
         while self._read_header(_READ_SIZE) and self._read_payload(_READ_SIZE):
             header = FrameHeader(
-                self._payload_size, self._frame_kind, self._count, self._first, self._frame_epoch,
-                self._frame_ms, self._synced, self._checksum,
-            )  # fmt: skip
+                self._payload_size,
+                self._frame_kind,
+                self._count,
+                self._first,
+                self._frame_epoch,
+                self._frame_ms,
+                self._synced,
+                self._checksum,
+            )
             yield header, self._window[self._payload_start : self._payload_stop]
             self._advance()
         self._check_tail()
@@ -232,9 +238,15 @@ class FrameReader:
         if header is None:
             return False
         (
-            self._payload_size, self._frame_kind, self._count, self._first, self._frame_epoch,
-            self._frame_ms, self._synced, self._checksum,
-        ) = header  # fmt: skip
+            self._payload_size,
+            self._frame_kind,
+            self._count,
+            self._first,
+            self._frame_epoch,
+            self._frame_ms,
+            self._synced,
+            self._checksum,
+        ) = header
         return self._payload_size <= left
 
     def _read_payload(self, ahead: int) -> bool:
@@ -455,8 +467,10 @@ def ends_before(file: FrameSource, header: LogHeader, following: LogHeader) -> b
             return False
         chain = reader.chain
     return (header.store_id, sequence, chain) == (
-        following.store_id, following.base_sequence + 1, following.chain
-    )  # fmt: skip
+        following.store_id,
+        following.base_sequence + 1,
+        following.chain,
+    )
 
 
 def mark_before(file: FrameSource, header: LogHeader, end: int) -> FrameHeader | None:

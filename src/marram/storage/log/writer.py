@@ -134,9 +134,20 @@ class FrameWriter:
     """A file of frames, open for appending. chain: the checksum of its last payload."""
 
     __slots__ = (
-        "_has_sync_failed", "_memory", "_next_check_ms", "_place", "_syncing", "_window",
-        "_window_start", "_window_stop", "chain", "end", "file", "header", "synced",
-    )  # fmt: skip
+        "_has_sync_failed",
+        "_memory",
+        "_next_check_ms",
+        "_place",
+        "_syncing",
+        "_window",
+        "_window_start",
+        "_window_stop",
+        "chain",
+        "end",
+        "file",
+        "header",
+        "synced",
+    )
 
     def __init__(
         self, file: FrameSink, kind: FileKind, header: LogHeader, end: int, chain: int
@@ -205,9 +216,15 @@ class FrameWriter:
         self.chain = chain
 
     def _write_long(
-        self, pieces: list[bytes], kind: int, count: int, first: int, epoch: int, time_ms: int,
+        self,
+        pieces: list[bytes],
+        kind: int,
+        count: int,
+        first: int,
+        epoch: int,
+        time_ms: int,
         chain: int,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """write_frame() of a long payload, in pieces. They are not copied, not even to a window."""
         size = sum(map(len, pieces))
         if size > _SIZE_MAX:
@@ -226,9 +243,19 @@ class FrameWriter:
     ) -> bytes:
         """Return the header of the next frame."""
         head = FRAME.pack(
-            FRAME_MAGIC, size, kind, KIND_CRC32, 0, count, first, epoch, time_ms, self.synced,
-            chain, 0,
-        )[:FRAME_CHECKED]  # fmt: skip
+            FRAME_MAGIC,
+            size,
+            kind,
+            KIND_CRC32,
+            0,
+            count,
+            first,
+            epoch,
+            time_ms,
+            self.synced,
+            chain,
+            0,
+        )[:FRAME_CHECKED]
         seed = crc32(self.end.to_bytes(8, "little"), self._place)  # number_seed(), without a call
         return head + crc32(head, seed).to_bytes(4, "little")
 
@@ -323,9 +350,14 @@ class LogWriter(FrameWriter):
     """One log file, open for appending. batch_epoch: the epoch of the last batch."""
 
     __slots__ = (
-        "_allocated", "batch_epoch", "check_growth", "is_mapped", "max_step", "number",
+        "_allocated",
+        "batch_epoch",
+        "check_growth",
+        "is_mapped",
+        "max_step",
+        "number",
         "roomy_until",
-    )  # fmt: skip
+    )
 
     file: File
     synced: int

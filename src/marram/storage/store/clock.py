@@ -182,8 +182,9 @@ def watch_clocks(env: Env, directory: str, clock: StoreClock) -> None:
     clock.noted_ms = ahead_ms
     _logger.warning(
         "the wall clock was set, or is wrong: the store's clock is %d ms ahead of it now. Keys "
-        "live as long as they should", ahead_ms,
-    )  # fmt: skip
+        "live as long as they should",
+        ahead_ms,
+    )
     try:
         write_ahead(env, directory, ahead_ms)
     except (OSError, Corruption) as error:

@@ -44,11 +44,24 @@ class Recovered:
     """What recovery found, and did."""
 
     def __init__(
-        self, *, engine: Engine, store_id: bytes, generation: int, position: int, logs: list[int],
-        kept: list[LogHeader], log: LogWriter, last_sequence: int, epoch: int, time_ms: int,
-        ahead_ms: int, live_log_bytes: int, replayed_batches: int, cut_bytes: int,
+        self,
+        *,
+        engine: Engine,
+        store_id: bytes,
+        generation: int,
+        position: int,
+        logs: list[int],
+        kept: list[LogHeader],
+        log: LogWriter,
+        last_sequence: int,
+        epoch: int,
+        time_ms: int,
+        ahead_ms: int,
+        live_log_bytes: int,
+        replayed_batches: int,
+        cut_bytes: int,
         removed: list[str],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.engine = engine
         self.store_id = store_id
         self.generation = generation
@@ -123,9 +136,15 @@ def start_first_log(
 def header_at(origin: Origin, number: int, epoch: int) -> LogHeader:
     """Return the header of a log that starts at `origin` and follows no other log."""
     return LogHeader(
-        origin.store_id, number, 0, origin.sequence, epoch, origin.epoch if origin.sequence else 0,
-        origin.time_ms, origin.chain,
-    )  # fmt: skip
+        origin.store_id,
+        number,
+        0,
+        origin.sequence,
+        epoch,
+        origin.epoch if origin.sequence else 0,
+        origin.time_ms,
+        origin.chain,
+    )
 
 
 def is_store(env: Env, directory: str) -> bool:
@@ -277,8 +296,9 @@ def kept_headers(env: Env, directory: str, first: LogHeader, numbers: list[int])
             _logger.warning("a log that was kept for replicas is dropped: %s", error)
             break
         if header is None or not fits:
-            _logger.warning("%s was kept for replicas and is dropped: the next log does not follow "
-                            "on it", path)  # fmt: skip
+            _logger.warning(
+                "%s was kept for replicas and is dropped: the next log does not follow on it", path
+            )
             break
         found.append(header)
         following = header
@@ -403,8 +423,10 @@ def continue_log(env: Env, directory: str, header: LogHeader, state: Replay) -> 
     if state.cut_bytes:
         _logger.warning(
             "cut a torn tail: %s @ %d, %d bytes that were never acknowledged as durable",
-            path, state.end, state.cut_bytes,
-        )  # fmt: skip
+            path,
+            state.end,
+            state.cut_bytes,
+        )
     if file.size() != state.end:
         # Stale frames must not be there to follow a new, shorter one: so cut, and durably.
         file.truncate(state.end)

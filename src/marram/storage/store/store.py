@@ -114,9 +114,13 @@ class Store(StoreAccess):
         self.watch_clocks: partial[None] = partial(watch_clocks, env, directory, clock)
         positions = LogPositions(recovered.log, recovered.last_sequence, recovered.epoch)
         group_commit = GroupCommit(
-            env, recovered.log, positions, clock,
-            sync_each=options.durability == "sync", sync_within_ns=options.sync_within_ns,
-        )  # fmt: skip
+            env,
+            recovered.log,
+            positions,
+            clock,
+            sync_each=options.durability == "sync",
+            sync_within_ns=options.sync_within_ns,
+        )
         self.history = History(env, directory, options, positions, recovered.kept)
         self.logs = LogFiles(env, directory, options, group_commit, clock, self.history, recovered)
         retention = Retention(env, directory, clock, self.history)
@@ -125,9 +129,16 @@ class Store(StoreAccess):
         )
         expiry, eviction = Expiry(clock.now_ms, self.watch_clocks), Eviction(clock.now_ms)
         checkpointer = Checkpointer(
-            env, directory, options, engine, group_commit, expiry, self.generations, self.logs,
+            env,
+            directory,
+            options,
+            engine,
+            group_commit,
+            expiry,
+            self.generations,
+            self.logs,
             retention,
-        )  # fmt: skip
+        )
         writer = Writer(env, engine, group_commit, expiry, eviction, checkpointer)
         super().__init__(env, clock, writer, checkpointer)
         self.limit(rules_of(options, recovered.engine.name))

@@ -50,9 +50,14 @@ class Converted(NamedTuple):
 
 
 def convert(
-    env: Env, source: str, target: str, engine: str | None, progress: Progress | None = None,
-    *, compression: str = AUTO,
-) -> Converted:  # fmt: skip
+    env: Env,
+    source: str,
+    target: str,
+    engine: str | None,
+    progress: Progress | None = None,
+    *,
+    compression: str = AUTO,
+) -> Converted:
     """Copy the store in `source` to the new or empty directory `target`; both are absolute paths.
 
     engine, compression: the copy's; None and "auto" for the source's.

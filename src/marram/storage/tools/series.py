@@ -133,10 +133,16 @@ def describe(env: Env, path: str) -> Backup:
         file.close()
     ahead_ms, first = read_ahead(env, path), headers[0]
     return Backup(
-        path, first.store_id, headers[-1].epoch, first.base_sequence, end.sequence,
-        wall_time(first.time_ms, ahead_ms), wall_time(end.time_ms, ahead_ms),
-        sum(header.previous_end for header in headers[1:]) + end.offset, first.time_ms,
-    )  # fmt: skip
+        path,
+        first.store_id,
+        headers[-1].epoch,
+        first.base_sequence,
+        end.sequence,
+        wall_time(first.time_ms, ahead_ms),
+        wall_time(end.time_ms, ahead_ms),
+        sum(header.previous_end for header in headers[1:]) + end.offset,
+        first.time_ms,
+    )
 
 
 def size_of(env: Env, backup: Backup) -> int:

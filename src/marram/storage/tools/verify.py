@@ -278,9 +278,12 @@ class _Verifier:
         limit = self._limits.get(header.number) if following is None else promised
         origin = self._origin if is_live else None  # None once a log has passed its position
         reader = LogReader(
-            file, header, promised, limit,
+            file,
+            header,
+            promised,
+            limit,
             chain_at=-1 if origin is None else origin.sequence,
-        )  # fmt: skip
+        )
         for _ in reader:
             self.report.batches += 1
         if origin is not None and (following is None or reader.last_sequence >= origin.sequence):

@@ -46,8 +46,9 @@ def lock_backup(env: Env, path: str, check: Callable[[], None] = lambda: None) -
             if polls * _POLL_S >= WAIT_S:
                 raise Locked(
                     f"the backup {path} has been in use by {user} for {WAIT_S} s: let that finish, "
-                    "or close the handle that reads it", error.owner_pid,
-                ) from None  # fmt: skip
+                    "or close the handle that reads it",
+                    error.owner_pid,
+                ) from None
             if not polls:
                 _logger.warning("waiting for %s, which is using the backup %s", user, path)
         polls += 1

@@ -22,9 +22,13 @@ _CHECKPOINTS = {"checkpoint_log_bytes": 2 * KIB, "checkpoint_log_ratio": 0.0}
 _NO_CHECKPOINTS = {"checkpoint_log_bytes": 0}
 
 _BOUND: OptionSet = {
-    "max_bytes": 1 << 40, "eviction": "lfu", "eviction_samples": 2, "lfu_log_factor": 1,
-    "lfu_decay_minutes": 0, "evict_together": True,
-}  # fmt: skip
+    "max_bytes": 1 << 40,
+    "eviction": "lfu",
+    "eviction_samples": 2,
+    "lfu_log_factor": 1,
+    "lfu_decay_minutes": 0,
+    "evict_together": True,
+}
 """Which is never met: uses are counted, and nothing is evicted."""
 
 _MEMORY: dict[str, OptionSet] = {
@@ -42,10 +46,12 @@ _MEMORY: dict[str, OptionSet] = {
     "interval-checkpoints": {"durability": "interval", **_CHECKPOINTS},
     "none": {"durability": "none", **_NO_CHECKPOINTS},
     "none-checkpoints-zlib": {
-        "durability": "none", **_CHECKPOINTS, "compression": "zlib",
+        "durability": "none",
+        **_CHECKPOINTS,
+        "compression": "zlib",
     },
     "none-not-mapped": {"durability": "none", "mapped_log": False, **_CHECKPOINTS},
-}  # fmt: skip
+}
 
 _TINY = {"memtable_bytes": 4 * KIB}
 _TINY_LEVELS = {

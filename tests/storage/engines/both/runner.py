@@ -222,9 +222,14 @@ class Runner:
             self._wrote([put(space, key, default)])
 
     def transaction(
-        self, space: int, reads: Sequence[bytes], bounds: Bounds | None,
-        others: Sequence[Step], edits: Sequence[Any], commits: bool,
-    ) -> None:  # fmt: skip
+        self,
+        space: int,
+        reads: Sequence[bytes],
+        bounds: Bounds | None,
+        others: Sequence[Step],
+        edits: Sequence[Any],
+        commits: bool,
+    ) -> None:
         before, now_ms, first = self.journal.now, self._now(), len(self.applied)
         transaction = self._space(space).transaction()
         for key in reads:
@@ -261,9 +266,13 @@ class Runner:
         return changes
 
     def _conflict(
-        self, space: int, before: State, reads: Sequence[bytes], bounds: Bounds | None,
+        self,
+        space: int,
+        before: State,
+        reads: Sequence[bytes],
+        bounds: Bounds | None,
         applied: Sequence[Change],
-    ) -> bool | None:  # fmt: skip
+    ) -> bool | None:
         """Whether the commit must fail; None where an engine may see it either way: something
         was written there, and yet everything is as it was."""
         now_ms = self._now()

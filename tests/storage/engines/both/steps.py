@@ -31,8 +31,15 @@ def _keys() -> list[bytes]:
 KEYS = _keys()
 _ORDERED = sorted(KEYS)
 SPACES = (0, 0, 0, 0, 0, 1, 1, 15)
-DURABLE_KINDS = ("background", "background", "background", "checkpoint", "backup", "sync_all",
-                 "reopen")  # fmt: skip
+DURABLE_KINDS = (
+    "background",
+    "background",
+    "background",
+    "checkpoint",
+    "backup",
+    "sync_all",
+    "reopen",
+)
 _SHOWN = {key: f"KEYS[{index}]" for index, key in enumerate(KEYS)}
 
 
@@ -172,8 +179,18 @@ class Draw:
         reads = self.keys(3)
         bounds = self.bounds() if self.rng.random() < 0.5 else None
         space = self.space()
-        kinds = ("put", "put", "delete", "delete", "delete_range", "expire", "swap", "commit",
-                 "background", "compare_and_set")  # fmt: skip
+        kinds = (
+            "put",
+            "put",
+            "delete",
+            "delete",
+            "delete_range",
+            "expire",
+            "swap",
+            "commit",
+            "background",
+            "compare_and_set",
+        )
         others = [self.step(self.rng.choice(kinds)) for _ in range(self.rng.choice((0, 0, 1, 2)))]
         near = [*reads, *([bounds.start or bounds.prefix or self.key()] if bounds else [])]
         if near and self.rng.random() < 0.5:
@@ -189,8 +206,19 @@ class Draw:
 
     def aside(self) -> tuple[Any, ...]:
         """While something is written: only a look at what such a crash would leave."""
-        kinds = ("put", "delete", "batch", "commit", "unit", "delete_range", "clear", "swap",
-                 "transaction", "background", "checkpoint")  # fmt: skip
+        kinds = (
+            "put",
+            "delete",
+            "batch",
+            "commit",
+            "unit",
+            "delete_range",
+            "clear",
+            "swap",
+            "transaction",
+            "background",
+            "checkpoint",
+        )
         return self._call(self.rng.choice(kinds), self.rng.choice((0.0, 0.5, 1.0)))
 
     def _call(self, inner: str | None, survival: float) -> tuple[Any, ...]:
@@ -221,7 +249,10 @@ _MIXTURE: dict[str, tuple[float, Callable[[Draw], tuple[Any, ...]]]] = {
     "compare_and_set": (
         20,
         lambda d: (
-            d.space(), d.key(), d.rng.random() < 0.7, None if d.rng.random() < 0.2 else d.value(),
+            d.space(),
+            d.key(),
+            d.rng.random() < 0.7,
+            None if d.rng.random() < 0.2 else d.value(),
         ),
     ),
     "pop": (8, lambda d: (d.space(), d.key())),
@@ -239,7 +270,8 @@ _MIXTURE: dict[str, tuple[float, Callable[[Draw], tuple[Any, ...]]]] = {
     "open_iterator": (
         30,
         lambda d: (
-            d.rng.randrange(5), d.space(),
+            d.rng.randrange(5),
+            d.space(),
             Bounds(reverse=d.rng.random() < 0.5) if d.rng.random() < 0.7 else d.bounds(),
             d.rng.choice((1, 2, 5, 30)),
         ),
@@ -256,7 +288,7 @@ _MIXTURE: dict[str, tuple[float, Callable[[Draw], tuple[Any, ...]]]] = {
     "reopen": (4, lambda d: ()),
     "crash": (8, Draw.crash),
     "crash_aside": (12, Draw.aside),
-}  # fmt: skip
+}
 
 
 def _shown(argument: object) -> str:

@@ -29,13 +29,18 @@ OPERATIONS = deep(40)
 KIB = 1024
 OPTIONS: dict[str, dict[str, Any]] = {
     "memory": {
-        "engine": "memory", "checkpoint_log_bytes": 64 * KIB, "checkpoint_log_ratio": 0.0,
+        "engine": "memory",
+        "checkpoint_log_bytes": 64 * KIB,
+        "checkpoint_log_ratio": 0.0,
     },
     "lsm": {"engine": "lsm", "memtable_bytes": 8 * KIB},
     "lsm-few-open-tables": {
-        "engine": "lsm", "memtable_bytes": 8 * KIB, "max_open_tables": 2, "durability": "none",
+        "engine": "lsm",
+        "memtable_bytes": 8 * KIB,
+        "max_open_tables": 2,
+        "durability": "none",
     },
-}  # fmt: skip
+}
 
 WRITERS = 3
 READERS = 2

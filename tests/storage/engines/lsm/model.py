@@ -71,8 +71,10 @@ class Model:
         deadlines = [row.deadline_ms for row in rows if row.deadline_ms]
         stops = [stop_after(stored(row.key)) for row in rows]
         stops += [stored(deletion.stop or b"") for deletion in deletions]
-        start = min(stored(item.start if isinstance(item, RangeDeletion) else item.key)
-                    for item in (*rows, *deletions))  # fmt: skip
+        start = min(
+            stored(item.start if isinstance(item, RangeDeletion) else item.key)
+            for item in (*rows, *deletions)
+        )
         return TableMeta(
             number=number,
             size_bytes=ROW_BYTES * (len(rows) + len(deletions)),

@@ -241,9 +241,11 @@ class Disk:
         self.reads = 0
         for number in numbers:
             data, _ = make_table(
-                ROWS, place=FileId(number, STORE_ID), block_bytes=2000,
+                ROWS,
+                place=FileId(number, STORE_ID),
+                block_bytes=2000,
                 filter_bits_per_key=filter_bits_per_key,
-            )  # fmt: skip
+            )
             self.memory.put_file(path_of(number), data)
 
     def open(self, path: str) -> TrackedFile:
@@ -287,9 +289,14 @@ def tables_of(
     check: Callable[[Table], None] = lambda table: None,
 ) -> TableCache:
     return TableCache(
-        disk, path_of, STORE_ID, blocks,  # type: ignore[arg-type]
-        check=check, capacity_bytes=capacity_bytes, max_tables=max_tables,
-    )  # fmt: skip
+        disk,
+        path_of,
+        STORE_ID,
+        blocks,  # type: ignore[arg-type]
+        check=check,
+        capacity_bytes=capacity_bytes,
+        max_tables=max_tables,
+    )
 
 
 @contextmanager

@@ -89,11 +89,16 @@ def test_within_a_batch_a_change_sees_those_before_it() -> None:
     db = open_lsm()
     flush(db, k=b"behind", r=b"behind", s=b"behind")
 
-    db.commit([
-        put(0, b"k", b"abc"), patch(0, b"k", 1, b"X"),
-        delete_range(0, b"r", b"s"), patch(0, b"r", 2, b"Y"),
-        delete(0, b"s"), expire(0, b"s", 10**15),
-    ])  # fmt: skip
+    db.commit(
+        [
+            put(0, b"k", b"abc"),
+            patch(0, b"k", 1, b"X"),
+            delete_range(0, b"r", b"s"),
+            patch(0, b"r", 2, b"Y"),
+            delete(0, b"s"),
+            expire(0, b"s", 10**15),
+        ]
+    )
 
     assert dict(db.scan()) == {b"k": b"aXc", b"r": b"\0\0Y"}
 

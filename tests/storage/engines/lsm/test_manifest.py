@@ -442,9 +442,15 @@ def test_a_whole_manifest_is_resumed_without_a_warning(caplog: pytest.LogCapture
 def faults() -> list[tuple[str, int, int | None]]:
     """(operation, which call of it fails, bytes that a failing write writes)."""
     found: list[tuple[str, int, int | None]] = [
-        ("sync*", 1, None), ("sync*", 2, None), ("sync*", 3, None), ("truncate", 1, None),
-        ("open", 1, None), ("size", 1, None), ("exists", 1, None), ("close", 1, None),
-    ]  # fmt: skip
+        ("sync*", 1, None),
+        ("sync*", 2, None),
+        ("sync*", 3, None),
+        ("truncate", 1, None),
+        ("open", 1, None),
+        ("size", 1, None),
+        ("exists", 1, None),
+        ("close", 1, None),
+    ]
     return found + [("write", nth, short) for nth in (1, 2) for short in (None, 1, 56, 90)]
 
 
@@ -782,10 +788,20 @@ def test_create_replaces_what_an_earlier_try_left() -> None:
 def golden_records() -> list[Record]:
     """Every kind of table and of record."""
     first = table(
-        2**40, b"\0apple", b"\0pear", rows=10, tombstones=2, min_sequence=5, max_sequence=60,
-        expirable_rows=3, expirable_bytes=300, earliest_deadline_ms=1_700_000_000_000,
-        latest_deadline_ms=1_800_000_000_000, size_bytes=2**33, stamp=2**64 - 2,
-    )  # fmt: skip
+        2**40,
+        b"\0apple",
+        b"\0pear",
+        rows=10,
+        tombstones=2,
+        min_sequence=5,
+        max_sequence=60,
+        expirable_rows=3,
+        expirable_bytes=300,
+        earliest_deadline_ms=1_700_000_000_000,
+        latest_deadline_ms=1_800_000_000_000,
+        size_bytes=2**33,
+        stamp=2**64 - 2,
+    )
     ranges = table(4, b"\1", b"\2", rows=0, range_deletions=2, covered_bytes=5000)
     every = (*((2**62 - n, n) for n in range(16)), None)
     return [
@@ -819,9 +835,15 @@ def test_the_documents_example_is_what_the_code_writes() -> None:
         assert int(offset, 16) == len(example)
         example += bytes.fromhex(part)
     pear = table(
-        4, b"\0apple", b"\0pear\0", rows=2, size_bytes=583, min_sequence=70, max_sequence=70,
+        4,
+        b"\0apple",
+        b"\0pear\0",
+        rows=2,
+        size_bytes=583,
+        min_sequence=70,
+        max_sequence=70,
         stamp=0x9B3D5E7F21C4A608,
-    )  # fmt: skip
+    )
     env = new_env()
     listing = Record(VersionEdit(((0, pear),)), 5, counts_of(s0=(2, 0)))
     spaces = (1, 0, *range(2, 17))

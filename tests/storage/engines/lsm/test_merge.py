@@ -180,12 +180,15 @@ def jobs(draw: st.DrawFn) -> tuple[MemoryEnv, Job, list[list[VersionRow]], list[
     below = tuple(zip(bounds[::2], bounds[1::2], strict=False))
     boundaries = sorted(draw(st.sets(stored_keys, max_size=5)))
     job = Job(
-        MERGE, "level0", tuple(inputs), 1,
+        MERGE,
+        "level0",
+        tuple(inputs),
+        1,
         target_bytes=draw(st.sampled_from([0, 150, 300, 1000])),
         grandparent_bytes=draw(st.sampled_from([50, 250, 10_000])),
         boundaries=tuple(Boundary(key, 100) for key in boundaries),
         below=below,
-    )  # fmt: skip
+    )
     return env, job, sources, ranges
 
 

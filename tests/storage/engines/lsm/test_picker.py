@@ -181,8 +181,12 @@ def test_picking_ends_whatever_the_options(seed: int) -> None:
         machine.start(job)
         machine.finish()
         machine.check()
-    left = [r for level in machine.model.version.levels for t in level.tables
-            for r in machine.model.tables[t.number].rows]  # fmt: skip
+    left = [
+        r
+        for level in machine.model.version.levels
+        for t in level.tables
+        for r in machine.model.tables[t.number].rows
+    ]
     assert len({row.key for row in left}) == len(left)
     assert not any(row.is_tombstone or row.deadline_ms for row in left)
     assert not machine.model.deletions()
@@ -196,9 +200,15 @@ def test_the_histories_reach_every_kind_of_job() -> None:
             machine.step()
         picks += machine.picks
     assert picks.keys() >= {
-        "merge level0", "merge size", "merge garbage", "merge range",
-        "merge expired", "move level0", "move size", "drop dead",
-    }, picks  # fmt: skip
+        "merge level0",
+        "merge size",
+        "merge garbage",
+        "merge range",
+        "merge expired",
+        "move level0",
+        "move size",
+        "drop dead",
+    }, picks
 
 
 def test_below_covers_all_deeper_tables_in_a_bounded_number_of_ranges() -> None:

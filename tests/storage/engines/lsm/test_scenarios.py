@@ -100,9 +100,13 @@ class Tree:
         start, stop = range_of(command.arguments[0])
         upto = command.settings.get("upto")
         job = pick_in_range(
-            self.version, self.options, start, stop,
-            now_ms=now_of(command), upto_sequence=int(upto) if upto else None,
-        )  # fmt: skip
+            self.version,
+            self.options,
+            start,
+            stop,
+            now_ms=now_of(command),
+            upto_sequence=int(upto) if upto else None,
+        )
         if job is None:
             return "done"
         self.end(job, now_of(command))
@@ -189,10 +193,15 @@ def table_of(words: list[str]) -> TableMeta:
     values = dict(setting.split("=", 1) for setting in settings)
     first, _, last = values.pop("sequences", number).partition("-")
     return TableMeta(
-        number=int(number), size_bytes=to_bytes(size_), start=start, stop=stop,
-        rows=int(values.pop("rows", "100")), min_sequence=int(first),
-        max_sequence=int(last or first), **{name: to_bytes(text) for name, text in values.items()},
-    )  # fmt: skip
+        number=int(number),
+        size_bytes=to_bytes(size_),
+        start=start,
+        stop=stop,
+        rows=int(values.pop("rows", "100")),
+        min_sequence=int(first),
+        max_sequence=int(last or first),
+        **{name: to_bytes(text) for name, text in values.items()},
+    )
 
 
 # -- writing --------------------------------------------------------------------------------------

@@ -78,8 +78,12 @@ def test_a_pin_shows_its_state_despite_later_writes(later: Callable[[DB], None])
     assert state(pin) == THEN
     assert state(pin, reverse=True) == THEN[::-1]
     assert [pin.get(0, key) for key in (b"a", b"b", b"c", b"d", b"e")] == [
-        b"1", b"2", None, b"1", None,
-    ]  # fmt: skip
+        b"1",
+        b"2",
+        None,
+        b"1",
+        None,
+    ]
 
 
 def test_a_pin_keeps_files_and_versions_until_it_is_released() -> None:

@@ -128,8 +128,10 @@ def test_warming_caches_a_table_only_once_a_version_has_it() -> None:
     flush(db, a=b"1")
 
     for version, is_over, kept in (
-        (before, False, 0), (engine.map.tree.version, True, 0), (engine.map.tree.version, False, 1),
-    ):  # fmt: skip
+        (before, False, 0),
+        (engine.map.tree.version, True, 0),
+        (engine.map.tree.version, False, 1),
+    ):
         engine.map.tables.warm(version, lambda is_over=is_over: is_over)
         assert engine.map.tables.stats()[0].entries == kept
 

@@ -244,12 +244,25 @@ def test_an_impossible_table_is_refused(values: dict[str, int]) -> None:
 
 def test_expired_rows_are_exact_at_both_ends_and_spread_between() -> None:
     some = table(
-        1, b"a", b"b", rows=100, tombstones=50, expirable_rows=50, expirable_bytes=5000,
-        earliest_deadline_ms=1000, latest_deadline_ms=2000,
-    )  # fmt: skip
+        1,
+        b"a",
+        b"b",
+        rows=100,
+        tombstones=50,
+        expirable_rows=50,
+        expirable_bytes=5000,
+        earliest_deadline_ms=1000,
+        latest_deadline_ms=2000,
+    )
     assert [some.expired_rows(now) for now in (0, 999, 1000, 1500, 1999, 2000, 9999)] == [
-        0, 0, 1, 25, 49, 50, 50,
-    ]  # fmt: skip
+        0,
+        0,
+        1,
+        25,
+        49,
+        50,
+        50,
+    ]
     assert [some.expired_bytes(now) for now in (999, 1000, 1500, 2000)] == [0, 1, 2500, 5000]
     assert [some.is_expired(now) for now in (999, 1999, 2000)] == [False, False, True]
     assert not some.is_dead()

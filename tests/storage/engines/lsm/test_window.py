@@ -20,11 +20,15 @@ def some_rows(rng: random.Random, count: int, dated: float) -> list[VersionRow]:
     keys = sorted({rng.randbytes(rng.randrange(30)) for _ in range(count)})
     return [
         (
-            KEYSPACE, key, rng.randbytes(rng.randrange(200)),
-            rng.randrange(1, 1000) if rng.random() < dated else 0, 0, rng.randrange(1, 2**62),
+            KEYSPACE,
+            key,
+            rng.randbytes(rng.randrange(200)),
+            rng.randrange(1, 1000) if rng.random() < dated else 0,
+            0,
+            rng.randrange(1, 2**62),
         )
         for key in keys
-    ]  # fmt: skip
+    ]
 
 
 def merged(rows: list[VersionRow]) -> RowWindow | CopiedWindow:

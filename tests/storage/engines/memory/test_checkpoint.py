@@ -110,9 +110,13 @@ def test_a_snapshot_by_column_is_the_snapshot_by_row(seed: int) -> None:
             for _, batch in [(keyspace, columns)]:
                 zeros = [0] * len(batch[0])
                 found += zip(
-                    [keyspace] * len(zeros), batch[0], batch[1], batch[2] or zeros,
-                    batch[3] or zeros, strict=True,
-                )  # fmt: skip
+                    [keyspace] * len(zeros),
+                    batch[0],
+                    batch[1],
+                    batch[2] or zeros,
+                    batch[3] or zeros,
+                    strict=True,
+                )
 
     assert found == expected
 
@@ -134,11 +138,14 @@ def test_a_checkpoint_has_the_state_it_pinned_whatever_is_written_meanwhile(
             sequence += 1
             keyspace, key = rng.randrange(2), b"%03d" % rng.randrange(150)
             value = b"%d" % sequence
-            batch = rng.choice((
-                put_of(None, keyspace, key, value), delete_of(None, keyspace, key),
-                edit_of(None, keyspace, b"h" + key, HASH, step(ADD, [b"f", value]), False),
-                Batch(None, [put(keyspace, key, value), expire(keyspace, key, 9999)]),
-            ))  # fmt: skip
+            batch = rng.choice(
+                (
+                    put_of(None, keyspace, key, value),
+                    delete_of(None, keyspace, key),
+                    edit_of(None, keyspace, b"h" + key, HASH, step(ADD, [b"f", value]), False),
+                    Batch(None, [put(keyspace, key, value), expire(keyspace, key, 9999)]),
+                )
+            )
             engine.apply(batch, sequence)
 
     def rows_at(pin: Snapshot) -> list[Row]:

@@ -253,8 +253,10 @@ def test_keys_that_are_new_since_a_pin_share_one_link() -> None:
         engine.changed_since(first, [(0, key)], [], never) for key in (b"a", b"b", b"c", b"old")
     )
     assert [engine.changed_since(second, [(0, key)], [], never) for key in (b"a", b"b", b"c")] == [
-        True, False, True,
-    ]  # fmt: skip
+        True,
+        False,
+        True,
+    ]
 
 
 def test_what_comes_after_a_checkpoint_began_has_no_history() -> None:

@@ -84,9 +84,15 @@ FUZZ_INPUTS = deep(50_000)
 def small_table(compression: str = "none", place: FileId = PLACE) -> bytes:
     """A table with every kind of block."""
     return make_table(
-        ROWS, SEQUENCES, {"epoch": 3}, place, DELETIONS,
-        compression=compression, block_bytes=64, filter_bits_per_key=10,
-    )[0]  # fmt: skip
+        ROWS,
+        SEQUENCES,
+        {"epoch": 3},
+        place,
+        DELETIONS,
+        compression=compression,
+        block_bytes=64,
+        filter_bits_per_key=10,
+    )[0]
 
 
 def assert_refused(data: bytes, place: FileId = PLACE) -> Corruption:
@@ -111,8 +117,13 @@ def test_a_flipped_bit_of_any_byte_is_found_without_verify(compression: str) -> 
     assert read_all(table) == MODEL
     assert table.ranges == DELETIONS
     assert {data[handle.offset] for handle in handles_of(data)} == {
-        DATA, INDEX, PROPERTIES, DIRECTORY, FILTER, RANGES,
-    }  # fmt: skip
+        DATA,
+        INDEX,
+        PROPERTIES,
+        DIRECTORY,
+        FILTER,
+        RANGES,
+    }
 
     for at in range(len(data)):
         flipped = bytearray(data)
@@ -557,9 +568,9 @@ def read_data(payload: bytes) -> None:
     block = DataBlock(memoryview(payload))
     versions = block.versions(0, block.count)
     assert block.version(block.find(block.key(0))) == versions[0]
-    again = DataBlock(memoryview(b"".join(
-        encode_rows(block.keyspace, *list(zip(*versions, strict=True))[1:])
-    )))  # fmt: skip
+    again = DataBlock(
+        memoryview(b"".join(encode_rows(block.keyspace, *list(zip(*versions, strict=True))[1:])))
+    )
     assert again.versions(0, block.count) == versions
 
 

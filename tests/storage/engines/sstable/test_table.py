@@ -142,12 +142,21 @@ def test_the_writer_reports_what_it_wrote() -> None:
     data, info = make_table(rows, [9 - n % 2 for n in range(4000)])
 
     assert info == TableInfo(
-        rows=4000, size_bytes=len(data), smallest=b"\x00000000", largest=b"\x00001999",
-        tombstones=1, min_sequence=8, max_sequence=9, expirable_rows=4,
+        rows=4000,
+        size_bytes=len(data),
+        smallest=b"\x00000000",
+        largest=b"\x00001999",
+        tombstones=1,
+        min_sequence=8,
+        max_sequence=9,
+        expirable_rows=4,
         expirable_bytes=sum(len(row[1]) + len(row[2]) for row in timed),
-        earliest_deadline_ms=500, latest_deadline_ms=900,
-        range_deletions=0, min_range_sequence=0, max_range_sequence=0,
-    )  # fmt: skip
+        earliest_deadline_ms=500,
+        latest_deadline_ms=900,
+        range_deletions=0,
+        min_range_sequence=0,
+        max_range_sequence=0,
+    )
 
 
 def test_the_writer_says_which_range_deletions_it_wrote_apart_from_the_rows() -> None:

@@ -55,9 +55,12 @@ def output_options(function: Callable[..., R]) -> Callable[..., R]:
 
 def _directory_option(function: Callable[..., R]) -> Callable[..., R]:
     return click.option(
-        "--dir", "directory", metavar="DIR", type=UserPath(exists=True, file_okay=False),
+        "--dir",
+        "directory",
+        metavar="DIR",
+        type=UserPath(exists=True, file_okay=False),
         help="Where to keep temporary data: the disk to measure [the temp directory].",
-    )(function)  # fmt: skip
+    )(function)
 
 
 def _note(text: str) -> None:
@@ -96,11 +99,19 @@ def finish(result: dict[str, Any], as_json: bool, output: str | None, plot: str 
 @click.option("--engine", type=click.Choice(ENGINES), default="memory", help="For marram [memory].")
 @click.option("--list", "list_only", is_flag=True, help="Print the rows' names and stop.")
 @_directory_option
-@output_options  # fmt: skip
+@output_options
 def server(
-    only: tuple[str, ...], against: tuple[str, ...], pairs: int, quick: bool, engine: str,
-    list_only: bool, directory: str | None, as_json: bool, output: str | None, plot: str | None,
-) -> None:  # fmt: skip
+    only: tuple[str, ...],
+    against: tuple[str, ...],
+    pairs: int,
+    quick: bool,
+    engine: str,
+    list_only: bool,
+    directory: str | None,
+    as_json: bool,
+    output: str | None,
+    plot: str | None,
+) -> None:
     """Compare with redis-server, valkey-server and kvrocks.
 
     The servers run in turn, with equal durability. The result is the ratio within each pair.
@@ -147,11 +158,19 @@ def server(
 )
 @click.option("--quick", is_flag=True, help="A smoke test with a tenth of the work.")
 @_directory_option
-@output_options  # fmt: skip
+@output_options
 def embedded(
-    keys: int, rounds: int, memory_mb: int, engines: str, thread_time: bool, quick: bool,
-    directory: str | None, as_json: bool, output: str | None, plot: str | None,
-) -> None:  # fmt: skip
+    keys: int,
+    rounds: int,
+    memory_mb: int,
+    engines: str,
+    thread_time: bool,
+    quick: bool,
+    directory: str | None,
+    as_json: bool,
+    output: str | None,
+    plot: str | None,
+) -> None:
     """Compare with embedded stores, in one process.
 
     Runs marram's engines, lmdb, rocksdict, plyvel, sqlite3, diskcache and a dict in turn. Stores
@@ -214,11 +233,16 @@ def embedded(
 )
 @click.option("--quick", is_flag=True, help="A smoke test: one round with a tenth of the work.")
 @_directory_option
-@output_options  # fmt: skip
+@output_options
 def replication(
-    parts: tuple[str, ...], quick: bool, directory: str | None, as_json: bool,
-    output: str | None, plot: str | None, **options: Any,
-) -> int:  # fmt: skip
+    parts: tuple[str, ...],
+    quick: bool,
+    directory: str | None,
+    as_json: bool,
+    output: str | None,
+    plot: str | None,
+    **options: Any,
+) -> int:
     """Measure a primary and its replicas, all on this machine.
 
     Measures the cost of replicas and of each ack level, replication lag, a failover after kill -9,

@@ -128,12 +128,14 @@ def compare(plan: Plan, stores: Sequence[Store], command: str, note: Note) -> di
         "thread_time": plan.thread_time,
     }
     return envelope(
-        "embedded", about, settings,
+        "embedded",
+        about,
+        settings,
         stores={store.name: {"version": store.version(), "note": store.note} for store in stores},
         units=PHASES,
         rounds=rounds,
         ratios=all_ratios(rounds, [store.name for store in stores]),
-    )  # fmt: skip
+    )
 
 
 def all_ratios(

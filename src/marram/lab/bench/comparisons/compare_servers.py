@@ -78,26 +78,71 @@ WORK: Final = (
     Work("set-1", "SET, durable, 1 client", "sync", 0.95, test="set", requests=20_000, clients=1),
     Work("set-50", "SET, durable, 50 clients", "sync", 1.2, test="set"),
     Work("set-500", "SET, durable, 500 clients", "sync", 1.2, test="set", clients=500),
-    Work("set-50-p16", "SET, durable, 50 clients -P 16", "sync", 1.3, test="set",
-         requests=400_000, depth=16),
+    Work(
+        "set-50-p16",
+        "SET, durable, 50 clients -P 16",
+        "sync",
+        1.3,
+        test="set",
+        requests=400_000,
+        depth=16,
+    ),
     Work("get-50", "GET, 50 clients", "sync", 1.1, test="get"),
-    Work("get-50-p16", "GET, 50 clients -P 16", "sync", 1.1, test="get",
-         requests=800_000, depth=16),
+    Work(
+        "get-50-p16", "GET, 50 clients -P 16", "sync", 1.1, test="get", requests=800_000, depth=16
+    ),
     Work("incr-50", "INCR, durable, 50 clients", "sync", 1.0, test="incr"),
     Work("mset-50", "MSET of 10, durable, 50 clients", "sync", 1.0, test="mset", requests=40_000),
     Work("interval-set-50", "SET, interval, 50 clients", "interval", 1.0, test="set"),
-    Work("interval-set-50-p16", "SET, interval, 50 clients -P 16", "interval", 0.9, test="set",
-         requests=400_000, depth=16),
-    Work("interval-setex-50-p16", "SETEX, interval, 50 clients -P 16", "interval", 1.0,
-         test="setex", requests=400_000, depth=16),
+    Work(
+        "interval-set-50-p16",
+        "SET, interval, 50 clients -P 16",
+        "interval",
+        0.9,
+        test="set",
+        requests=400_000,
+        depth=16,
+    ),
+    Work(
+        "interval-setex-50-p16",
+        "SETEX, interval, 50 clients -P 16",
+        "interval",
+        1.0,
+        test="setex",
+        requests=400_000,
+        depth=16,
+    ),
     Work("mixed-50", "95 % GET, 5 % SET, zipfian, 50 clients", "sync", 1.0, LOAD, records=LARGE),
-    Work("mixed-50-p16", "95 % GET, 5 % SET, zipfian, 50 clients -P 16", "sync", 1.0, LOAD,
-         requests=400_000, depth=16, records=LARGE),
-    Work("latency", "p99.9 of SET, durable, at half the highest rate", "sync", 1.0, LATENCY, "ms",
-         SMALLER),
-    Work("memory", "resident, 1 M keys of 16 + 100 bytes", "interval", 1.3, MEMORY, "MB", SMALLER,
-         records=LARGE),
-)  # fmt: skip
+    Work(
+        "mixed-50-p16",
+        "95 % GET, 5 % SET, zipfian, 50 clients -P 16",
+        "sync",
+        1.0,
+        LOAD,
+        requests=400_000,
+        depth=16,
+        records=LARGE,
+    ),
+    Work(
+        "latency",
+        "p99.9 of SET, durable, at half the highest rate",
+        "sync",
+        1.0,
+        LATENCY,
+        "ms",
+        SMALLER,
+    ),
+    Work(
+        "memory",
+        "resident, 1 M keys of 16 + 100 bytes",
+        "interval",
+        1.3,
+        MEMORY,
+        "MB",
+        SMALLER,
+        records=LARGE,
+    ),
+)
 
 
 class Figure(NamedTuple):
@@ -252,9 +297,13 @@ def _measure(work: Work, server: Running, requests: int, records: int) -> Figure
 def _load(work: Work, server: Running, requests: int, records: int) -> Figure:
     """Measure with the load generator, in a closed loop."""
     load = Load(
-        server.endpoint, _workload(work, records), clients=work.clients, depth=work.depth,
-        requests=requests, fill=False,
-    )  # fmt: skip
+        server.endpoint,
+        _workload(work, records),
+        clients=work.clients,
+        depth=work.depth,
+        requests=requests,
+        fill=False,
+    )
     measured = run_load(load)
     if measured.errors:
         raise Error(f"{server.name} refused {measured.errors} requests: {measured.last_error}")
@@ -264,9 +313,13 @@ def _load(work: Work, server: Running, requests: int, records: int) -> Figure:
 def _workload(work: Work, records: int) -> Workload:
     if work.measured == LOAD:
         return Workload(
-            read=0.95, update=0.05, records=records, distribution="zipfian", size_min=SIZE,
+            read=0.95,
+            update=0.05,
+            records=records,
+            distribution="zipfian",
+            size_min=SIZE,
             size_max=SIZE,
-        )  # fmt: skip
+        )
     read = 1.0 if work.test == "get" else 0.0
     return Workload(read=read, update=1 - read, records=records, size_min=SIZE, size_max=SIZE)
 

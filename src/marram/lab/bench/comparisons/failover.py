@@ -76,9 +76,13 @@ def fail_over(
         _write(best, killed, reachable)
         leveled = 1e3 * (time.perf_counter() - killed)
     return Failover(
-        1e3 * (noticed - killed), 1e3 * (promoted - killed), 1e3 * (written - killed), leveled,
-        sum(acknowledged), sum(acknowledged) - _found(best, acknowledged),
-    )  # fmt: skip
+        1e3 * (noticed - killed),
+        1e3 * (promoted - killed),
+        1e3 * (written - killed),
+        leveled,
+        sum(acknowledged),
+        sum(acknowledged) - _found(best, acknowledged),
+    )
 
 
 def _best(replicas: Sequence[Member]) -> tuple[Member, list[Member]]:
@@ -182,8 +186,9 @@ async def _load_and_kill(
         for name in range(clients):
             _, writer = await loop.create_connection(
                 lambda name=name: _Writer(name, wire, value),  # type: ignore[misc]
-                target.host, target.port,
-            )  # fmt: skip
+                target.host,
+                target.port,
+            )
             writers.append(writer)
         ended = asyncio.gather(*(writer.gone for writer in writers))
         done, _ = await asyncio.wait([ended], timeout=seconds)

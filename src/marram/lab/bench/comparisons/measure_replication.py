@@ -93,9 +93,13 @@ class Plan:
     def quick(self) -> Plan:
         """A tenth of everything, once: to see that it works."""
         return replace(
-            self, rounds=1, seconds=self.seconds / QUICK, lag_seconds=self.lag_seconds / QUICK,
-            catch_up=max(100, self.catch_up // QUICK), is_quick=True,
-        )  # fmt: skip
+            self,
+            rounds=1,
+            seconds=self.seconds / QUICK,
+            lag_seconds=self.lag_seconds / QUICK,
+            catch_up=max(100, self.catch_up // QUICK),
+            is_quick=True,
+        )
 
     @property
     def levels(self) -> tuple[Level, ...]:
@@ -194,9 +198,13 @@ def _run(plan: Plan, scratch: str, set_up: SetUp) -> dict[str, float]:
     with _servers(plan, scratch, *set_up) as servers:
         endpoint = servers.primary.running.endpoint
         load = Load(
-            endpoint, plan.workload(), clients=plan.clients, requests=None, seconds=plan.seconds,
+            endpoint,
+            plan.workload(),
+            clients=plan.clients,
+            requests=None,
+            seconds=plan.seconds,
             fill=False,
-        )  # fmt: skip
+        )
         run_load(replace(load, seconds=plan.seconds / _WARM_UP))
         servers.wait_caught_up()
         before = servers.cpu_seconds()
@@ -228,14 +236,14 @@ def _row(
     own = [one[set_up.name] for one in rounds]
     ratios = {
         against: {
-            figure: spread([
-                one[set_up.name][figure] / max(one[other][figure], 1e-9) for one in rounds
-            ])
+            figure: spread(
+                [one[set_up.name][figure] / max(one[other][figure], 1e-9) for one in rounds]
+            )
             for figure in ("requests_per_s", "primary_cpu_ms")
         }
         for against, other in (("alone", alone), ("local", local))
         if other in rounds[0] and other != set_up.name
-    }  # fmt: skip
+    }
     return {
         "name": set_up.name,
         "replicas": set_up.replicas,
@@ -264,10 +272,15 @@ def _lag(plan: Plan, scratch: str, note: Note) -> dict[str, Any] | None:
     with _servers(plan, scratch, plan.replicas) as servers:
         endpoint = servers.primary.running.endpoint
         load = Load(
-            endpoint, plan.workload(), clients=plan.clients, requests=None,
-            seconds=plan.lag_seconds, rate=plan.rate, processes=min(_PROCESSES, plan.clients),
+            endpoint,
+            plan.workload(),
+            clients=plan.clients,
+            requests=None,
+            seconds=plan.lag_seconds,
+            rate=plan.rate,
+            processes=min(_PROCESSES, plan.clients),
             fill=False,
-        )  # fmt: skip
+        )
         with LagWatch(servers) as watch:
             measured = _checked(run_load(load, in_workers=True))
         if watch.error is not None:
@@ -331,12 +344,12 @@ def _failover_row(level: Level, rounds: Sequence[Failover]) -> dict[str, Any]:
         "acknowledged": sum(one.acknowledged for one in rounds),
         "lost": sum(one.lost for one in rounds),
         **{
-            name: None if None in found else {
-                key: round(value, 3) for key, value in spread(found).items()
-            }
+            name: None
+            if None in found
+            else {key: round(value, 3) for key, value in spread(found).items()}
             for name, found in figures.items()
         },
-    }  # fmt: skip
+    }
 
 
 # -- catching up -----------------------------------------------------------------------------------

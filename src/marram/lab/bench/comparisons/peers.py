@@ -62,9 +62,16 @@ class Redis:
         """Start the server, yield when it listens, and stop it afterwards."""
         port = free_port()
         command = [
-            self.binary, "--port", str(port), "--bind", HOST, "--dir", directory,
-            *self.durability_options(durability), *self.options,
-        ]  # fmt: skip
+            self.binary,
+            "--port",
+            str(port),
+            "--bind",
+            HOST,
+            "--dir",
+            directory,
+            *self.durability_options(durability),
+            *self.options,
+        ]
         with started(command, directory, self.name) as process:
             wait_until_listening(port, process, directory, self.name)
             yield Running(self.name, process.pid, Endpoint("resp", Target(HOST, port)))
@@ -131,9 +138,23 @@ def redis_benchmark_command(
 ) -> list[str]:
     """Its command line, for a run and for a report."""
     command = [
-        "redis-benchmark", "-h", HOST, "-p", str(port), "-n", str(requests),
-        "-c", str(clients), "-P", str(depth), "-d", str(size), "-r", str(records), "--csv",
-    ]  # fmt: skip
+        "redis-benchmark",
+        "-h",
+        HOST,
+        "-p",
+        str(port),
+        "-n",
+        str(requests),
+        "-c",
+        str(clients),
+        "-P",
+        str(depth),
+        "-d",
+        str(size),
+        "-r",
+        str(records),
+        "--csv",
+    ]
     if test == "setex":  # it has no test of that name
         return [*command, "SETEX", "key:__rand_int__", "86400", "x" * size]
     return [*command, "-t", test]

@@ -90,9 +90,13 @@ def _foot(figure: Figure, results: Sequence[Mapping[str, Any]]) -> None:
     height = figure.get_size_inches()[1]
     for number, line in enumerate(reversed(footer(results))):
         figure.text(
-            0.01, (number + 0.8) * _FOOT_LINE_INCH / height, line, fontsize=_FOOT_SIZE,
-            family="monospace", color="#444444",
-        )  # fmt: skip
+            0.01,
+            (number + 0.8) * _FOOT_LINE_INCH / height,
+            line,
+            fontsize=_FOOT_SIZE,
+            family="monospace",
+            color="#444444",
+        )
 
 
 def _plain(axes: Axes) -> None:
@@ -191,14 +195,23 @@ def _ratio_bar(
     y = at + (number - (count - 1) / 2) * each
     reach = [[ratio["median"] - ratio["min"]], [ratio["max"] - ratio["median"]]]
     axes.barh(
-        y, ratio["median"], height=each * 0.9, color=_OURS if better else _MISSED,
-        alpha=1 - 0.35 * number, xerr=reach, error_kw={"ecolor": "#333333", "capsize": 2},
-    )  # fmt: skip
+        y,
+        ratio["median"],
+        height=each * 0.9,
+        color=_OURS if better else _MISSED,
+        alpha=1 - 0.35 * number,
+        xerr=reach,
+        error_kw={"ecolor": "#333333", "capsize": 2},
+    )
     ours, theirs = (_amount(row["medians"][one], row["unit"]) for one in ("marram", name))
     axes.text(
-        1.01, y, f"{ratio['median']:.2f} x   {ours} : {theirs} {name}", fontsize=7, va="center",
+        1.01,
+        y,
+        f"{ratio['median']:.2f} x   {ours} : {theirs} {name}",
+        fontsize=7,
+        va="center",
         transform=axes.get_yaxis_transform(),
-    )  # fmt: skip
+    )
 
 
 def _amount(value: float, unit: str) -> str:
@@ -232,9 +245,13 @@ def _draw_embedded(result: Mapping[str, Any]) -> Figure:
         for at, one in enumerate(found):
             label = "-" if one is None else _amount(one, PHASES[phase])
             axes.annotate(
-                label, (bars[at], at), xytext=(3, 0), textcoords="offset points", va="center",
+                label,
+                (bars[at], at),
+                xytext=(3, 0),
+                textcoords="offset points",
+                va="center",
                 fontsize=7,
-            )  # fmt: skip
+            )
         axes.set_yticks(range(len(names)), names, fontsize=7)
         axes.invert_yaxis()
         axes.set_xlim(0, (max(bars, default=0) or 1) * 1.4)
@@ -262,10 +279,12 @@ def _draw_replication(result: Mapping[str, Any]) -> Figure:
         panels += [
             partial(_draw_medians, rows=rows, figure="requests_per_s", title="SET, requests/s"),
             partial(
-                _draw_medians, rows=rows, figure="primary_cpu_ms",
+                _draw_medians,
+                rows=rows,
+                figure="primary_cpu_ms",
                 title="primary: processor ms for 1,000 requests (less is better)",
             ),
-        ]  # fmt: skip
+        ]
     if result["lag"]:
         panels.append(partial(_draw_lag, lag=result["lag"]))
     if result["failover"]:
@@ -291,14 +310,19 @@ def _draw_replication(result: Mapping[str, Any]) -> Figure:
 
 def _draw_medians(axes: Axes, rows: Sequence[Mapping[str, Any]], figure: str, title: str) -> None:
     found = [spread([one[figure] for one in row["rounds"]]) for row in rows]
-    reach = [[one["median"] - one["min"] for one in found],
-             [one["max"] - one["median"] for one in found]]  # fmt: skip
+    reach = [
+        [one["median"] - one["min"] for one in found],
+        [one["max"] - one["median"] for one in found],
+    ]
     bars = [one["median"] for one in found]
     colours = [_PEER if not row["replicas"] else _OURS for row in rows]
     axes.barh(
-        range(len(rows)), bars, color=colours, xerr=reach,
+        range(len(rows)),
+        bars,
+        color=colours,
+        xerr=reach,
         error_kw={"ecolor": "#333333", "capsize": 2},
-    )  # fmt: skip
+    )
     axes.set_yticks(range(len(rows)), [row["name"] for row in rows], fontsize=7)
     axes.invert_yaxis()
     _label_bars(

@@ -117,10 +117,13 @@ def _print_replication(console: Console, result: Mapping[str, Any]) -> None:
         table = Table("catching up", "MB", "s", "MB/s", "writes/s", "by")
         for row in result["catch_up"]:
             table.add_row(
-                f"{row['writes']:,} writes of {row['size_bytes']} bytes", f"{row['mb']:,.1f}",
-                f"{row['seconds']:.2f}", f"{row['mb_per_s']:,.1f}", f"{row['writes_per_s']:,.0f}",
+                f"{row['writes']:,} writes of {row['size_bytes']} bytes",
+                f"{row['mb']:,.1f}",
+                f"{row['seconds']:.2f}",
+                f"{row['mb_per_s']:,.1f}",
+                f"{row['writes_per_s']:,.0f}",
                 row["by"],
-            )  # fmt: skip
+            )
         _right(table)
         console.print(table)
 
@@ -132,20 +135,32 @@ def _print_set_ups(console: Console, result: Mapping[str, Any]) -> None:
         f" {settings['rounds']}; ratios round by round: median (min-max)"
     )
     table = Table(
-        "set-up", "requests/s", "p50 ms", "p99 ms", "cpu ms / 1,000: primary", "each replica",
-        "requests/s / alone", "primary's cpu / alone", "requests/s / local",
-        title=title, title_justify="left",
-    )  # fmt: skip
+        "set-up",
+        "requests/s",
+        "p50 ms",
+        "p99 ms",
+        "cpu ms / 1,000: primary",
+        "each replica",
+        "requests/s / alone",
+        "primary's cpu / alone",
+        "requests/s / local",
+        title=title,
+        title_justify="left",
+    )
     for row in result["set_ups"]:
         found, ratios = row["medians"], row["ratios"]
         cells = [
-            f"{found['requests_per_s']:,.0f}", f"{found['p50_ms']:.2f}", f"{found['p99_ms']:.2f}",
+            f"{found['requests_per_s']:,.0f}",
+            f"{found['p50_ms']:.2f}",
+            f"{found['p99_ms']:.2f}",
             f"{found['primary_cpu_ms']:.2f}",
             f"{found['replica_cpu_ms']:.2f}" if row["replicas"] else "-",
-        ]  # fmt: skip
+        ]
         for against, figure in (
-            ("alone", "requests_per_s"), ("alone", "primary_cpu_ms"), ("local", "requests_per_s"),
-        ):  # fmt: skip
+            ("alone", "requests_per_s"),
+            ("alone", "primary_cpu_ms"),
+            ("local", "requests_per_s"),
+        ):
             cells.append(spread_text(ratios[against][figure]) if against in ratios else "-")
         table.add_row(row["name"], *cells)
     _right(table)

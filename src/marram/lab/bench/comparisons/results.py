@@ -22,8 +22,17 @@ MEMBERS = {  # the required members of each kind, in addition to the envelope's
     "server": ("programs", "rows"),
     "replication": ("set_ups", "lag", "failover", "catch_up"),
 }
-ABOUT = ("cpu", "cpus", "file_system", "kernel", "python", "command", "started", "versions",
-         "durability")  # fmt: skip
+ABOUT = (
+    "cpu",
+    "cpus",
+    "file_system",
+    "kernel",
+    "python",
+    "command",
+    "started",
+    "versions",
+    "durability",
+)
 
 
 def check(result: Any) -> dict[str, Any]:

@@ -34,23 +34,34 @@ routes: Final = Routes()
 
 
 @routes.add(
-    "GET", "/livez", name="livez", summary="Checks that the process is alive.", is_public=True,
+    "GET",
+    "/livez",
+    name="livez",
+    summary="Checks that the process is alive.",
+    is_public=True,
     responses={200: ("It is.", OK)},
-)  # fmt: skip
+)
 @routes.add(
-    "GET", "/v1/health", name="health", summary="Checks that the server is alive.", is_public=True,
+    "GET",
+    "/v1/health",
+    name="health",
+    summary="Checks that the server is alive.",
+    is_public=True,
     responses={200: ("It is.", OK)},
-)  # fmt: skip
+)
 async def _get_health(api: Api, request: Request) -> Response:
     return json_response({"ok": True})
 
 
 @routes.add(
-    "GET", "/readyz", name="readyz", summary="Checks that the server accepts requests.",
+    "GET",
+    "/readyz",
+    name="readyz",
+    summary="Checks that the server accepts requests.",
     is_public=True,
     parameters=[query_parameter("reads", "Ignore problems that only stop writes.", type="boolean")],
     responses={200: ("It does.", OK), 503: ("It does not; the message says what to do.", ERROR)},
-)  # fmt: skip
+)
 async def _get_ready(api: Api, request: Request) -> Response:
     why_not = api.ready(read_for_reads(request))
     if why_not is not None:
@@ -62,10 +73,14 @@ async def _get_ready(api: Api, request: Request) -> Response:
 
 
 @routes.add(
-    "GET", "/v1/stats", name="stats", summary="Returns statistics of the store and the server.",
-    permission=b"info", lists_ack_headers=False,
+    "GET",
+    "/v1/stats",
+    name="stats",
+    summary="Returns statistics of the store and the server.",
+    permission=b"info",
+    lists_ack_headers=False,
     responses={200: ("Statistics.", {"type": "object"})},
-)  # fmt: skip
+)
 async def _get_stats(api: Api, request: Request) -> Response:
     return json_response(api.figures())
 
@@ -82,23 +97,30 @@ _RECENT: Final = closed_object(
 
 
 @routes.add(
-    "GET", "/v1/recent", name="recent",
+    "GET",
+    "/v1/recent",
+    name="recent",
     summary="Returns rates, latencies and sizes of the last half hour.",
-    permission=b"info", lists_ack_headers=False,
+    permission=b"info",
+    lists_ack_headers=False,
     parameters=[
         query_parameter("after", "Only samples after this time, ms since 1970.", type="integer"),
     ],
     responses={200: ("Samples, the oldest first.", NamedSchema("Recent", _RECENT))},
-)  # fmt: skip
+)
 async def _get_recent(api: Api, request: Request) -> Response:
     return json_response({"every_s": EVERY_S, "samples": api.recent.since(read_after(request))})
 
 
 @routes.add(
-    "GET", "/metrics", name="metrics", summary="Returns metrics in Prometheus's text format.",
-    permission=b"info", lists_ack_headers=False,
+    "GET",
+    "/metrics",
+    name="metrics",
+    summary="Returns metrics in Prometheus's text format.",
+    permission=b"info",
+    lists_ack_headers=False,
     responses={200: ("Metrics.", "text/plain")},
-)  # fmt: skip
+)
 async def _get_metrics(api: Api, request: Request) -> Response:
     media_type = "text/plain; version=0.0.4; charset=utf-8"
     return Response(api.metrics(), headers=SAFE_HEADERS, media_type=media_type)
@@ -110,11 +132,14 @@ _NO_ARGUMENTS: Final = Body({"type": "object", "maxProperties": 0}, is_required=
 
 
 @routes.add(
-    "POST", "/v1/checkpoint", name="checkpoint",
-    summary="Writes a checkpoint and drops the log before it.", writes=True,
+    "POST",
+    "/v1/checkpoint",
+    name="checkpoint",
+    summary="Writes a checkpoint and drops the log before it.",
+    writes=True,
     body=_NO_ARGUMENTS,
     responses={200: DONE},
-)  # fmt: skip
+)
 async def _post_checkpoint(api: Api, request: Request) -> Response:
     await api.read_no_body(request)
     await api.run(request, b"CHECKPOINT")
@@ -133,13 +158,15 @@ _COMPACTED: Final = closed_object(
 
 
 @routes.add(
-    "POST", "/v1/compact", name="compact",
+    "POST",
+    "/v1/compact",
+    name="compact",
     summary="Compacts the store: drops deleted and overwritten data from its tables. A store "
     "without tables writes a checkpoint.",
     writes=True,
     body=_NO_ARGUMENTS,
     responses={200: ("Done.", NamedSchema("Compacted", _COMPACTED))},
-)  # fmt: skip
+)
 async def _post_compact(api: Api, request: Request) -> Response:
     await api.read_no_body(request)
     reply, _ = await api.run(request, b"COMPACT")

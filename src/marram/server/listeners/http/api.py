@@ -99,9 +99,10 @@ class Api:
             # This also keeps a form on another site from writing: forms cannot send JSON.
             given = "no content type" if content_type is None else f"content type '{kind[:60]}'"
             raise Refused(
-                415, "unsupported_media_type",
+                415,
+                "unsupported_media_type",
                 f"{given}; send the body as JSON, with the header 'Content-Type: application/json'",
-            )  # fmt: skip
+            )
         return await _read_all(request, self._max_body_bytes)
 
     async def read_no_body(self, request: Request) -> None:
@@ -116,9 +117,11 @@ async def _read_all(request: Request, max_bytes: int) -> deque[bytes]:
     """Return the body in chunks."""
     length = request.headers.get("content-length", "0")
     too_large = Refused(
-        413, "body_too_large", f"a body has at most {max_bytes} bytes; see --http-max-body-bytes",
+        413,
+        "body_too_large",
+        f"a body has at most {max_bytes} bytes; see --http-max-body-bytes",
         headers={"Connection": "close"},
-    )  # fmt: skip
+    )
     if not length.isdecimal() or len(length) > 18 or int(length) > max_bytes:
         raise too_large
     chunks: deque[bytes] = deque()

@@ -39,17 +39,26 @@ _description: Final = Routes()
 
 
 @_description.add(
-    "GET", "/openapi.json", name="openapi", summary="Describes this API.", lists_ack_headers=False,
+    "GET",
+    "/openapi.json",
+    name="openapi",
+    summary="Describes this API.",
+    lists_ack_headers=False,
     responses={200: ("This document.", {"type": "object"})},
-)  # fmt: skip
+)
 async def _get_openapi(api: Api, request: Request) -> Response:
     return json_response(document(ROUTES))
 
 
 ROUTES: Final[tuple[Route, ...]] = (
-    *keys.routes, *command.routes, *shards.routes, *watch.routes, *admin.routes, *_description,
+    *keys.routes,
+    *command.routes,
+    *shards.routes,
+    *watch.routes,
+    *admin.routes,
+    *_description,
     *console.routes,
-)  # fmt: skip
+)
 
 
 def application(api: Api, config: ServerConfig) -> ASGIApp:

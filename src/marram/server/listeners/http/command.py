@@ -76,9 +76,14 @@ RESPONSES: Final = {200: ("The replies.", NamedSchema("Replies", _REPLIES)), 409
 
 
 @routes.add(
-    "POST", "/v1/command", name="command", summary="Runs any Redis command, or several in a row.",
-    writes=True, body=BODY, responses=RESPONSES,
-)  # fmt: skip
+    "POST",
+    "/v1/command",
+    name="command",
+    summary="Runs any Redis command, or several in a row.",
+    writes=True,
+    body=BODY,
+    responses=RESPONSES,
+)
 async def _post_command(api: Api, request: Request) -> Response:
     calls = api.calls
     body = await api.read_body(request, lambda given: read_commands(given, api.limits))

@@ -60,19 +60,26 @@ class _File(NamedTuple):
 
 
 @routes.add(
-    "GET", "/", name="page", summary="Returns the web console.", is_public=True,
+    "GET",
+    "/",
+    name="page",
+    summary="Returns the web console.",
+    is_public=True,
     responses={200: ("The console's page.", "text/html")},
-)  # fmt: skip
+)
 async def _get_page(api: Api, request: Request) -> Response:
     return _answer(request, START)
 
 
 @routes.add(
-    "GET", "/page/{file}", name="page_file", summary="Returns a file of the web console.",
+    "GET",
+    "/page/{file}",
+    name="page_file",
+    summary="Returns a file of the web console.",
     is_public=True,
     parameters=[{"name": "file", "in": "path", "required": True, "schema": {"type": "string"}}],
     responses={200: ("The file.", "text/*"), 404: ("There is no such file.", ERROR)},
-)  # fmt: skip
+)
 async def _get_page_file(api: Api, request: Request) -> Response:
     return _answer(request, request.path_params["file"])
 

@@ -66,10 +66,13 @@ _ITEM: Final = NamedSchema("Item", closed_object(_KEY | _VALUE, "value", "encodi
 
 
 @routes.add(
-    "GET", "/v1/kv/{key:path}", name="get", summary="Returns the value of a key.",
+    "GET",
+    "/v1/kv/{key:path}",
+    name="get",
+    summary="Returns the value of a key.",
     parameters=[KEY_PARAMETER, ENCODING_PARAMETER],
     responses={200: ("The value.", _ITEM), 404: ("The key does not exist.", ERROR)},
-)  # fmt: skip
+)
 async def _get_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     encoding = read_encoding(request)
@@ -90,11 +93,15 @@ def _items(flat: list[bytes], encoding: str) -> Steps[list[dict[str, Any]]]:
 
 
 @routes.add(
-    "PUT", "/v1/kv/{key:path}", name="put", summary="Stores a value.", writes=True,
+    "PUT",
+    "/v1/kv/{key:path}",
+    name="put",
+    summary="Stores a value.",
+    writes=True,
     parameters=[KEY_PARAMETER],
     body=Body(NamedSchema("Put", closed_object({**_VALUE, "ttl": _TTL}, "value"))),
     responses={200: DONE},
-)  # fmt: skip
+)
 async def _put_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     put = await api.read_body(request, lambda body: read_put(body, key, api.limits))
@@ -104,11 +111,14 @@ async def _put_key(api: Api, request: Request) -> Response:
 
 
 @routes.add(
-    "DELETE", "/v1/kv/{key:path}", name="delete", summary="Deletes a key, if it exists.",
+    "DELETE",
+    "/v1/kv/{key:path}",
+    name="delete",
+    summary="Deletes a key, if it exists.",
     writes=True,
     parameters=[KEY_PARAMETER],
     responses={200: DONE},
-)  # fmt: skip
+)
 async def _delete_key(api: Api, request: Request) -> Response:
     key = read_key(request, api.limits)
     await api.read_no_body(request)
@@ -130,7 +140,10 @@ _PAGE: Final = closed_object(
 
 
 @routes.add(
-    "GET", "/v1/kv", name="scan", summary="Returns the keys and values of a range, page by page.",
+    "GET",
+    "/v1/kv",
+    name="scan",
+    summary="Returns the keys and values of a range, page by page.",
     parameters=[
         query_parameter("prefix", "Only keys that begin with this."),
         query_parameter("start", "Only keys from this one on."),
@@ -139,15 +152,19 @@ _PAGE: Final = closed_object(
         query_parameter("start_base64", "Like start, for any bytes.", contentEncoding="base64"),
         query_parameter("end_base64", "Like end, for any bytes.", contentEncoding="base64"),
         query_parameter(
-            "limit", "The most keys in a page.",
-            type="integer", minimum=1, maximum=MAX_LIMIT, default=DEFAULT_LIMIT,
+            "limit",
+            "The most keys in a page.",
+            type="integer",
+            minimum=1,
+            maximum=MAX_LIMIT,
+            default=DEFAULT_LIMIT,
         ),
         query_parameter("reverse", "The last key first.", type="boolean", default=False),
         query_parameter("cursor", "From the previous page; the other parameters must not change."),
         ENCODING_PARAMETER,
     ],
     responses={200: ("One page.", NamedSchema("Page", _PAGE))},
-)  # fmt: skip
+)
 async def _get_range(api: Api, request: Request) -> Response:
     page = read_range(request)
     if page.empty:
@@ -184,11 +201,14 @@ _OPS: Final = {"type": "array", "maxItems": OPS_MAX, "items": _OPERATION}
 
 
 @routes.add(
-    "POST", "/v1/batch", name="batch", summary="Checks and changes several keys atomically.",
+    "POST",
+    "/v1/batch",
+    name="batch",
+    summary="Checks and changes several keys atomically.",
     writes=True,
     body=Body(NamedSchema("Batch", closed_object({"ops": _OPS}, "ops"))),
     responses={200: DONE, 409: CHECK_FAILED},
-)  # fmt: skip
+)
 async def _post_batch(api: Api, request: Request) -> Response:
     ops = await api.read_body(request, lambda body: read_batch(body, api.limits))
     if not ops:

@@ -81,7 +81,7 @@ class HttpListener(uvicorn.Server):
 
     async def start(self, sock: socket.socket) -> None:
         """Accept connections on a listening socket."""
-        # Like uvicorn's serve(), but without its signal handlers: server/app.py has its own.
+        # Like uvicorn's serve(), but without its signal handlers: server/process.py has its own.
         self._sock = sock
         self.config.load()
         self.config.ssl = None if self._tls is None else self._tls.listener
@@ -269,9 +269,12 @@ class _Connection(HttpToolsProtocol):
             return
         if is_stuck:
             event(
-                _logger, logging.WARNING, "client cut off",
-                reason="it does not read its response", client=self.client,
-            )  # fmt: skip
+                _logger,
+                logging.WARNING,
+                "client cut off",
+                reason="it does not read its response",
+                client=self.client,
+            )
             self.transport.abort()
         elif self._is_refused():
             self.transport.close()

@@ -27,30 +27,40 @@ _POSITION_PATTERN: Final = "^[0-9]+-[0-9]+$"
 
 _HEADERS: Final = [
     header_parameter(
-        MIN_POSITION, "Wait until the server has reached this position, epoch-sequence.",
+        MIN_POSITION,
+        "Wait until the server has reached this position, epoch-sequence.",
         pattern=_POSITION_PATTERN,
     ),
     header_parameter(
-        WAIT_MS, "How long to wait for that position, or for replicas, in milliseconds.",
-        type="integer", minimum=0, maximum=WAIT_MS_MAX,
+        WAIT_MS,
+        "How long to wait for that position, or for replicas, in milliseconds.",
+        type="integer",
+        minimum=0,
+        maximum=WAIT_MS_MAX,
     ),
-]  # fmt: skip
+]
 _READ_HEADERS: Final = [
     header_parameter(
-        CONSISTENCY, "local: a node that is not its shard's leader may answer, with older data.",
-        enum=["linearizable", "local"], default="linearizable",
+        CONSISTENCY,
+        "local: a node that is not its shard's leader may answer, with older data.",
+        enum=["linearizable", "local"],
+        default="linearizable",
     ),
-]  # fmt: skip
+]
 _WRITE_HEADERS: Final = [
     header_parameter(
-        ACKS, "How many replicas must have the write before it is acknowledged or can be read.",
-        type="integer", minimum=0,
+        ACKS,
+        "How many replicas must have the write before it is acknowledged or can be read.",
+        type="integer",
+        minimum=0,
     ),
     header_parameter(
-        ACK_LEVEL, "Whether those replicas must have applied the write, or have it on disk.",
-        enum=["received", "disk"], default="disk",
+        ACK_LEVEL,
+        "Whether those replicas must have applied the write, or have it on disk.",
+        enum=["received", "disk"],
+        default="disk",
     ),
-]  # fmt: skip
+]
 
 
 def document(routes: Iterable[Route]) -> dict[str, Any]:

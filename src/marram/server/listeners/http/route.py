@@ -125,9 +125,20 @@ class Routes:
 
         def declare(handler: Handler) -> Handler:
             route = Route(
-                method, path, handler, name, summary, responses, parameters, body, writes, relays,
-                is_public, permission, lists_ack_headers and not is_public,
-            )  # fmt: skip
+                method,
+                path,
+                handler,
+                name,
+                summary,
+                responses,
+                parameters,
+                body,
+                writes,
+                relays,
+                is_public,
+                permission,
+                lists_ack_headers and not is_public,
+            )
             self._routes.append(route)
             return handler
 

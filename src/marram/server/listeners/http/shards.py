@@ -55,10 +55,13 @@ _SHARDS: Final = closed_object(
 
 
 @routes.add(
-    "GET", "/v1/shards", name="shards", lists_ack_headers=False,
+    "GET",
+    "/v1/shards",
+    name="shards",
+    lists_ack_headers=False,
     summary="Lists the shards that have slots; none outside a cluster.",
     responses={200: ("The shards.", NamedSchema("Shards", _SHARDS))},
-)  # fmt: skip
+)
 async def _get_shards(api: Api, request: Request) -> Response:
     found = [
         {"id": shard.group.hex(), "is_own": at == 0, "http": _addresses(shard)}
@@ -69,11 +72,16 @@ async def _get_shards(api: Api, request: Request) -> Response:
 
 
 @routes.add(
-    "POST", "/v1/shards/{shard}/command", name="shard_command",
-    summary="Relays POST /v1/command to a shard.", writes=True, relays=True, body=BODY,
+    "POST",
+    "/v1/shards/{shard}/command",
+    name="shard_command",
+    summary="Relays POST /v1/command to a shard.",
+    writes=True,
+    relays=True,
+    body=BODY,
     parameters=[{"name": "shard", "in": "path", "required": True, "schema": {"type": "string"}}],
     responses={**RESPONSES, 404: ("There is no such shard.", ERROR)},
-)  # fmt: skip
+)
 async def _post_command(api: Api, request: Request) -> Response:
     shard_id = request.path_params["shard"]
     shard = next((each for each in _shards(api) if each.group.hex() == shard_id), None)

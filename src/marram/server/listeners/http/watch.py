@@ -39,15 +39,19 @@ _RETRY_MS: Final = 1000
 
 
 @routes.add(
-    "GET", "/v1/watch", name="watch",
+    "GET",
+    "/v1/watch",
+    name="watch",
     summary="Streams changes as they are committed, as server-sent events.",
     parameters=[
         query_parameter("prefix", "Only keys that begin with this."),
         query_parameter("prefix_base64", "Like prefix, for any bytes.", contentEncoding="base64"),
         query_parameter("after", "The position to resume after; without it, from now on."),
         query_parameter(
-            "snapshot", "Begin with all existing keys, if there is no position to resume after.",
-            type="boolean", default=False,
+            "snapshot",
+            "Begin with all existing keys, if there is no position to resume after.",
+            type="boolean",
+            default=False,
         ),
         ENCODING_PARAMETER,
         header_parameter("Last-Event-ID", "Like after, which it overrides."),
@@ -56,7 +60,7 @@ _RETRY_MS: Final = 1000
         200: ("Events; their ids are positions.", "text/event-stream"),
         410: ("The log does not continue from that position.", ERROR),
     },
-)  # fmt: skip
+)
 async def _get_watch(api: Api, request: Request) -> Response:
     query = read_watch_query(request)
     after = request.headers.get("last-event-id") or query.after

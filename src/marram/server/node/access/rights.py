@@ -35,7 +35,7 @@ from marram.server.node.access.categories import CATEGORIES, READ, WRITE, catego
 
 _BOTH: Final = READ | WRITE
 
-_OTHERS: Final = frozenset("""
+_OTHER_NAMES: Final = """
     failover pfdebug pfselftest restore-asking module|load module|loadex module|unload
     digest hotkeys increx msetex sflush trimslots xackdel xcfgset xdelex xidmprecord xnack
     cluster|migration cluster|slot-stats cluster|syncslots
@@ -47,7 +47,8 @@ _OTHERS: Final = frozenset("""
     clusterscan commandlog delifeq client|capa client|import-source script|show cluster|flushslot
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots
     @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk
-""".split())  # noqa: SIM905  (a list would take a line for each)  # fmt: skip
+"""
+_OTHERS: Final = frozenset(_OTHER_NAMES.split())
 """Commands and categories of Redis 8 and Valkey 9 that this version lacks. Rules may name them, and
 the commands of modules, which have a dot in their names. Any other name is taken for a typo."""
 

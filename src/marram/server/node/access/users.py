@@ -86,9 +86,13 @@ class Users:
     """
 
     def __init__(
-        self, node: NodeState, append: Append, describe: Callable[[Session], str],
-        disconnect: Callable[[Session], None], on_new_rights: Callable[[Session], None],
-    ) -> None:  # fmt: skip
+        self,
+        node: NodeState,
+        append: Append,
+        describe: Callable[[Session], str],
+        disconnect: Callable[[Session], None],
+        on_new_rights: Callable[[Session], None],
+    ) -> None:
         """Load the users. Raises InvalidArgument if they can't be read.
 
         describe: returns a session's line in CLIENT LIST.

@@ -64,9 +64,14 @@ class BlockedCommands:
     """The blocked commands. by_key: the queue of each awaited key; empty if none is blocked."""
 
     def __init__(
-        self, node: NodeState, notices: Notices, tracking: Tracking, append: Append, resume: Resume,
+        self,
+        node: NodeState,
+        notices: Notices,
+        tracking: Tracking,
+        append: Append,
+        resume: Resume,
         on_change: Callable[[], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """on_change: called when a command blocks or is unblocked."""
         self._on_change = on_change
         self._by_key: dict[KeyId, dict[_Waiter, None]] = {}

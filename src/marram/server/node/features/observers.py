@@ -27,9 +27,13 @@ class Observers:
     """The clients that observe keys. It receives the store's expiry and eviction callbacks."""
 
     def __init__(
-        self, node: NodeState, watches: Watches, notices: Notices, tracking: Tracking,
+        self,
+        node: NodeState,
+        watches: Watches,
+        notices: Notices,
+        tracking: Tracking,
         waiting: BlockedCommands,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._node = node
         self._watches = watches
         self._notices = notices

@@ -75,9 +75,13 @@ class _Transfer:
     """One RDB file that is being sent."""
 
     def __init__(
-        self, node: NodeState, libraries: Libraries, session: Session, options: frozenset[bytes],
+        self,
+        node: NodeState,
+        libraries: Libraries,
+        session: Session,
+        options: frozenset[bytes],
         head: bytes,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.deferred = Deferred()
         self._node = node
         self._session = session
@@ -98,9 +102,7 @@ class _Transfer:
             self._push(head + b"$EOF:%b\r\n" % self._mark)
             self._encode_next()
         else:  # the length comes first, so the file is encoded twice
-            self._work.do(
-                lambda: head + b"$%d\r\n" % sum(map(len, file())), self._send_piece
-            )  # fmt: skip
+            self._work.do(lambda: head + b"$%d\r\n" % sum(map(len, file())), self._send_piece)
 
     def _push(self, data: bytes) -> None:
         self._session.push(Unframed(data), self._pin.position)  # sent once that is committed

@@ -213,9 +213,14 @@ class Scripts(Host):
             raise CommandError(_NO_CLUSTER)
 
     def run_function(
-        self, running: Running, lua: Lua, function: Any, command: Sequence[bytes], num_keys: int,
+        self,
+        running: Running,
+        lua: Lua,
+        function: Any,
+        command: Sequence[bytes],
+        num_keys: int,
         reads_only: bool,
-    ) -> Reply:  # fmt: skip
+    ) -> Reply:
         """Run a compiled script or function for the current session."""
         # HOT: every script. What is rarely needed is computed only when it is.
         node, own, transactions = self._node, self._session, self._transactions

@@ -79,9 +79,12 @@ class Backups:
 
         archive = Archive.open(self._env, settings.backup_to, settings.backup_key_file)
         self.continuous = ContinuousBackup(
-            self._store, archive, settings.backup_every_s or 1, settings.backup_keep_s,
+            self._store,
+            archive,
+            settings.backup_every_s or 1,
+            settings.backup_keep_s,
             partial(self._standing, replication),
-        )  # fmt: skip
+        )
         self._store.history.unhold(HOLDER)  # it has a hold of its own
         self._replication = replication if settings.restore_from == settings.backup_to else None
         self.continuous.start()

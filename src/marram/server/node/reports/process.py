@@ -41,9 +41,11 @@ def usage(env: Env) -> Usage:
         return Usage()
     user, system = int(times[11]), int(times[12])
     return Usage(
-        int(pages[1]) * _PAGE_BYTES, user / _TICKS_A_SECOND, system / _TICKS_A_SECOND,
+        int(pages[1]) * _PAGE_BYTES,
+        user / _TICKS_A_SECOND,
+        system / _TICKS_A_SECOND,
         int(pages[0]) * _PAGE_BYTES,
-    )  # fmt: skip
+    )
 
 
 def _words(env: Env, path: str, after: bytes = b"") -> list[bytes]:

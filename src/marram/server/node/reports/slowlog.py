@@ -17,9 +17,13 @@ ARG_BYTES_MAX: Final = 128
 
 REDACTED: Final = b"(redacted)"
 _SECRET_PARAMETERS: Final = (
-    b"requirepass", b"masterauth", b"masteruser", b"password", b"primary_password",
+    b"requirepass",
+    b"masterauth",
+    b"masteruser",
+    b"password",
+    b"primary_password",
     b"primary-password",
-)  # fmt: skip
+)
 
 
 class SlowEntry(NamedTuple):

@@ -152,19 +152,30 @@ class BlobWriter:
         stamp = self._env.random_bytes(_STAMP_BYTES)
         end, size_bytes = output.end, output.end + FOOTER_SIZE
         fields = _FOOTER.pack(
-            self._records, self._value_bytes, int.from_bytes(stamp, "little"), size_bytes,
-            self._place.number, FORMAT_VERSION, KIND_CRC32, 0, self._place.store_id, FOOTER_MAGIC,
+            self._records,
+            self._value_bytes,
+            int.from_bytes(stamp, "little"),
+            size_bytes,
+            self._place.number,
+            FORMAT_VERSION,
+            KIND_CRC32,
             0,
-        )[: -_U32.size]  # fmt: skip
+            self._place.store_id,
+            FOOTER_MAGIC,
+            0,
+        )[: -_U32.size]
         output.append([fields, _U32.pack(crc32(fields, self._place.seed(end)))])
         output.flush()
         file.sync()
         self._file = self._output = None
         file.close()
         return BlobRef(
-            self._place.number, size_bytes, int.from_bytes(stamp, "little"),
-            self._records, end - HEADER_SIZE,
-        )  # fmt: skip
+            self._place.number,
+            size_bytes,
+            int.from_bytes(stamp, "little"),
+            self._records,
+            end - HEADER_SIZE,
+        )
 
     def close(self) -> None:
         """Close a file that finish() did not; idempotent. Raises OSError."""
@@ -259,8 +270,10 @@ class Blob:
         if (found, found_bytes) != (records, value_bytes):
             raise Corruption(
                 f"{found} values of {found_bytes} bytes, the footer says {records} of"
-                f" {value_bytes}", self._file.path, end,
-            )  # fmt: skip
+                f" {value_bytes}",
+                self._file.path,
+                end,
+            )
         return found
 
     def close(self) -> None:
@@ -290,8 +303,9 @@ class Blob:
         if stamp != ref.stamp:
             raise Corruption(
                 f"not the blob {ref.number} that is listed: stamp {stamp}, listed {ref.stamp}",
-                path, at,
-            )  # fmt: skip
+                path,
+                at,
+            )
         return records, value_bytes, stamp
 
     def _check_bounds(self, pointer: Pointer) -> None:
@@ -303,8 +317,9 @@ class Blob:
         if len(value) != pointer.value_bytes:
             raise Corruption(
                 f"a value of {len(value)} bytes, its row says {pointer.value_bytes}",
-                self._file.path, pointer.offset,
-            )  # fmt: skip
+                self._file.path,
+                pointer.offset,
+            )
         return value
 
     def _payload(self, offset: int, data: memoryview) -> memoryview:

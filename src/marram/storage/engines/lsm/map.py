@@ -51,9 +51,16 @@ class LsmMap:
     """
 
     __slots__ = (
-        "count_asked", "counting", "frozen_pins", "hashes", "kept_since_ms", "store_id",
-        "table_counts", "tables", "tree",
-    )  # fmt: skip
+        "count_asked",
+        "counting",
+        "frozen_pins",
+        "hashes",
+        "kept_since_ms",
+        "store_id",
+        "table_counts",
+        "tables",
+        "tree",
+    )
 
     def __init__(
         self, store_id: bytes, tables: Tables, tree: Tree, table_counts: Sequence[Counts]

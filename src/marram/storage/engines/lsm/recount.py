@@ -68,9 +68,16 @@ def next_step(
 
 
 def count_tables(
-    map_: LsmMap, editor: TreeEditor, compactor: Compactor | None, tree: Tree, physical: int,
-    drift: counts.Drift, before: tuple[int, int], lock: Lock, pause: Callable[[], None],
-) -> None:  # fmt: skip
+    map_: LsmMap,
+    editor: TreeEditor,
+    compactor: Compactor | None,
+    tree: Tree,
+    physical: int,
+    drift: counts.Drift,
+    before: tuple[int, int],
+    lock: Lock,
+    pause: Callable[[], None],
+) -> None:
     """Count the keys in the tables of `tree`, and save the number in the manifest.
 
     drift, before: the editor's drift, and its value, when `tree` was the map's.
@@ -95,9 +102,13 @@ def count_tables(
 
 
 def look_up_unsure(
-    map_: LsmMap, editor: TreeEditor, memtable: Memtable, physical: int, lock: Lock,
+    map_: LsmMap,
+    editor: TreeEditor,
+    memtable: Memtable,
+    physical: int,
+    lock: Lock,
     pause: Callable[[], None],
-) -> None:  # fmt: skip
+) -> None:
     """Look up a memtable's unsure keys in what is older, in key order, and correct its tally."""
     tally, space, start = memtable.tallies[physical], memtable.spaces[physical], b""
     while tally.unsure_count:
@@ -119,9 +130,15 @@ def look_up_unsure(
 
 
 def count_active(
-    map_: LsmMap, editor: TreeEditor, tree: Tree, pin: LsmPin, physical: int,
-    assumed: tuple[int, int], lock: Lock, pause: Callable[[], None],
-) -> None:  # fmt: skip
+    map_: LsmMap,
+    editor: TreeEditor,
+    tree: Tree,
+    pin: LsmPin,
+    physical: int,
+    assumed: tuple[int, int],
+    lock: Lock,
+    pause: Callable[[], None],
+) -> None:
     """Count the keys of a snapshot, and correct the tally of the memtable that was active in it.
 
     assumed: the sum of the tables' count and all tallies, at the snapshot.

@@ -211,9 +211,13 @@ class CheckpointWriter(TableOutput):
 
 
 def write_checkpoint(
-    env: Env, directory: str, generation: int, origin: Origin, slices: Iterable[list[Row]],
+    env: Env,
+    directory: str,
+    generation: int,
+    origin: Origin,
+    slices: Iterable[list[Row]],
     compression: str = "none",
-) -> None:  # fmt: skip
+) -> None:
     """Write checkpoint.N from lists of rows in table order. Raises InvalidArgument, OSError."""
     with closing(CheckpointWriter(env, directory, generation, origin, compression)) as writer:
         for rows in slices:

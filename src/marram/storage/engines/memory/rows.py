@@ -26,14 +26,30 @@ class SpaceRows:
     """
 
     __slots__ = (
-        "_following", "_limit", "_lock", "_most", "_now_ms", "_position", "_reverse", "_space",
-        "_start", "_stop",
-    )  # fmt: skip
+        "_following",
+        "_limit",
+        "_lock",
+        "_most",
+        "_now_ms",
+        "_position",
+        "_reverse",
+        "_space",
+        "_start",
+        "_stop",
+    )
 
     def __init__(
-        self, space: Space, start: bytes, stop: bytes | None, position: int, now_ms: int,
-        lock: Lock, reverse: bool, first: int, most: int,
-    ) -> None:  # fmt: skip
+        self,
+        space: Space,
+        start: bytes,
+        stop: bytes | None,
+        position: int,
+        now_ms: int,
+        lock: Lock,
+        reverse: bool,
+        first: int,
+        most: int,
+    ) -> None:
         self._space = space
         self._start, self._stop = start, stop
         self._position = position
@@ -51,9 +67,13 @@ class SpaceRows:
         while self._limit:
             with self._lock:
                 rows, resume_at = self._space.rows_at(
-                    self._start, self._stop, self._limit, self._position, self._now_ms,
+                    self._start,
+                    self._stop,
+                    self._limit,
+                    self._position,
+                    self._now_ms,
                     self._reverse,
-                )  # fmt: skip
+                )
             if resume_at is None:
                 self._limit = 0
             else:

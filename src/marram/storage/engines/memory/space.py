@@ -281,9 +281,15 @@ class Space(Keyspace):
         """
         if not block.has_types:
             self.map.append_rows(
-                block.keys, block.key_ends, block.values, block.value_ends,
-                block.deadlines, block.has_deadlines, start, stop,
-            )  # fmt: skip
+                block.keys,
+                block.key_ends,
+                block.values,
+                block.value_ends,
+                block.deadlines,
+                block.has_deadlines,
+                start,
+                stop,
+            )
             return
         keys, values, deadlines, types = block.columns(start, stop)
         # Not strict: a column may be missing, and then is endless zeros.

@@ -178,10 +178,23 @@ class DataBlock(CacheEntry):
     """
 
     __slots__ = (
-        "_has_sequences", "_is_ordered", "_key_list", "_payload", "_sequences", "_types", "count",
-        "deadlines", "has_deadlines", "has_types", "is_plain", "key_ends", "keys", "keyspace",
-        "value_ends", "values",
-    )  # fmt: skip
+        "_has_sequences",
+        "_is_ordered",
+        "_key_list",
+        "_payload",
+        "_sequences",
+        "_types",
+        "count",
+        "deadlines",
+        "has_deadlines",
+        "has_types",
+        "is_plain",
+        "key_ends",
+        "keys",
+        "keyspace",
+        "value_ends",
+        "values",
+    )
 
     def __init__(self, payload: bytes | memoryview) -> None:
         if len(payload) < _DATA.size:
@@ -462,9 +475,17 @@ class Index:
     """
 
     __slots__ = (
-        "_ends", "_keys", "_last_keys", "_offset_bytes", "_offsets", "_payload", "_rows",
-        "count", "memory_bytes", "total_rows",
-    )  # fmt: skip
+        "_ends",
+        "_keys",
+        "_last_keys",
+        "_offset_bytes",
+        "_offsets",
+        "_payload",
+        "_rows",
+        "count",
+        "memory_bytes",
+        "total_rows",
+    )
 
     def __init__(self, payload: bytes, count: int, start: int) -> None:
         """Use decode_index(). Raises ValueError."""
@@ -568,9 +589,11 @@ class Index:
             return -1 if start == stop or self._keys[start] < block.keyspace else 1
         begin, end = block.key_ends[row - 1] if row else 0, block.key_ends[row]
         return order(
-            view(self._keys, start + 1, stop), stop - start - 1,
-            view(block.keys, begin, end), end - begin,
-        )  # fmt: skip
+            view(self._keys, start + 1, stop),
+            stop - start - 1,
+            view(block.keys, begin, end),
+            end - begin,
+        )
 
     def _ascends(self) -> bool:
         """Whether the last keys never descend. Two blocks may end in versions of the same key."""

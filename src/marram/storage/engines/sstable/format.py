@@ -109,7 +109,7 @@ def pack_header(file_id: FileId, magic: bytes = MAGIC) -> bytes:
     """Return the file header. Blob files, which have sealed blocks too, pass their own magic."""
     fields = _HEADER.pack(
         magic, FORMAT_VERSION, KIND_CRC32, 0, file_id.store_id, file_id.number, 0
-    )[:-_CHECKSUM_SIZE]  # fmt: skip
+    )[:-_CHECKSUM_SIZE]
     return fields + _U32.pack(crc32(fields))
 
 
@@ -149,9 +149,16 @@ def check_header(
 def pack_footer(directory: Handle, file_id: FileId) -> bytes:
     """The file's last FOOTER_SIZE bytes, which follow the directory."""
     fields = _FOOTER.pack(
-        *directory, FORMAT_VERSION, KIND_CRC32, 0, directory.stop + FOOTER_SIZE, file_id.number,
-        file_id.store_id, FOOTER_MAGIC, 0,
-    )[:-_CHECKSUM_SIZE]  # fmt: skip
+        *directory,
+        FORMAT_VERSION,
+        KIND_CRC32,
+        0,
+        directory.stop + FOOTER_SIZE,
+        file_id.number,
+        file_id.store_id,
+        FOOTER_MAGIC,
+        0,
+    )[:-_CHECKSUM_SIZE]
     return fields + _U32.pack(crc32(fields, file_id.seed(directory.stop)))
 
 

@@ -63,9 +63,15 @@ class FrozenRows:
     """
 
     __slots__ = (
-        "_copies", "count", "deadlines", "has_deadlines", "has_sequences", "keys", "sequences",
+        "_copies",
+        "count",
+        "deadlines",
+        "has_deadlines",
+        "has_sequences",
+        "keys",
+        "sequences",
         "values",
-    )  # fmt: skip
+    )
 
     def __init__(self, count: int, has_sequences: bool) -> None:
         """Make room for `count` rows."""

@@ -78,10 +78,25 @@ class Packing:
     """
 
     __slots__ = (
-        "_block_rows", "_block_sizes", "_checksums", "_count", "_data", "_next", "_room",
-        "_room_bytes", "_size", "earliest_ms", "expirable_bytes", "expirable_rows",
-        "highest_sequence", "key_bytes", "latest_ms", "lowest_sequence", "used", "value_bytes",
-    )  # fmt: skip
+        "_block_rows",
+        "_block_sizes",
+        "_checksums",
+        "_count",
+        "_data",
+        "_next",
+        "_room",
+        "_room_bytes",
+        "_size",
+        "earliest_ms",
+        "expirable_bytes",
+        "expirable_rows",
+        "highest_sequence",
+        "key_bytes",
+        "latest_ms",
+        "lowest_sequence",
+        "used",
+        "value_bytes",
+    )
 
     earliest_ms: int
     expirable_bytes: int
@@ -149,9 +164,19 @@ class Packing:
         while True:
             with cython.nogil:
                 wanted = self._fill(
-                    keys, values, deadlines, has_deadlines, sequences, has_sequences,
-                    keyspace, start, stop, block_bytes, offset, seed,
-                )  # fmt: skip
+                    keys,
+                    values,
+                    deadlines,
+                    has_deadlines,
+                    sequences,
+                    has_sequences,
+                    keyspace,
+                    start,
+                    stop,
+                    block_bytes,
+                    offset,
+                    seed,
+                )
             if wanted < 0:
                 raise InvalidArgument("the rows are not in order")
             if not wanted:
@@ -202,9 +227,15 @@ class Packing:
                 return size + _OVERHEAD if end < stop and not self._count else 0
             at = self.used
             self._put_columns(
-                keys, values, keyspace, first, end, with_deadlines, with_sequences,
+                keys,
+                values,
+                keyspace,
+                first,
+                end,
+                with_deadlines,
+                with_sequences,
                 key_bytes,
-            )  # fmt: skip
+            )
             if with_sequences:
                 self._put_sequences(sequences, has_sequences, first, end, with_deadlines)
             else:

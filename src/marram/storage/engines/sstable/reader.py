@@ -124,10 +124,24 @@ class Table(CacheEntry):
     """
 
     __slots__ = (
-        "_cache", "_closed", "_file", "_file_seed", "_filter", "_first_id", "_index", "_line_count",
-        "_lines", "_source", "largest", "number", "properties", "ranges", "row_count", "size_bytes",
+        "_cache",
+        "_closed",
+        "_file",
+        "_file_seed",
+        "_filter",
+        "_first_id",
+        "_index",
+        "_line_count",
+        "_lines",
+        "_source",
+        "largest",
+        "number",
+        "properties",
+        "ranges",
+        "row_count",
+        "size_bytes",
         "smallest",
-    )  # fmt: skip
+    )
 
     @classmethod
     def open(
@@ -417,9 +431,24 @@ class Blocks:
     """
 
     __slots__ = (
-        "_ahead", "_at", "_cached_left", "_data", "_high", "_low", "_read_bytes", "_read_high",
-        "_read_low", "_reverse", "_start", "_stop", "_table", "block", "end", "first", "number",
-    )  # fmt: skip
+        "_ahead",
+        "_at",
+        "_cached_left",
+        "_data",
+        "_high",
+        "_low",
+        "_read_bytes",
+        "_read_high",
+        "_read_low",
+        "_reverse",
+        "_start",
+        "_stop",
+        "_table",
+        "block",
+        "end",
+        "first",
+        "number",
+    )
 
     block: DataBlock
 

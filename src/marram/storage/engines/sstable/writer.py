@@ -326,11 +326,21 @@ class TableWriter:
         self._output.append([pack_footer(directory, self._file_id)])
         self._output.flush()
         return TableInfo(
-            self._rows, self._output.end, self._smallest, largest,
-            self._tombstones, self._min_sequence if self._rows else 0, self._max_sequence,
-            self._expirable_rows, self._expirable_bytes, self._earliest_ms, self._latest_ms,
-            len(sequences), min(sequences, default=0), max(sequences, default=0),
-        )  # fmt: skip
+            self._rows,
+            self._output.end,
+            self._smallest,
+            largest,
+            self._tombstones,
+            self._min_sequence if self._rows else 0,
+            self._max_sequence,
+            self._expirable_rows,
+            self._expirable_bytes,
+            self._earliest_ms,
+            self._latest_ms,
+            len(sequences),
+            min(sequences, default=0),
+            max(sequences, default=0),
+        )
 
     # -- inside ----------------------------------------------------------------------------------
 
@@ -470,9 +480,11 @@ class TableWriter:
         self._value_bytes += packing.value_bytes
         if packing.expirable_rows:
             self._add_expirable(
-                packing.expirable_rows, packing.expirable_bytes,
-                packing.earliest_ms, packing.latest_ms,
-            )  # fmt: skip
+                packing.expirable_rows,
+                packing.expirable_bytes,
+                packing.earliest_ms,
+                packing.latest_ms,
+            )
         if self._bits_per_key:
             self._filter.add_checksums(packing.checksums)
         row = start
@@ -529,8 +541,15 @@ class _Pending:
     """Rows of one keyspace that are not yet written to a block, in columns."""
 
     __slots__ = (
-        "_deadlines", "_sequences", "_types", "bytes", "keys", "keyspace", "sizes", "values",
-    )  # fmt: skip
+        "_deadlines",
+        "_sequences",
+        "_types",
+        "bytes",
+        "keys",
+        "keyspace",
+        "sizes",
+        "values",
+    )
 
     def __init__(self) -> None:
         self.keyspace = 0

@@ -80,9 +80,16 @@ class Checkpointer:
         self._logs = logs
         self._retention = retention
         self.context: EngineContext = EngineContext(
-            env, directory, options, group_commit.lock, expiry.passed_ms, logs.written_bytes,
-            self._start_unless_failing, self._backlog_bytes, logs.disk.lent,
-        )  # fmt: skip
+            env,
+            directory,
+            options,
+            group_commit.lock,
+            expiry.passed_ms,
+            logs.written_bytes,
+            self._start_unless_failing,
+            self._backlog_bytes,
+            logs.disk.lent,
+        )
         self.is_far_behind: bool = False
         self.max_bytes: int = 0
         self._delete_expired: Callable[[], None] | None = None  # from open() on
@@ -244,8 +251,9 @@ class Checkpointer:
         except Exception:  # it would be lost with the thread
             _logger.error(
                 "a background checkpoint failed, retrying in %d s: %s",
-                self._pause_s, self._last_error,
-            )  # fmt: skip
+                self._pause_s,
+                self._last_error,
+            )
         finally:
             self._is_started = False
 

@@ -177,9 +177,15 @@ class LogFiles:
             group_commit.give_log(error=error)
             raise
         header = LogHeader(
-            store_id, old.number + 1, old.end, positions.last_written, positions.epoch,
-            old.batch_epoch, self._clock.now_ms(), old.chain,
-        )  # fmt: skip
+            store_id,
+            old.number + 1,
+            old.end,
+            positions.last_written,
+            positions.epoch,
+            old.batch_epoch,
+            self._clock.now_ms(),
+            old.chain,
+        )
         new: LogWriter | None = None
         try:
             new = self._create(header, old)

@@ -228,9 +228,19 @@ class Frames(_Translated):
                 kind, payload = KIND_MARK, b""
             chain = crc32(payload, chain)
             head = FRAME.pack(
-                FRAME_MAGIC, len(payload), kind, KIND_CRC32, 0, count, sequence, epoch, time_ms,
-                at if synced else 0, chain, 0,
-            )[:FRAME_CHECKED]  # fmt: skip
+                FRAME_MAGIC,
+                len(payload),
+                kind,
+                KIND_CRC32,
+                0,
+                count,
+                sequence,
+                epoch,
+                time_ms,
+                at if synced else 0,
+                chain,
+                0,
+            )[:FRAME_CHECKED]
             checksum = crc32(head, number_seed(at, self._place))
             yield b"".join((head, checksum.to_bytes(_CHECKSUM_BYTES, "little"), payload))
             at += FRAME_HEADER_SIZE + len(payload)
@@ -303,8 +313,9 @@ class Frames(_Translated):
         if promised > end:
             raise Corruption(
                 f"a frame is damaged or missing; the {self._kind.name} was synced up to {promised}",
-                self._file.path, end,
-            )  # fmt: skip
+                self._file.path,
+                end,
+            )
 
 
 class _Blocks(_Translated):

@@ -126,8 +126,9 @@ def _translate(env: Env, directory: str, options: Options, note: CloseNote | Non
         raise OSError(ENOSPC, why, directory)
     _logger.warning(
         "upgrading %s from marram 0.1, which cannot open it afterwards: %d bytes",
-        directory, size_bytes,
-    )  # fmt: skip
+        directory,
+        size_bytes,
+    )
     env.make_dir(folder)
     for path in paths:
         layout.copy_file(through, path, f"{folder}/{path.rpartition('/')[2]}")

@@ -36,8 +36,10 @@ def save_diverged(store: Store, after: int) -> str | None:
     if base is None or newest.sequence <= first_after:
         _logger.warning(
             "batches %d to %d are not in the history of the primary, and could not be saved: "
-            "they are not in the log any more", after + 1, newest.sequence,
-        )  # fmt: skip
+            "they are not in the log any more",
+            after + 1,
+            newest.sequence,
+        )
         return None
     now_ms = store.now_ms()
     header = LogHeader(
@@ -59,6 +61,9 @@ def save_diverged(store: Store, after: int) -> str | None:
     missing = "" if first_after == after else f" (those up to {first_after} are not in the log)"
     _logger.warning(
         "batches %d to %d are not in the history of the primary and were saved%s: %s",
-        after + 1, newest.sequence, missing, path,
-    )  # fmt: skip
+        after + 1,
+        newest.sequence,
+        missing,
+        path,
+    )
     return path

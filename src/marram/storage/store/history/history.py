@@ -477,8 +477,10 @@ class History:
             self._dropped_needed += 1
             _logger.warning(
                 "the disk has no room for logfile.%d, which is needed by %s: they will take a copy "
-                "of everything", number, ", ".join(sorted(needed_by)),
-            )  # fmt: skip
+                "of everything",
+                number,
+                ", ".join(sorted(needed_by)),
+            )
         return number
 
 
@@ -597,8 +599,9 @@ class LogTail:
         if (scan.epoch, scan.sequence, scan.chain) != base:
             error = Corruption(
                 f"the log ends at batch {scan.sequence}, and the next one does not follow it",
-                scan.file.path, scan.end,
-            )  # fmt: skip
+                scan.file.path,
+                scan.end,
+            )
             self._history._drop_damaged(self._log, error)
             raise error
         file = self._history._opened(following)

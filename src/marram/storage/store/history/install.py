@@ -131,9 +131,10 @@ class Installation:
             store.logs.configure(new)
             with (
                 generations.switching(number, self._replacement) as take_over,
-                store.lock, invalidating_all(store.writer.version_writer),
+                store.lock,
+                invalidating_all(store.writer.version_writer),
                 store.history.restarting(header) as old_logs,
-            ):  # fmt: skip
+            ):
                 take_over()
                 group_commit.restart(
                     new, origin.sequence, header.epoch, is_committed=self._is_committed

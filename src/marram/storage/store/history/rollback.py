@@ -65,9 +65,15 @@ def _cut_logs(store: Store, after: int, is_committed: bool) -> None:
     found, place, frame = store.history.place_of(after)
     old = group_commit.take_log()
     header = LogHeader(
-        store.generations.store_id, found.number + 1, place.offset, place.sequence, store.epoch,
-        place.epoch, store.now_ms(), place.chain,
-    )  # fmt: skip
+        store.generations.store_id,
+        found.number + 1,
+        place.offset,
+        place.sequence,
+        store.epoch,
+        place.epoch,
+        store.now_ms(),
+        place.chain,
+    )
     is_begun = False
     try:
         _write_new_log(store, header, frame, after)

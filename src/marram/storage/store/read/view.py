@@ -90,7 +90,7 @@ class View:
         "reads_at",
         "served",
         "thresholds",
-    )  # fmt: skip
+    )
 
     def __init__(self, engine: Engine, writer: Writer, keyspace: int, random: Random) -> None:
         self._engine = engine

@@ -162,7 +162,7 @@ class Eviction:
         "rules",
         "served",
         "usage",
-    )  # fmt: skip
+    )
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         """now_ms: the store's clock."""
@@ -401,9 +401,13 @@ class Eviction:
         return list(chosen.values()), size_bytes
 
     def _take_next(
-        self, engine: Engine, chosen: dict[tuple[int, bytes], Change], size_bytes: int, most: int,
+        self,
+        engine: Engine,
+        chosen: dict[tuple[int, bytes], Change],
+        size_bytes: int,
+        most: int,
         own: Collection[bytes],
-    ) -> int:  # fmt: skip
+    ) -> int:
         """Choose the keys with the earliest deadlines; return the bytes that are still missing.
 
         If the engine does not know them, or many may not be evicted, sampling finds the rest.
@@ -444,9 +448,12 @@ class Eviction:
         return size_bytes
 
     def _fill(
-        self, engine: Engine, chosen: Collection[tuple[int, bytes]], own: Collection[bytes],
+        self,
+        engine: Engine,
+        chosen: Collection[tuple[int, bytes]],
+        own: Collection[bytes],
         tried: int,
-    ) -> bool:  # fmt: skip
+    ) -> bool:
         """Sample keys, and keep the best candidates of these and the pool's in the pool.
 
         chosen, own: keys that are no candidates. tried: how many samples before it found no victim.

@@ -54,9 +54,16 @@ class Expiry:
     """
 
     __slots__ = (
-        "_now_ms", "began_ms", "count", "field_count", "is_active", "on_expire", "on_expire_fields",
-        "until_ms", "watch_clocks",
-    )  # fmt: skip
+        "_now_ms",
+        "began_ms",
+        "count",
+        "field_count",
+        "is_active",
+        "on_expire",
+        "on_expire_fields",
+        "until_ms",
+        "watch_clocks",
+    )
 
     def __init__(
         self, now_ms: Callable[[], int], watch_clocks: Callable[[], None] | None = None
@@ -143,9 +150,10 @@ class Expiry:
         """Return the changes that delete these keys and fields, after calling the callbacks."""
         removals = [
             edit(keyspace, key, HASH, step(REMOVE, fields), takes_away=True)
-            if fields else expire_delete(keyspace, key)  # no field is left
+            if fields
+            else expire_delete(keyspace, key)  # no field is left
             for keyspace, (key, fields, _) in hashes
-        ]  # fmt: skip
+        ]
         if keys and self.on_expire is not None:
             self.on_expire([(keyspace, key) for _, keyspace, key, *_ in keys])
         if removals and self.on_expire_fields is not None:

@@ -58,7 +58,7 @@ class KeyUsage:
         "by_frequency",
         "decay_minutes",
         "log_factor",
-    )  # fmt: skip
+    )
 
     def __init__(
         self, now_ms: int, *, by_frequency: bool, log_factor: int = 10, decay_minutes: int = 1

@@ -51,9 +51,20 @@ class GroupCommit:
     """
 
     __slots__ = (
-        "_clock", "_holder", "closed", "failure", "figures", "lock", "log", "monotonic_ns",
-        "positions", "sync_each", "sync_within_ns", "synced_ns", "wait_queue",
-    )  # fmt: skip
+        "_clock",
+        "_holder",
+        "closed",
+        "failure",
+        "figures",
+        "lock",
+        "log",
+        "monotonic_ns",
+        "positions",
+        "sync_each",
+        "sync_within_ns",
+        "synced_ns",
+        "wait_queue",
+    )
 
     def __init__(
         self,

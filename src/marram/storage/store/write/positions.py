@@ -53,9 +53,19 @@ class LogPositions:
     """
 
     __slots__ = (
-        "_replicating", "bound", "committed", "durable", "epoch", "former_committed", "group_count",
-        "in_flight", "last", "open", "point", "stepwise",
-    )  # fmt: skip
+        "_replicating",
+        "bound",
+        "committed",
+        "durable",
+        "epoch",
+        "former_committed",
+        "group_count",
+        "in_flight",
+        "last",
+        "open",
+        "point",
+        "stepwise",
+    )
 
     def __init__(self, log: LogWriter, last: int, epoch: int) -> None:
         """last: the batch that ends `log`."""

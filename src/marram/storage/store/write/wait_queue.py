@@ -84,9 +84,16 @@ class Waiter:
     """
 
     __slots__ = (
-        "deadline_ns", "delay_until_ns", "gate", "has_delayed", "is_local", "is_lost",
-        "may_be_busy", "sequence", "thread",
-    )  # fmt: skip
+        "deadline_ns",
+        "delay_until_ns",
+        "gate",
+        "has_delayed",
+        "is_local",
+        "is_lost",
+        "may_be_busy",
+        "sequence",
+        "thread",
+    )
 
     def __init__(self, sequence: int, is_local: bool, deadline_ns: int = 0) -> None:
         self.sequence: int = sequence

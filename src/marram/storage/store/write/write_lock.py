@@ -44,9 +44,12 @@ class Successor(Protocol):
     """The write lock at the process to which the store was handed over."""
 
     def commit(
-        self, keyspace: int, writes: Mapping[bytes, bytes | None], add: Mapping[bytes, int],
+        self,
+        keyspace: int,
+        writes: Mapping[bytes, bytes | None],
+        add: Mapping[bytes, int],
         until_ms: Mapping[bytes, int],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Write one batch there, as commit_if() does. Raises Conflict if the lock was lost.
 
         until_ms: the keys' deadlines by the wall clock.

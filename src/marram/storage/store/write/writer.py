@@ -130,11 +130,30 @@ class Writer:
     """
 
     __slots__ = (
-        "_checkpoints", "_env", "_has_log_grown", "_is_applying", "_is_behind",
-        "_is_limited", "_new_deadlines", "_probed_log", "_probed_until", "_unit", "dropped",
-        "engine", "eviction", "expiry", "group_commit", "is_locked", "lock", "may_block",
-        "positions", "read_only", "usage", "version_writer", "write_lock",
-    )  # fmt: skip
+        "_checkpoints",
+        "_env",
+        "_has_log_grown",
+        "_is_applying",
+        "_is_behind",
+        "_is_limited",
+        "_new_deadlines",
+        "_probed_log",
+        "_probed_until",
+        "_unit",
+        "dropped",
+        "engine",
+        "eviction",
+        "expiry",
+        "group_commit",
+        "is_locked",
+        "lock",
+        "may_block",
+        "positions",
+        "read_only",
+        "usage",
+        "version_writer",
+        "write_lock",
+    )
 
     def __init__(
         self,

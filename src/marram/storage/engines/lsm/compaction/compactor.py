@@ -91,9 +91,13 @@ class Compactor:
     """Runs the compactions of one engine; a contract.BackgroundWork."""
 
     def __init__(
-        self, map_: LsmMap, editor: TreeEditor, budget: Budget, context: EngineContext,
+        self,
+        map_: LsmMap,
+        editor: TreeEditor,
+        budget: Budget,
+        context: EngineContext,
         fail: Callable[[BaseException], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.totals: CompactionTotals = CompactionTotals()
         self.error: str = ""  # why compactions have stopped, or wait for a retry
         self.running: Job | None = None
@@ -243,10 +247,15 @@ class Compactor:
                 self._check()
                 expired_ms = self._expired_ms()
                 job = pick_in_range(
-                    map_.tree.version, self.options, start, stop,
-                    now_ms=expired_ms, upto_sequence=upto, blobs_below=blobs_below,
+                    map_.tree.version,
+                    self.options,
+                    start,
+                    stop,
+                    now_ms=expired_ms,
+                    upto_sequence=upto,
+                    blobs_below=blobs_below,
                     kept_after=map_.kept_after(),
-                )  # fmt: skip
+                )
                 if job is None:
                     break
                 if self.paused:
@@ -362,9 +371,12 @@ class Compactor:
             for deletion in self._map.tables.get(table).ranges
         ]
         return pick(
-            version, self.options, now_ms=expired_ms, deletions=deletions,
+            version,
+            self.options,
+            now_ms=expired_ms,
+            deletions=deletions,
             kept_after=self._map.kept_after(),
-        )  # fmt: skip
+        )
 
     def _pick_when_idle(self, expired_ms: int) -> Job | None:
         """Return a job that is not due yet, if the store is idle; else have that watched for."""
@@ -426,9 +438,15 @@ class Compactor:
         with self._editor.editing():
             first = self._editor.allocate(count)
         return MergeTask(
-            self._context.directory, self._map.store_id, job, first, count, expired_ms,
-            table_options(options), options.compaction_rate,
-        )  # fmt: skip
+            self._context.directory,
+            self._map.store_id,
+            job,
+            first,
+            count,
+            expired_ms,
+            table_options(options),
+            options.compaction_rate,
+        )
 
     def _merge(self, task: MergeTask, progress: Callable[[int, int], None] | None) -> MergeResult:
         if self._is_stopped():

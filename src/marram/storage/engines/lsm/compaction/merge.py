@@ -147,10 +147,13 @@ def run(
             outputs.remove()
         raise
     return MergeResult(
-        tuple(outputs.tables), expired_keys,
-        merge.rows_read, sum(table.rows for table in outputs.tables),
-        pace.read_bytes, pace.written_bytes,
-    )  # fmt: skip
+        tuple(outputs.tables),
+        expired_keys,
+        merge.rows_read,
+        sum(table.rows for table in outputs.tables),
+        pace.read_bytes,
+        pace.written_bytes,
+    )
 
 
 def numbers_needed(job: Job) -> int:
@@ -173,9 +176,15 @@ class _Pacer:
     """
 
     __slots__ = (
-        "_cancelled", "_due_ns", "_env", "_paid_bytes", "_progress", "_rate_bytes_s",
-        "read_bytes", "written_bytes",
-    )  # fmt: skip
+        "_cancelled",
+        "_due_ns",
+        "_env",
+        "_paid_bytes",
+        "_progress",
+        "_rate_bytes_s",
+        "read_bytes",
+        "written_bytes",
+    )
 
     def __init__(
         self,

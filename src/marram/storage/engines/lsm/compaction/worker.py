@@ -191,8 +191,10 @@ class MergeRunner:
                 self._warned = True
                 _logger.warning(
                     "the compaction process, pid %d, has reported nothing for %d s: it may have "
-                    "been stopped, or be waiting for the disk", child.pid, self.silent_s,
-                )  # fmt: skip
+                    "been stopped, or be waiting for the disk",
+                    child.pid,
+                    self.silent_s,
+                )
 
         def receive() -> dict[str, Any]:
             message = _receive(child, wait)

@@ -142,9 +142,16 @@ class Memtable:
     """
 
     __slots__ = (
-        "base_sequence", "carried_bytes", "emptied", "last", "needed_until_ms", "pins", "ranges",
-        "spaces", "tallies",
-    )  # fmt: skip
+        "base_sequence",
+        "carried_bytes",
+        "emptied",
+        "last",
+        "needed_until_ms",
+        "pins",
+        "ranges",
+        "spaces",
+        "tallies",
+    )
 
     def __init__(self, base_sequence: int, emptied: KeyRanges = NO_KEYS) -> None:
         self.emptied: KeyRanges = emptied

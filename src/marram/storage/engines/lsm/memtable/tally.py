@@ -30,9 +30,19 @@ class Tally:
     """
 
     __slots__ = (
-        "_bound", "_deleted", "_listed", "_map", "_more_keys", "_more_volatile", "_sure_count",
-        "cleared", "hidden_bytes", "hidden_keys", "is_unknown", "tombstone_bytes",
-    )  # fmt: skip
+        "_bound",
+        "_deleted",
+        "_listed",
+        "_map",
+        "_more_keys",
+        "_more_volatile",
+        "_sure_count",
+        "cleared",
+        "hidden_bytes",
+        "hidden_keys",
+        "is_unknown",
+        "tombstone_bytes",
+    )
 
     def __init__(self, entries: Packed, *, cleared: bool = False) -> None:
         """entries: the keyspace's map."""

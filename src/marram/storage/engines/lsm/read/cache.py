@@ -78,8 +78,15 @@ class BlockCache(BlockStore):
     """Decoded blocks of all tables, by their id (reader.block_id)."""
 
     __slots__ = (
-        "_blocks", "_clock", "_ends", "_hits", "_lock", "_misses", "_own_bytes", "capacity_bytes",
-    )  # fmt: skip
+        "_blocks",
+        "_clock",
+        "_ends",
+        "_hits",
+        "_lock",
+        "_misses",
+        "_own_bytes",
+        "capacity_bytes",
+    )
 
     def __init__(self, capacity_bytes: int) -> None:
         """capacity_bytes: >= 0; with 0 nothing is cached. Raises InvalidArgument."""
@@ -170,9 +177,16 @@ class RowCache:
     """
 
     __slots__ = (
-        "_bytes", "_lock", "_old_bytes", "capacity_bytes", "hits", "levels", "misses", "old",
+        "_bytes",
+        "_lock",
+        "_old_bytes",
+        "capacity_bytes",
+        "hits",
+        "levels",
+        "misses",
+        "old",
         "young",
-    )  # fmt: skip
+    )
 
     def __init__(self, capacity_bytes: int, levels: object = None) -> None:
         """capacity_bytes: >= 0; with 0 nothing is cached."""
@@ -231,9 +245,21 @@ class TableCache:
     """
 
     __slots__ = (
-        "_block_cache", "_check_table", "_clock", "_closed", "_env", "_hits", "_lock", "_misses",
-        "_path_of", "_store_id", "_tables", "capacity_bytes", "max_tables", "open_tables",
-    )  # fmt: skip
+        "_block_cache",
+        "_check_table",
+        "_clock",
+        "_closed",
+        "_env",
+        "_hits",
+        "_lock",
+        "_misses",
+        "_path_of",
+        "_store_id",
+        "_tables",
+        "capacity_bytes",
+        "max_tables",
+        "open_tables",
+    )
 
     def __init__(
         self,

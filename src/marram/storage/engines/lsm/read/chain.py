@@ -54,9 +54,19 @@ class SourceCursor:
     """
 
     __slots__ = (
-        "_block", "_is_plain", "_left", "_reverse", "_row", "_rows", "_source", "age", "following",
-        "key", "keyspace", "size",
-    )  # fmt: skip
+        "_block",
+        "_is_plain",
+        "_left",
+        "_reverse",
+        "_row",
+        "_rows",
+        "_source",
+        "age",
+        "following",
+        "key",
+        "keyspace",
+        "size",
+    )
 
     key: bytes
     size: int
@@ -174,9 +184,13 @@ class SourceCursor:
             return False
         start, stop = block.value_ends[row - 1] if row else 0, block.value_ends[row]
         return copies.add(
-            self.key, self.size, view(block.values, start, stop), stop - start,
-            block.deadlines[row] if block.has_deadlines else 0, block.sequence(row),
-        )  # fmt: skip
+            self.key,
+            self.size,
+            view(block.values, start, stop),
+            stop - start,
+            block.deadlines[row] if block.has_deadlines else 0,
+            block.sequence(row),
+        )
 
     def version(self) -> VersionRow:
         """Return the current row of a block, with all its fields."""

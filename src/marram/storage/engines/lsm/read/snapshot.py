@@ -67,7 +67,7 @@ class LsmPin:
         "position",
         "ranges",
         "spaces",
-    )  # fmt: skip
+    )
 
     def __init__(
         self, tables: Tables, tree: Tree, numbers: tuple[int, ...], position: int, incarnation: int
@@ -301,14 +301,35 @@ class ScanRows:
     """
 
     __slots__ = (
-        "_chain", "_emptied", "_high", "_lock", "_low", "_now_ms", "_physical", "_pin", "_reverse",
-        "_runs", "_space", "_tables", "_tree", "_wanted",
-    )  # fmt: skip
+        "_chain",
+        "_emptied",
+        "_high",
+        "_lock",
+        "_low",
+        "_now_ms",
+        "_physical",
+        "_pin",
+        "_reverse",
+        "_runs",
+        "_space",
+        "_tables",
+        "_tree",
+        "_wanted",
+    )
 
     def __init__(
-        self, tables: Tables, tree: Tree, pin: LsmPin | None, physical: int, start: bytes,
-        stop: bytes | None, now_ms: int, lock: Lock, wanted: int, reverse: bool,
-    ) -> None:  # fmt: skip
+        self,
+        tables: Tables,
+        tree: Tree,
+        pin: LsmPin | None,
+        physical: int,
+        start: bytes,
+        stop: bytes | None,
+        now_ms: int,
+        lock: Lock,
+        wanted: int,
+        reverse: bool,
+    ) -> None:
         self._tables, self._tree, self._pin = tables, tree, pin
         self._physical = physical
         self._low, self._high = stored_range(physical, start, stop)  # what no chain has had yet
@@ -349,9 +370,15 @@ class ScanRows:
             self._runs.add(low[1:], high[1:], LONG_RUN // 2, shown)
         else:
             sources = _sources(
-                self._tables, self._tree, self._pin, low, high, self._lock, self._wanted,
+                self._tables,
+                self._tree,
+                self._pin,
+                low,
+                high,
+                self._lock,
+                self._wanted,
                 self._reverse,
-            )  # fmt: skip
+            )
             self._chain = Chain(sources, self._reverse, False)
         if self._reverse:
             self._high = low
@@ -370,9 +397,15 @@ class ScanRows:
 
 
 def _sources(
-    tables: Tables, tree: Tree, pin: LsmPin | None, low: bytes, high: bytes, lock: Lock,
-    wanted: int, reverse: bool,
-) -> list[Iterator[Part]]:  # fmt: skip
+    tables: Tables,
+    tree: Tree,
+    pin: LsmPin | None,
+    low: bytes,
+    high: bytes,
+    lock: Lock,
+    wanted: int,
+    reverse: bool,
+) -> list[Iterator[Part]]:
     """Return the sources of a scan of stored keys [low, high), newest first."""
     physical = low[0]
     start, stop = plain_range(low, high)

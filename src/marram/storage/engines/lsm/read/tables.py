@@ -74,9 +74,20 @@ class Tables:
     """
 
     __slots__ = (
-        "_blocks", "_cache", "_directory", "_env", "_lock", "_metas", "_obsolete", "_open_blobs",
-        "_removing", "_row_cache", "_versions", "_written", "passed_tombstones",
-    )  # fmt: skip
+        "_blocks",
+        "_cache",
+        "_directory",
+        "_env",
+        "_lock",
+        "_metas",
+        "_obsolete",
+        "_open_blobs",
+        "_removing",
+        "_row_cache",
+        "_versions",
+        "_written",
+        "passed_tombstones",
+    )
 
     def __init__(
         self,
@@ -454,9 +465,14 @@ class Tables:
         return table.find(row, probe_of(keyspace, key)) is not None
 
     def parts(
-        self, version: Version, start: bytes, stop: bytes, reverse: bool, first: int,
+        self,
+        version: Version,
+        start: bytes,
+        stop: bytes,
+        reverse: bool,
+        first: int,
         hidden: KeyRanges,
-    ) -> list[Iterator[Part]]:  # fmt: skip
+    ) -> list[Iterator[Part]]:
         """Return the sources of stored keys [start, stop) for chain.py, newest first.
 
         first: how many rows a short scan probably needs in all; 0 for a long scan. The blocks for
@@ -487,9 +503,14 @@ class Tables:
     # -- private ---------------------------------------------------------------------------------
 
     def _rows_within(
-        self, version: Version, run: Sequence[TableMeta], reverse: bool, wanted: int,
-        start: bytes, stop: bytes,
-    ) -> RunRows:  # fmt: skip
+        self,
+        version: Version,
+        run: Sequence[TableMeta],
+        reverse: bool,
+        wanted: int,
+        start: bytes,
+        stop: bytes,
+    ) -> RunRows:
         """Return the rows of a run in [start, stop), which some of its tables may not overlap."""
         tables = tuple([meta for meta in run if meta.overlaps(start, stop)])
         return RunRows(self._cache, version, tables, start, stop, reverse, wanted)
@@ -514,8 +535,17 @@ class RunRows:
     reads would cost a short scan more than its rows do.
     """
 
-    __slots__ = ("_blocks", "_cache", "_left", "_reverse", "_run", "_start", "_stop", "_version",
-                 "_wanted")  # fmt: skip
+    __slots__ = (
+        "_blocks",
+        "_cache",
+        "_left",
+        "_reverse",
+        "_run",
+        "_start",
+        "_stop",
+        "_version",
+        "_wanted",
+    )
 
     def __init__(
         self,

@@ -54,18 +54,29 @@ def encode_edit(edit: VersionEdit) -> bytes:
         flags |= _HAS_BLOBS if table.blobs else 0
         parts.append(
             _ADDITION.pack(
-                level, flags, 0, len(table.start), len(table.stop), table.number,
-                table.size_bytes, table.rows, table.tombstones, table.min_sequence,
-                table.max_sequence, table.stamp,
+                level,
+                flags,
+                0,
+                len(table.start),
+                len(table.stop),
+                table.number,
+                table.size_bytes,
+                table.rows,
+                table.tombstones,
+                table.min_sequence,
+                table.max_sequence,
+                table.stamp,
             )
-        )  # fmt: skip
+        )
         if table.expirable_rows:
             parts.append(
                 _DEADLINES.pack(
-                    table.expirable_rows, table.expirable_bytes,
-                    table.earliest_deadline_ms, table.latest_deadline_ms,
+                    table.expirable_rows,
+                    table.expirable_bytes,
+                    table.earliest_deadline_ms,
+                    table.latest_deadline_ms,
                 )
-            )  # fmt: skip
+            )
         if table.range_deletions:
             parts.append(_RANGES.pack(table.range_deletions, table.covered_bytes))
         if table.blobs:
@@ -146,8 +157,21 @@ def _decode_addition(source: _ByteReader) -> tuple[int, TableMeta]:
     expirable_rows, expirable_bytes, earliest_ms, latest_ms = deadlines
     range_deletions, covered_bytes = ranges
     table = TableMeta(
-        number, size_bytes, start, stop, rows, tombstones, min_sequence, max_sequence,
-        expirable_rows, expirable_bytes, earliest_ms, latest_ms,
-        range_deletions, covered_bytes, stamp, tuple(blobs),
-    )  # fmt: skip
+        number,
+        size_bytes,
+        start,
+        stop,
+        rows,
+        tombstones,
+        min_sequence,
+        max_sequence,
+        expirable_rows,
+        expirable_bytes,
+        earliest_ms,
+        latest_ms,
+        range_deletions,
+        covered_bytes,
+        stamp,
+        tuple(blobs),
+    )
     return _checked_level(level), table

@@ -41,9 +41,14 @@ class TreeEditor:
     """
 
     def __init__(
-        self, map_: LsmMap, env: Env, directory: str, options: Options, generation: int,
+        self,
+        map_: LsmMap,
+        env: Env,
+        directory: str,
+        options: Options,
+        generation: int,
         loaded: LoadedManifest,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.generation: int = generation
         self.next_table: int = loaded.next_table
         self.flushed_bytes: int = 0

@@ -166,9 +166,14 @@ class Manifest:
     """
 
     def __init__(
-        self, env: Env, frames: FrameWriter, origin: Origin, version: Version, next_table: int,
+        self,
+        env: Env,
+        frames: FrameWriter,
+        origin: Origin,
+        version: Version,
+        next_table: int,
         records: int,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Use create() or resume(). The file has `records` records, which add up to `version`."""
         self._env = env
         self._frames = frames
@@ -226,8 +231,10 @@ class Manifest:
         if loaded.cut_bytes:
             _logger.warning(
                 "cut a torn tail: %s @ %d, %d bytes that were never acknowledged as durable",
-                path, loaded.end, loaded.cut_bytes,
-            )  # fmt: skip
+                path,
+                loaded.end,
+                loaded.cut_bytes,
+            )
         file = env.open(path, write=True)
         try:
             if file.size() != loaded.end:
@@ -465,9 +472,15 @@ def _check_origin(origin: Origin) -> None:
 
 def _header_of(number: int, origin: Origin) -> LogHeader:
     return LogHeader(
-        origin.store_id, number, 0, origin.sequence, origin.epoch, origin.epoch, origin.time_ms,
+        origin.store_id,
+        number,
+        0,
+        origin.sequence,
+        origin.epoch,
+        origin.epoch,
+        origin.time_ms,
         origin.chain,
-    )  # fmt: skip
+    )
 
 
 def _open(env: Env, path: str) -> File:

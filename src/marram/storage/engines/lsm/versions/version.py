@@ -68,9 +68,19 @@ class Level:
     """
 
     __slots__ = (
-        "_bytes_before", "_slots", "_starts", "_stops", "covered_bytes", "expirable_rows",
-        "ordered", "range_deletions", "rows", "size_bytes", "tables", "tombstones",
-    )  # fmt: skip
+        "_bytes_before",
+        "_slots",
+        "_starts",
+        "_stops",
+        "covered_bytes",
+        "expirable_rows",
+        "ordered",
+        "range_deletions",
+        "rows",
+        "size_bytes",
+        "tables",
+        "tombstones",
+    )
 
     def __init__(self, tables: Iterable[TableMeta], *, ordered: bool) -> None:
         """Sort the tables. Raises InvalidArgument if they overlap in a way the level forbids."""
@@ -242,8 +252,14 @@ class Version:
 
     # tables.py finds the versions that are still in use through weak references.
     __slots__ = (
-        "__weakref__", "_level_of", "blobs", "has_ranges", "levels", "occupied", "rows",
-    )  # fmt: skip
+        "__weakref__",
+        "_level_of",
+        "blobs",
+        "has_ranges",
+        "levels",
+        "occupied",
+        "rows",
+    )
 
     levels: tuple[Level, ...]
     occupied: tuple[Level, ...]

@@ -89,9 +89,15 @@ class LsmGeneration:
             bottom = memtable is self._memtables[-1] and not len(map_.tree.version)
             file = NewTable(self._files, context.options.blob_bytes)
             table = flush(
-                memtable, file, context.lock, check, on_rows, partial(self._keep_large, memtable),
-                bottom=bottom, hidden=hidden,
-            )  # fmt: skip
+                memtable,
+                file,
+                context.lock,
+                check,
+                on_rows,
+                partial(self._keep_large, memtable),
+                bottom=bottom,
+                hidden=hidden,
+            )
             if table is not None:
                 self._tables.append(table)
         try:

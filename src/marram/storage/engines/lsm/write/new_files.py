@@ -120,9 +120,13 @@ class NewTable(TableOutput):
             self._references.count(rows)
             window = RowWindow.of(rows)
         self.writer.add_columns(
-            window.keyspace, window.keys, window.values,
-            window.deadlines, window.types, window.sequences,
-        )  # fmt: skip
+            window.keyspace,
+            window.keys,
+            window.values,
+            window.deadlines,
+            window.types,
+            window.sequences,
+        )
         return window
 
     def finish(self, ranges: Sequence[RangeDeletion] = ()) -> TableMeta | None:

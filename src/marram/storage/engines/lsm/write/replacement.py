@@ -61,9 +61,12 @@ class LsmReplacement:
         editor, context = self._editor, self._context
         with self._hold_files():
             listing = Listing(
-                self._origin, tuple(range(KEYSPACES)), self._version, editor.next_table,
+                self._origin,
+                tuple(range(KEYSPACES)),
+                self._version,
+                editor.next_table,
                 tuple(self._loader.counts),
-            )  # fmt: skip
+            )
             old: Manifest | None = None
 
             def take_over() -> None:

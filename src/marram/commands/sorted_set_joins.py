@@ -1,0 +1,219 @@
+"""Commands that combine sorted sets: ZUNION, ZINTER, ZDIFF, their STORE forms, and ZINTERCARD.
+
+Not here: the commands on one sorted set (sorted_sets.py).
+Threading: pure handlers.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import isnan
+from typing import Final
+
+from marram.commands.elements import (
+    counted_keys,
+    store,
+)
+from marram.commands.grammar import row
+from marram.commands.scores import (
+    score_of,
+)
+from marram.commands.sets import limit_of
+from marram.commands.sorted_sets import items_of, pairs_reply
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, integer
+from marram.foundation.coding.batch import Batch
+from marram.foundation.coding.collections import ADD, SORTED_SET, Set, SortedSet
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.native.elements import Pair
+from marram.foundation.protocol.replies import Reply
+from marram.storage.store.read.view import View
+
+
+def _scores_at(view: View, key: bytes) -> dict[bytes, float]:
+    """The scores of a sorted set by member; a plain set's are all 1. Raises WrongType."""
+    try:
+        zset: SortedSet | None = view.collection(key, SORTED_SET)
+        pairs = [] if zset is None else zset.pairs(0, zset.count())
+        return {member: score for score, member in pairs}
+    except WrongType:
+        members: Set = view.collection(key, Set.type)
+        return dict.fromkeys(members.names(), 1.0)
+
+
+def _combined(view: View, args: Args, name: str, *, can_show: bool) -> tuple[list[Pair], bool]:
+    """Combine the sets of "numkeys key [key ...] [options]" as the command `name` does.
+
+    Return the sorted pairs, and whether WITHSCORES was given. Raises CommandError.
+    """
+    keys, rest = _input_keys(args, name)
+    sets, count = [_scores_at(view, key) for key in keys], len(keys)
+    kind = name.removesuffix("store")
+    weights, aggregate, with_scores = [1.0] * count, b"SUM", False
+    words = iter(rest)
+    for given in words:
+        option = given.upper()
+        if option == b"WEIGHTS" and kind != "zdiff":
+            texts = [text for _, text in zip(range(count), words, strict=False)]
+            if len(texts) < count:
+                raise CommandError(SYNTAX)
+            weights = [score_of(text, "ERR weight value is not a float") for text in texts]
+        elif option == b"AGGREGATE" and kind != "zdiff":
+            aggregate = next(words, b"").upper()
+            if aggregate not in (b"SUM", b"MIN", b"MAX"):
+                raise CommandError(SYNTAX)
+        elif option == b"WITHSCORES" and can_show:
+            with_scores = True
+        else:
+            raise CommandError(SYNTAX)
+    found = _join(kind, sets, weights, aggregate)
+    return sorted((score, member) for member, score in found.items()), with_scores
+
+
+def _input_keys(args: Args, name: str) -> tuple[Args, Args]:
+    """Split "numkeys key [key ...] ..." into the keys and the rest. Raises CommandError."""
+    count = integer(args[0])
+    if count < 1:
+        raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
+    if count > len(args) - 1:
+        raise CommandError(SYNTAX)
+    return args[1 : 1 + count], args[1 + count :]
+
+
+def _join(
+    kind: str, sets: list[dict[bytes, float]], weights: list[float], aggregate: bytes
+) -> dict[bytes, float]:
+    if kind == "zdiff":
+        excluded = set[bytes]().union(*sets[1:])
+        return {member: score for member, score in sets[0].items() if member not in excluded}
+    found: dict[bytes, float] = {}
+    common = set(sets[0]).intersection(*sets[1:]) if kind == "zinter" else None
+    for weight, scores in sorted(zip(weights, sets, strict=True), key=lambda part: len(part[1])):
+        for member, score in scores.items():
+            if common is not None and member not in common:
+                continue
+            before, weighted = found.get(member), score * weight
+            if before is None or kind == "zunion":  # ZINTER lets inf * 0 spoil the sum, as in Redis
+                weighted = _number(weighted)
+            if before is None:
+                found[member] = weighted
+            elif aggregate == b"SUM":
+                found[member] = _number(before + weighted)
+            else:
+                found[member] = (min if aggregate == b"MIN" else max)(before, weighted)
+    return found
+
+
+def _number(score: float) -> float:
+    return 0.0 if isnan(score) else score
+
+
+def _join_shown(view: View, args: Args) -> Reply:
+    """ZUNION, ZINTER, ZDIFF numkeys key [key ...] [options]."""
+    return pairs_reply(*_combined(view, args[1:], args[0].decode().lower(), can_show=True))
+
+
+def _join_stored(view: View, args: Args) -> Batch:
+    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys key [key ...] [options]."""
+    pairs, _ = _combined(view, args[2:], args[0].decode().lower(), can_show=False)
+    return Batch(len(pairs), store(view, args[1], SORTED_SET, ADD, items_of(pairs)))
+
+
+def zintercard(view: View, args: Args) -> Reply:
+    """ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
+    keys, rest = _input_keys(args[1:], "zintercard")
+    sets = [set(_scores_at(view, key)) for key in keys]
+    limit = limit_of(rest)
+    count = len(set.intersection(*sets))
+    return min(count, limit) if limit else count
+
+
+# -- rows ------------------------------------------------------------------------------------------
+
+_row: Final = partial(row, "sorted-set")
+_JOIN: Final = "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM|MIN|MAX)]"
+
+
+def _destination_and_keys(args: Args) -> list[int]:
+    """The indexes of the keys in "destination numkeys key [key ...]"; none if numkeys is bad."""
+    keys = counted_keys(args, 2)
+    return [1, *keys] if keys else []
+
+
+ROWS: Final[tuple[Command, ...]] = (
+    _row(
+        "zunion",
+        _join_shown,
+        -3,
+        "movablekeys readonly",
+        f"{_JOIN} [WITHSCORES]",
+        "Gives the union.",
+        since="6.2.0",
+        find_keys=counted_keys,
+    ),
+    _row(
+        "zinter",
+        _join_shown,
+        -3,
+        "movablekeys readonly",
+        f"{_JOIN} [WITHSCORES]",
+        "Gives the intersection.",
+        since="6.2.0",
+        find_keys=counted_keys,
+    ),
+    _row(
+        "zdiff",
+        _join_shown,
+        -3,
+        "movablekeys readonly",
+        "numkeys key... [WITHSCORES]",
+        "Gives the difference.",
+        since="6.2.0",
+        find_keys=counted_keys,
+    ),
+    _row(
+        "zunionstore",
+        _join_stored,
+        -4,
+        "denyoom movablekeys write",
+        f"destination {_JOIN}",
+        "Stores the union.",
+        since="2.0.0",
+        find_keys=_destination_and_keys,
+        access="OW update, RO access",
+        events=Events(added="zunionstore"),
+    ),
+    _row(
+        "zinterstore",
+        _join_stored,
+        -4,
+        "denyoom movablekeys write",
+        f"destination {_JOIN}",
+        "Stores the intersection.",
+        since="2.0.0",
+        find_keys=_destination_and_keys,
+        access="OW update, RO access",
+        events=Events(added="zinterstore"),
+    ),
+    _row(
+        "zdiffstore",
+        _join_stored,
+        -4,
+        "denyoom movablekeys write",
+        "destination numkeys key...",
+        "Stores the difference.",
+        since="6.2.0",
+        find_keys=_destination_and_keys,
+        access="OW update, RO access",
+        events=Events(added="zdiffstore"),
+    ),
+    _row(
+        "zintercard",
+        zintercard,
+        -3,
+        "movablekeys readonly",
+        "numkeys key... [LIMIT limit]",
+        "Counts the intersection.",
+        since="7.0.0",
+        find_keys=counted_keys,
+    ),
+)
