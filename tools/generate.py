@@ -25,7 +25,7 @@ TWINS = (
     "api/client/aio_remote.py",
     "api/handles/aio_element_methods.py",
     "api/handles/aio_operations.py",
-    "api/handles/aio_views.py",
+    "api/handles/aio_readers.py",
     "api/recipes/aio_typed_methods.py",
     "shared/aio_forwarding.py",
 )
@@ -36,7 +36,6 @@ RULE = (
     (r"(?<=__)a(enter|exit|iter|next)(?=__)|\ba(next)\b", r"\1\2"),
     (r"\b(?:Awaitable|Opening)\[(\w+)\](?: \| \1)?", r"\1"),
     (r"\bOpening\((\w+)\)", r"\1()"),
-    (r"\brecipes\.(lock|queue) import", "recipes.blocking import"),
     (r"\bfor asyncio\b", "for threads"),
 )
 """Regular expressions, and what replaces them."""

@@ -88,23 +88,23 @@ if TYPE_CHECKING:
     from marram.api.embedded.transaction import WriteBatch as WriteBatch
     from marram.api.handle import Handle as Handle
     from marram.api.handles.acks import Acks as Acks
-    from marram.api.handles.aio_views import AsyncTransaction as AsyncTransaction
+    from marram.api.handles.aio_readers import AsyncTransaction as AsyncTransaction
     from marram.api.handles.conditional import Outcome as Outcome
-    from marram.api.handles.views import Batch as Batch
-    from marram.api.handles.views import Snapshot as Snapshot
-    from marram.api.handles.views import Transaction as RemoteTransaction
-    from marram.api.handles.views import Transaction as Transaction
+    from marram.api.handles.readers import Batch as Batch
+    from marram.api.handles.readers import Snapshot as Snapshot
+    from marram.api.handles.readers import Transaction as RemoteTransaction
+    from marram.api.handles.readers import Transaction as Transaction
+    from marram.api.recipes.aio_jobs import AsyncJob as AsyncJob
+    from marram.api.recipes.aio_lock import AsyncLock as AsyncLock
+    from marram.api.recipes.aio_queue import AsyncQueue as AsyncQueue
     from marram.api.recipes.aio_typed import AsyncTypedDB as AsyncTypedDB
-    from marram.api.recipes.blocking import Job as Job
-    from marram.api.recipes.blocking import Lock as Lock
-    from marram.api.recipes.blocking import Queue as Queue
     from marram.api.recipes.codecs import Codec as Codec
-    from marram.api.recipes.coded import TypedEvent as TypedEvent
-    from marram.api.recipes.jobs import AsyncJob as AsyncJob
-    from marram.api.recipes.lock import AsyncLock as AsyncLock
+    from marram.api.recipes.lock import Lock as Lock
     from marram.api.recipes.plain import PlainCodec as PlainCodec
-    from marram.api.recipes.queue import AsyncQueue as AsyncQueue
+    from marram.api.recipes.queue import Job as Job
+    from marram.api.recipes.queue import Queue as Queue
     from marram.api.recipes.typed import TypedDB as TypedDB
+    from marram.api.recipes.typed_base import TypedEvent as TypedEvent
     from marram.foundation.coding.entry import WrongType as WrongType
     from marram.foundation.coding.event import Event as Event
     from marram.foundation.coding.position import Position as Position
@@ -118,30 +118,30 @@ if TYPE_CHECKING:
 _LAZY = {
     "AsyncHandle": ("marram.api.aio_handle", "AsyncHandle"),
     "Handle": ("marram.api.handle", "Handle"),
-    "Batch": ("marram.api.handles.views", "Batch"),
-    "Transaction": ("marram.api.handles.views", "Transaction"),
-    "Snapshot": ("marram.api.handles.views", "Snapshot"),
+    "Batch": ("marram.api.handles.readers", "Batch"),
+    "Transaction": ("marram.api.handles.readers", "Transaction"),
+    "Snapshot": ("marram.api.handles.readers", "Snapshot"),
     "RemoteDB": ("marram.api.client.remote", "RemoteDB"),
     "AsyncRemoteDB": ("marram.api.client.aio_remote", "AsyncRemoteDB"),
     "Acks": ("marram.api.handles.acks", "Acks"),
     "open": ("marram.shared.opening", "open_db"),
     "DB": ("marram.api.embedded.db", "DB"),
     "WriteBatch": ("marram.api.embedded.transaction", "WriteBatch"),
-    "RemoteTransaction": ("marram.api.handles.views", "Transaction"),
-    "AsyncTransaction": ("marram.api.handles.aio_views", "AsyncTransaction"),
+    "RemoteTransaction": ("marram.api.handles.readers", "Transaction"),
+    "AsyncTransaction": ("marram.api.handles.aio_readers", "AsyncTransaction"),
     "Outcome": ("marram.api.handles.conditional", "Outcome"),
     "Options": ("marram.foundation.options", "Options"),
     "Codec": ("marram.api.recipes.codecs", "Codec"),
     "PlainCodec": ("marram.api.recipes.plain", "PlainCodec"),
-    "Queue": ("marram.api.recipes.blocking", "Queue"),
-    "AsyncQueue": ("marram.api.recipes.queue", "AsyncQueue"),
-    "Job": ("marram.api.recipes.blocking", "Job"),
-    "AsyncJob": ("marram.api.recipes.jobs", "AsyncJob"),
-    "Lock": ("marram.api.recipes.blocking", "Lock"),
-    "AsyncLock": ("marram.api.recipes.lock", "AsyncLock"),
+    "Queue": ("marram.api.recipes.queue", "Queue"),
+    "AsyncQueue": ("marram.api.recipes.aio_queue", "AsyncQueue"),
+    "Job": ("marram.api.recipes.queue", "Job"),
+    "AsyncJob": ("marram.api.recipes.aio_jobs", "AsyncJob"),
+    "Lock": ("marram.api.recipes.lock", "Lock"),
+    "AsyncLock": ("marram.api.recipes.aio_lock", "AsyncLock"),
     "TypedDB": ("marram.api.recipes.typed", "TypedDB"),
     "AsyncTypedDB": ("marram.api.recipes.aio_typed", "AsyncTypedDB"),
-    "TypedEvent": ("marram.api.recipes.coded", "TypedEvent"),
+    "TypedEvent": ("marram.api.recipes.typed_base", "TypedEvent"),
     "Position": ("marram.foundation.coding.position", "Position"),
     "WrongType": ("marram.foundation.coding.entry", "WrongType"),
     "Event": ("marram.foundation.coding.event", "Event"),

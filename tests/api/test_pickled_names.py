@@ -1,4 +1,4 @@
-"""Pickles name classes that have moved by the module in which 0.3 has them."""
+"""Pickles name classes that have moved by the module in which an earlier release has them."""
 
 from __future__ import annotations
 
@@ -16,3 +16,17 @@ def test_acks_and_a_refused_backup_are_pickled_as_0_3_does_it():
         pickled = pickle.dumps(value, protocol=0)
         assert name in pickled
         assert repr(pickle.loads(pickled)) == repr(value)
+
+
+def test_the_classes_that_pickles_of_0_4_name_are_found():
+    for module, names in {
+        "blocking": ("Lock", "Queue"),
+        "lock": ("AsyncLock",),
+        "queue": ("AsyncQueue", "Counts", "Entry"),
+        "queue_keys": ("QueueKeys",),
+        "coded": ("TypedEvent",),
+    }.items():
+        for name in names:
+            assert (
+                pickle.loads(f"cmarram.api.recipes.{module}\n{name}\n.".encode()).__name__ == name
+            )

@@ -280,8 +280,8 @@ def test_bad_field_types_are_refused(server: InProcess, type_: bytes) -> None:
 def test_a_bitfield_that_changes_nothing_is_no_write(server: InProcess) -> None:
     server.ask(b"SET", b"k", b"\x10")
     for words in ([b"SET", b"u1", b"3", b"1"], [b"INCRBY", b"u1", b"3", b"2"]):
-        view = server.view
-        view.begin(server.now_ms)
-        assert bitfield(view, [b"BITFIELD", b"k", *words]) == [1]
-    grown = bitfield(server.view, [b"BITFIELD", b"k", b"INCRBY", b"u2", b"100", b"0"])
+        reader = server.reader
+        reader.begin(server.now_ms)
+        assert bitfield(reader, [b"BITFIELD", b"k", *words]) == [1]
+    grown = bitfield(server.reader, [b"BITFIELD", b"k", b"INCRBY", b"u2", b"100", b"0"])
     assert isinstance(grown, Batch), "it grew the string, which is a write"

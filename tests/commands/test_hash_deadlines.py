@@ -197,7 +197,7 @@ def test_dump_and_restore_keep_deadlines_and_leave_out_what_is_due(server: InPro
     says(server, "HPEXPIRE h 5 FIELDS 1 b")
     server.now_ms += 5
     payload = server.ask(b"DUMP", b"h")
-    server.view.ahead_ms = 2000  # another server, whose clock is that far ahead
+    server.reader.ahead_ms = 2000  # another server, whose clock is that far ahead
     server.ask(b"RESTORE", b"i", b"0", payload)
     assert says(server, "HGETALL i") == [b"a", b"1", b"c", b"3"]
     assert says(server, "HPTTL i FIELDS 2 a c") == [10995, -1]
@@ -221,7 +221,7 @@ def test_while_few_fields_are_due_drawing_some_takes_no_list_of_the_others(
     names = [b"%04d" % place for place in range(1000)]
     server.ask(b"HSET", b"large", *[half for name in names for half in (name, b"v")])
     server.ask(b"HPEXPIRE", b"large", b"5", b"FIELDS", b"100", *names[::10])
-    held = server.view.collection(b"large", HASH)
+    held = server.reader.collection(b"large", HASH)
     asked = []
 
     class Left:
@@ -236,7 +236,7 @@ def test_while_few_fields_are_due_drawing_some_takes_no_list_of_the_others(
             asked.append(start)
             return [name for name in names if Left.has(name)][start:stop]
 
-    found = _sample_fields(server.view, Left(), count)  # type: ignore[arg-type]
+    found = _sample_fields(server.reader, Left(), count)  # type: ignore[arg-type]
     assert len(found) == (min(count, 900) if count > 0 else -count)
     assert count < 0 or len(set(found)) == len(found)
     assert all(map(Left.has, found))

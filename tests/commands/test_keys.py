@@ -272,7 +272,7 @@ def test_an_expired_key_is_reported_for_deletion(server: InProcess, command: byt
     server.ask(b"SET", b"b", b"1")
     server.now_ms += 1
     server.execute(command.split())
-    assert (0, b"a") in server.view.expired
+    assert (0, b"a") in server.reader.expired
     held = server.engine.spaces[0].get(b"a")
     assert held is None or held.__class__ is bytes
 
@@ -283,4 +283,4 @@ def test_a_key_expired_in_another_keyspace_is_reported_there(server: InProcess) 
     server.ask(b"SET", b"a", b"new")
     server.now_ms += 1
     assert server.ask(b"MOVE", b"a", b"4") == 1
-    assert server.view.expired == [(4, b"a")]
+    assert server.reader.expired == [(4, b"a")]

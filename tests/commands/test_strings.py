@@ -188,8 +188,8 @@ def test_strings_are_refused_one_byte_past_the_limit_before_they_are_built(
 
     row = lookup(b"setrange")
     assert row is not None
-    server.view.begin(0)
-    outcome = row.run(server.view, [b"SETRANGE", b"k", last, b"x"])
+    server.reader.begin(0)
+    outcome = row.run(server.reader, [b"SETRANGE", b"k", last, b"x"])
     assert outcome.reply == MAX_STRING_BYTES
     assert sum(len(change[3]) for change in outcome.changes) == 1
 

@@ -21,7 +21,7 @@ BACK_ENDS = {
     SERVER: ["RemoteDB", "AsyncRemoteDB"],
     ONE_SHARD: ["GroupDB"],
     SHARDS: ["GroupsDB", "AsyncGroupsDB"],
-    ETCD: ["EtcdDB", "AsyncEtcdDB", "DictDB"],  # the smallest engine lacks what etcd lacks
+    ETCD: ["EtcdDB", "AsyncEtcdDB", "DictDB"],  # the smallest driver lacks what etcd lacks
     POSTGRES: ["PostgresDB", "AsyncPostgresDB", "PooledPostgresDB"],
 }
 """For each back end, its faces (tests/api/client/faces.py)."""

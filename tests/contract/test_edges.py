@@ -11,7 +11,7 @@ import pytest
 
 import marram
 from marram.api.client.calls import Writes
-from marram.api.handles.aio_views import AsyncBatch
+from marram.api.handles.aio_readers import AsyncBatch
 from tests.api.client.faces import Face, opened
 from tests.contract.backends import BACK_END_OF, ETCD, needs
 from tests.server.serving import DEADLINE_S

@@ -21,7 +21,7 @@ from marram.foundation.protocol.resp_client import ReplyParser
 from marram.server.control.table import lookup
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 from marram.storage.store.removal.expiry import Expiry
 from marram.storage.store.removal.random_numbers import Random
 from marram.storage.store.store import Store
@@ -48,13 +48,15 @@ class InProcess:
         self.changes: list[Change] = []  # of the last command
         self._sequence = 0
         self._expiry = Expiry(lambda: self.now_ms)
-        self._views = [View(self.engine, _idle_writer(now_ms), n, Random(0)) for n in range(16)]
+        self._readers = [
+            KeyspaceReader(self.engine, _idle_writer(now_ms), n, Random(0)) for n in range(16)
+        ]
         self._parser = ReplyParser()
 
     @property
-    def view(self) -> View:
+    def reader(self) -> KeyspaceReader:
         """The session's keyspace."""
-        return self._views[self.keyspace]
+        return self._readers[self.keyspace]
 
     def ask(self, *args: bytes) -> Any:
         """Run a command; the reply as a RESP2 client's parser gives it."""
@@ -78,10 +80,10 @@ class InProcess:
             self.keyspace = int(args[1])
             return OK
         row = _row(args)
-        view = self.view
-        view.begin(self.now_ms)
-        result = row.run(self if row.control else view, args)
-        changes = self._expiry.expire_deletes(self.engine.spaces, view.expired, self.now_ms)
+        reader = self.reader
+        reader.begin(self.now_ms)
+        result = row.run(self if row.control else reader, args)
+        changes = self._expiry.expire_deletes(self.engine.spaces, reader.expired, self.now_ms)
         if isinstance(result, Batch):
             assert row.writes or row.name == "pfcount", f"{row.name} is not marked as writing"
             self.changes = changes_of(result)
@@ -95,8 +97,8 @@ class InProcess:
 
     def append(self, changes: list[Change]) -> int:
         """Write a control handler's batch, after the deletions of the keys it found expired."""
-        view = self.view
-        expired, view.expired = view.expired, []
+        reader = self.reader
+        expired, reader.expired = reader.expired, []
         self._apply(self._expiry.expire_deletes(self.engine.spaces, expired, self.now_ms) + changes)
         return self._sequence
 
@@ -120,7 +122,9 @@ class InProcessOnLsm(InProcess):
         options = Options(engine="lsm", durability="none", memtable_bytes=4096)
         self._store = Store.open("/data", self._machine, options)
         self.engine = self._store.engine
-        self._views = [View(self.engine, _idle_writer(now_ms), n, Random(0)) for n in range(16)]
+        self._readers = [
+            KeyspaceReader(self.engine, _idle_writer(now_ms), n, Random(0)) for n in range(16)
+        ]
         self._batches = batches
 
     def _apply(self, changes: list[Change]) -> None:

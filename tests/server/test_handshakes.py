@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import pytest
 
-from marram.cluster.replication.codec import (
+from marram.cluster.replication.encoding import (
     Decoder,
     decode_hello,
     encode,

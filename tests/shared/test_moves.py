@@ -24,7 +24,7 @@ from marram.foundation.coding.batch import delete, delete_range, put
 from marram.foundation.env import posix_env
 from marram.server.replication.record import Record, write_record
 from marram.shared import connect as place
-from marram.shared import local_owner, sharing
+from marram.shared import local_host, sharing
 from marram.storage.store.checkpoint.checkpointer import Checkpointer
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.depth import DEPTH, SEED, drawn
@@ -85,7 +85,7 @@ def test_a_process_that_is_alone_starts_no_other_and_leaves_no_socket(data):
 def test_handles_that_are_never_closed_release_the_directory(data):
     with shared(data).transaction() as transaction:
         gc.collect()
-        sharing._directories[os.path.realpath(data)].owner.check()
+        sharing._directories[os.path.realpath(data)].host.check()
         transaction.put(b"k", b"v")
     del transaction
     gc.collect()
@@ -282,10 +282,10 @@ def test_threads_are_held_back_by_the_engine_also_beside_an_event_loop(data, mon
 # -- the failure table of docs/processes.md --------------------------------------------------------
 
 DIES_AT = {
-    "launch": "from marram.shared import local_owner as at; at.launch_owner = die",
-    "loading": "from marram.shared import local_owner as at; at.LocalOwner._shorten_log = die",
-    "closing": "from marram.shared import local_owner as at; at.LocalOwner._end = die",
-    "closed": "from marram.shared import local_owner as at; at.LocalOwner._remove_socket = die",
+    "launch": "from marram.shared import local_host as at; at.launch_owner = die",
+    "loading": "from marram.shared import local_host as at; at.LocalHost._shorten_log = die",
+    "closing": "from marram.shared import local_host as at; at.LocalHost._end = die",
+    "closed": "from marram.shared import local_host as at; at.LocalHost._remove_socket = die",
 }
 
 
@@ -337,7 +337,7 @@ def test_if_no_owner_can_start_the_second_process_gets_the_cause_and_the_store_s
             def fail(*about):
                 raise OSError(12, "Cannot allocate memory")
 
-            patched.setattr(local_owner, "launch_owner", fail)
+            patched.setattr(local_host, "launch_owner", fail)
             with pytest.raises(marram.Locked, match=r"cannot share it: .*allocate memory"):
                 visit(data)
             db[b"k"] = b"v"
@@ -347,7 +347,7 @@ def test_if_no_owner_can_start_the_second_process_gets_the_cause_and_the_store_s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("starter", [local_owner, place])
+@pytest.mark.parametrize("starter", [local_host, place])
 def test_an_owner_that_is_killed_while_it_starts_is_started_again(data, monkeypatch, starter):
     launches = [place.launch_owner, lambda *_: None]  # the first one's pipe just closes
     monkeypatch.setattr(starter, "launch_owner", lambda *about: launches.pop()(*about))

@@ -10,7 +10,7 @@ import pytest
 
 import marram
 from marram.diskcache import Cache
-from marram.shared import local_owner, moved_lock
+from marram.shared import local_host, moved_lock
 from tests.api.client.faces import LINGER_S, visit
 from tests.server.serving import DEADLINE_S
 from tests.shared.test_moves import ENGINES, come_back, is_here, program, shared
@@ -132,7 +132,7 @@ def test_a_caches_transaction_moves_too(data):
 
 
 def test_the_move_to_an_owner_of_0_3_waits_for_it_and_says_so(data, monkeypatch):
-    monkeypatch.setattr(local_owner, "LOCKED", b"?")  # which the owner does not report
+    monkeypatch.setattr(local_host, "LOCKED", b"?")  # which the owner does not report
     with shared(data) as db, ThreadPoolExecutor(1) as pool:
         with db.transaction(exclusive=True) as transaction:
             transaction.put(b"k", b"v")

@@ -17,7 +17,7 @@ import marram
 from marram.diskcache import Cache, FanoutCache, Timeout
 from marram.foundation.env.processes import LockFile
 from marram.shared import connect as place
-from marram.shared import local_owner
+from marram.shared import local_host
 from tests.api.client.faces import visit
 from tests.server.serving import DEADLINE_S
 from tests.shared.test_moves import HOLDS_THE_GIL, shared
@@ -91,9 +91,7 @@ def test_socket_connect_timeout_limits_every_wait(data):
 
 def test_an_owner_that_starts_slowly_is_not_blamed_on_the_gil(data, monkeypatch, caplog):
     may_go_on = threading.Event()
-    monkeypatch.setattr(
-        local_owner.LocalOwner, "_shorten_log", lambda _: may_go_on.wait(DEADLINE_S)
-    )
+    monkeypatch.setattr(local_host.LocalHost, "_shorten_log", lambda _: may_go_on.wait(DEADLINE_S))
     with shared(data), ThreadPoolExecutor(1) as pool, caplog.at_level(logging.WARNING):
         visiting = pool.submit(visit, data)
         until(lambda: place.STEP in (data / "owner.lock").read_text())

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from marram.shared import local_owner
+from marram.shared import local_host
 from tests.api.client.faces import visit, wait_ended
 from tests.server.serving import DEADLINE_S
 from tests.shared.test_moves import shared
@@ -67,7 +67,7 @@ def test_a_directory_that_hangs_in_its_move_delays_no_other(data, monkeypatch):
             hangs.set()
             assert may_go_on.wait(DEADLINE_S)
 
-    monkeypatch.setattr(local_owner.LocalOwner, "_shorten_log", shorten_log)
+    monkeypatch.setattr(local_host.LocalHost, "_shorten_log", shorten_log)
     with shared(slow), shared(data) as db:
         waiting = threading.Thread(target=lambda: visit(slow).close())
         waiting.start()

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.recipes import lock as locks
+from marram.api.recipes import aio_lock as locks
 from marram.api.recipes import lock_keys
 from marram.api.recipes.lock_keys import FLOOR, KEPT_NAMES, LOCKS, counter_of, sweep
 from marram.api.recipes.steps import finished

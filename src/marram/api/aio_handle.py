@@ -19,11 +19,11 @@ from marram.commands.call import Call
 from marram.foundation.arguments import Duration, check_key
 
 if TYPE_CHECKING:
+    from marram.api.recipes.aio_lock import AsyncLock
+    from marram.api.recipes.aio_queue import AsyncQueue
     from marram.api.recipes.aio_typed import AsyncTypedDB
     from marram.api.recipes.codecs import Codec
-    from marram.api.recipes.lock import AsyncLock
     from marram.api.recipes.memo import Memoize
-    from marram.api.recipes.queue import AsyncQueue
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -78,7 +78,7 @@ class AsyncHandle(AsyncRetrying):
         lock.token is a fencing token: it grows with every holder, so the protected resource can
         refuse a smaller token than it has already seen.
         """
-        from marram.api.recipes.lock import AsyncLock
+        from marram.api.recipes.aio_lock import AsyncLock
 
         return AsyncLock(self, name, ttl, timeout_of(wait, timeout))
 
@@ -123,8 +123,8 @@ class AsyncHandle(AsyncRetrying):
         attempts: how often a job is handed out before it becomes a dead letter. It is stored
         with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
         """
+        from marram.api.recipes.aio_queue import AsyncQueue
         from marram.api.recipes.codecs import value_codec
-        from marram.api.recipes.queue import AsyncQueue
 
         return AsyncQueue(self, name, value_codec(value), lease, attempts)
 
@@ -186,6 +186,6 @@ class AsyncHandle(AsyncRetrying):
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         """
         from marram.api.recipes.aio_typed import AsyncTypedDB
-        from marram.api.recipes.coded import codecs_of
+        from marram.api.recipes.typed_base import codecs_of
 
         return AsyncTypedDB(self, *codecs_of(key, value, prefix))

@@ -20,9 +20,10 @@ from marram.commands.call import Call
 from marram.foundation.arguments import Duration, check_key
 
 if TYPE_CHECKING:
-    from marram.api.recipes.blocking import Lock, Queue
     from marram.api.recipes.codecs import Codec
+    from marram.api.recipes.lock import Lock
     from marram.api.recipes.memo import Memoize
+    from marram.api.recipes.queue import Queue
     from marram.api.recipes.typed import TypedDB
 
 K = TypeVar("K")
@@ -78,7 +79,7 @@ class Handle(Retrying):
         lock.token is a fencing token: it grows with every holder, so the protected resource can
         refuse a smaller token than it has already seen.
         """
-        from marram.api.recipes.blocking import Lock
+        from marram.api.recipes.lock import Lock
 
         return Lock(self, name, ttl, timeout_of(wait, timeout))
 
@@ -123,8 +124,8 @@ class Handle(Retrying):
         attempts: how often a job is handed out before it becomes a dead letter. It is stored
         with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
         """
-        from marram.api.recipes.blocking import Queue
         from marram.api.recipes.codecs import value_codec
+        from marram.api.recipes.queue import Queue
 
         return Queue(self, name, value_codec(value), lease, attempts)
 
@@ -185,7 +186,7 @@ class Handle(Retrying):
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         """
-        from marram.api.recipes.coded import codecs_of
         from marram.api.recipes.typed import TypedDB
+        from marram.api.recipes.typed_base import codecs_of
 
         return TypedDB(self, *codecs_of(key, value, prefix))

@@ -237,10 +237,10 @@ def sink_for(db: DB | RemoteDB) -> Sink:
 
     if isinstance(db, DB):
         return StoreSink(db)
-    from marram.cli.postgres import PostgresSink, engine_of
+    from marram.cli.postgres import PostgresSink, driver_of
 
-    engine = engine_of(db)
-    return ServerSink(db) if engine is None else PostgresSink(engine)
+    driver = driver_of(db)
+    return ServerSink(db) if driver is None else PostgresSink(driver)
 
 
 def _limits() -> Call[dict[bytes, int]]:

@@ -81,12 +81,12 @@ def all_rows(db: DB | RemoteDB, only: int | None, on_progress: Callback | None) 
 
     if isinstance(db, DB):
         return _store_rows(db, only, on_progress)
-    from marram.cli.postgres import engine_of, postgres_rows
+    from marram.cli.postgres import driver_of, postgres_rows
 
-    engine = engine_of(db)
-    if engine is not None and only:
+    driver = driver_of(db)
+    if driver is not None and only:
         raise click.UsageError("PostgreSQL has no keyspaces; name another schema in the URL")
-    return _server_rows(db, only, on_progress) if engine is None else postgres_rows(engine)
+    return _server_rows(db, only, on_progress) if driver is None else postgres_rows(driver)
 
 
 def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:

@@ -1,8 +1,8 @@
 """The commands on data: their handlers, and their rows in the command table.
 
 A row says everything about a command: name, arity, flags, keys, access, keyspace events and
-documentation. A handler is a pure function of a view and the arguments, so the server, scripts and
-the embedded API share it. To add a command, add its handler and its row to its family's file. A
+documentation. A handler is a pure function of a reader and the arguments, so the server, scripts
+and the embedded API share it. To add a command, add its handler and its row to its family's file. A
 new family's ROWS are also listed in server/control/table.py.
 
 Not here: sessions, sockets, the log, the clock, and the commands that control the server

@@ -20,7 +20,7 @@ from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import check_size, string_entry
 from marram.foundation.coding.batch import Batch, Change, patch, put
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _BAD_TYPE: Final = (
     "ERR Invalid bitfield type. Use something like i16 u8. "
@@ -68,14 +68,14 @@ class _Overlay:
         self._written.update(enumerate(data, start))
 
 
-def bitfield(view: View, args: Args) -> Reply | Batch:
+def bitfield(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """BITFIELD key [GET ... | SET ... | INCRBY ... | OVERFLOW ...] ..."""
     operations = _parse(args, read_only=False)
     key = args[1]
-    entry = string_entry(view, key)
+    entry = string_entry(reader, key)
     value = b"" if entry is None else entry.value
     overlay = _Overlay(value)
-    keyspace = view.keyspace
+    keyspace = reader.keyspace
     changes: list[Change] = []
     writes = [operation.field for operation in operations if operation.name != b"GET"]
     if writes:
@@ -94,10 +94,10 @@ def bitfield(view: View, args: Args) -> Reply | Batch:
     return Batch(replies, changes) if changes else replies
 
 
-def bitfield_ro(view: View, args: Args) -> Reply:
+def bitfield_ro(reader: KeyspaceReader, args: Args) -> Reply:
     """BITFIELD_RO key [GET type offset] ..."""
     operations = _parse(args, read_only=True)
-    overlay = _Overlay(view.string(args[1]) or b"")
+    overlay = _Overlay(reader.string(args[1]) or b"")
     return [_get(overlay, operation.field)[0] for operation in operations]
 
 

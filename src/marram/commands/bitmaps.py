@@ -20,7 +20,7 @@ from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, put
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"
@@ -36,33 +36,33 @@ def check_offset(bit: int) -> int:
     return bit
 
 
-def setbit(view: View, args: Args) -> Reply | Batch:
+def setbit(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SETBIT key offset 0|1: returns the previous bit."""
     offset = check_offset(integer(args[2], BAD_OFFSET))
     bit = integer(args[3], _BAD_BIT)
     if bit not in (0, 1):
         raise CommandError(_BAD_BIT)
-    entry = string_entry(view, args[1])
+    entry = string_entry(reader, args[1])
     at, shift = offset >> 3, 7 - (offset & 7)
     before = 0 if entry is None or at >= len(entry.value) else entry.value[at]
     after = before | 1 << shift if bit else before & ~(1 << shift)
     if entry is not None and at < len(entry.value) and after == before:
         return bit
-    changes = overwrite(view, args[1], entry, at, bytes((after,)))
+    changes = overwrite(reader, args[1], entry, at, bytes((after,)))
     return Batch(before >> shift & 1, changes)
 
 
-def getbit(view: View, args: Args) -> Reply:
+def getbit(reader: KeyspaceReader, args: Args) -> Reply:
     """GETBIT key offset: 0 beyond the end."""
     offset = check_offset(integer(args[2], BAD_OFFSET))
-    value = view.string(args[1]) or b""
+    value = reader.string(args[1]) or b""
     at = offset >> 3
     return value[at] >> (7 - (offset & 7)) & 1 if at < len(value) else 0
 
 
-def bitcount(view: View, args: Args) -> Reply:
+def bitcount(reader: KeyspaceReader, args: Args) -> Reply:
     """BITCOUNT key [start end [BYTE | BIT]]."""
-    value = view.string(args[1])
+    value = reader.string(args[1])
     if value is None:
         return 0  # before the range is validated, as in Redis
     if len(args) == 2:
@@ -78,12 +78,12 @@ def bitcount(view: View, args: Args) -> Reply:
     return _ones(value, start, stop) if in_bits else _ones(value, start * 8, stop * 8)
 
 
-def bitpos(view: View, args: Args) -> Reply:
+def bitpos(reader: KeyspaceReader, args: Args) -> Reply:
     """BITPOS key 0|1 [start [end [BYTE | BIT]]]: the first such bit, or -1."""
     bit = integer(args[2])
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
-    value = view.string(args[1])
+    value = reader.string(args[1])
     if value is None:
         return -1 if bit else 0  # before the range is validated, as in Redis
     if len(args) > 6:
@@ -103,7 +103,7 @@ def bitpos(view: View, args: Args) -> Reply:
     return position
 
 
-def bitop(view: View, args: Args) -> Reply | Batch:
+def bitop(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """BITOP AND|OR|XOR|NOT destination source ...: returns the length of the result."""
     name = args[1].upper()
     operation = _OPERATIONS.get(name)
@@ -112,16 +112,16 @@ def bitop(view: View, args: Args) -> Reply | Batch:
     if name == b"NOT" and len(args) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
     key = args[2]
-    sources = [view.string(source) or b"" for source in args[3:]]
+    sources = [reader.string(source) or b"" for source in args[3:]]
     size = max(map(len, sources))
     if size == 0:
         # Redis removes the destination rather than store an empty string.
-        return delete_of(0, view.keyspace, key) if view.entry(key) is not None else 0
+        return delete_of(0, reader.keyspace, key) if reader.entry(key) is not None else 0
     if operation is None:
         result = sources[0].translate(_FLIPPED)
     else:
         result = _combined(operation, sources, size)
-    return Batch(size, [put(view.keyspace, key, result)])
+    return Batch(size, [put(reader.keyspace, key, result)])
 
 
 # -- private ---------------------------------------------------------------------------------------

@@ -3,7 +3,7 @@ cimport cython
 from marram.commands.spec cimport integer
 from marram.foundation.coding.batch cimport Put, delete, put_of
 from marram.foundation.coding.entry cimport deadline_of, string_of
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 
 @cython.final
 cdef class _Parsed:
@@ -12,20 +12,20 @@ cdef class _Parsed:
     cdef object timeout_ms
 
 @cython.locals(parsed=_Parsed, name=bytes, at=Py_ssize_t, changes=list, reply=list, total=Put)
-cpdef commitif(View view, args)
+cpdef commitif(KeyspaceReader reader, args)
 
 @cython.locals(
     at=Py_ssize_t, check_at=Py_ssize_t, set_at=Py_ssize_t, check=bytes, new=bytes, value=bytes
 )
-cpdef incrat(View view, args)
+cpdef incrat(KeyspaceReader reader, args)
 
 cpdef lock_timeout(words)
 
 cdef Py_ssize_t _offset(text) except -1
 
-cdef bint _holds(View view, args, bytes name, Py_ssize_t at) except -1
+cdef bint _holds(KeyspaceReader reader, args, bytes name, Py_ssize_t at) except -1
 
-cdef list _present(View view, args, _Parsed parsed)
+cdef list _present(KeyspaceReader reader, args, _Parsed parsed)
 
 @cython.locals(parsed=_Parsed, at=Py_ssize_t, count=Py_ssize_t, name=bytes, written=set)
 cdef _Parsed _parse(args)

@@ -27,7 +27,7 @@ from marram.foundation.arguments import LOCK_WAIT_MAX_MS
 from marram.foundation.coding.batch import Batch, Change, delete, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _CHECKS: Final = {b"IFEQ": 2, b"IFNE": 2, b"IFXX": 1, b"IFNX": 1}
 """Each kind of check, and its number of arguments besides the keyword."""
@@ -49,7 +49,7 @@ class _Parsed:
         self.timeout_ms: int | None = None
 
 
-def commitif(view: View, args: Args) -> Reply | Batch:
+def commitif(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """COMMITIF checks [key IFEQ value | key IFNE value | key IFXX | key IFNX ...]
     writes [PUT key value deadline-ms | DEL key | ADD key increment ...] [WITHVALUES] [TIMEOUT ms]:
     1, or 0 and no change.
@@ -64,25 +64,25 @@ def commitif(view: View, args: Args) -> Reply | Batch:
     """
     parsed = _parse(args)
     for name, at in parsed.checks:
-        if not _holds(view, args, name, at):
-            return _present(view, args, parsed) if parsed.with_values else 0
+        if not _holds(reader, args, name, at):
+            return _present(reader, args, parsed) if parsed.with_values else 0
     changes: list[Change] = []
     reply: list[Reply] = [1]
     total: Any
     for name, at in parsed.writes:
         if name == b"PUT":
-            at_ms = 0 if args[at + 2] == b"0" else batch_deadline(args[at + 2], view, "commitif")
-            changes += write(view, args[at], args[at + 1], at_ms)
+            at_ms = 0 if args[at + 2] == b"0" else batch_deadline(args[at + 2], reader, "commitif")
+            changes += write(reader, args[at], args[at + 1], at_ms)
         elif name == b"DEL":
-            changes.append(delete(view.keyspace, args[at]))
+            changes.append(delete(reader.keyspace, args[at]))
         else:
-            total = incrby(view, args[at - 1 : at + 2])
-            changes.append(put(view.keyspace, total.key, total.value, total.deadline_ms))
+            total = incrby(reader, args[at - 1 : at + 2])
+            changes.append(put(reader.keyspace, total.key, total.value, total.deadline_ms))
             reply.append(total.reply)
     return Batch(reply if parsed.with_values else 1, changes)
 
 
-def incrat(view: View, args: Args) -> Reply | Batch:
+def incrat(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """INCRAT key offset increment check-offset check set-offset set [TIMEOUT ms]: the sum; or no
     change, and the key's value or null.
 
@@ -95,7 +95,7 @@ def incrat(view: View, args: Args) -> Reply | Batch:
     check_at, check, set_at, new = _offset(args[4]), args[5], _offset(args[6]), args[7]
     if len(args) > 8:
         lock_timeout(args[8:])
-    entry = view.stored(args[1])
+    entry = reader.stored(args[1])
     if entry is None:
         return None
     value = string_of(entry)
@@ -106,7 +106,7 @@ def incrat(view: View, args: Args) -> Reply | Batch:
         return value
     value = value[:at] + _INT64.pack(total) + value[at + 8 :]
     value = value[:set_at] + new + value[set_at + len(new) :]
-    return put_of(total, view.keyspace, args[1], value, deadline_of(entry))
+    return put_of(total, reader.keyspace, args[1], value, deadline_of(entry))
 
 
 def lock_timeout(words: Args) -> int:
@@ -140,14 +140,14 @@ def _offset(text: bytes) -> int:
     return offset
 
 
-def _holds(view: View, args: Args, name: bytes, at: int) -> bool:
+def _holds(reader: KeyspaceReader, args: Args, name: bytes, at: int) -> bool:
     if name in (b"IFXX", b"IFNX"):
-        return view.exists(args[at]) == (name == b"IFXX")
-    return (view.string(args[at]) == args[at + 2]) == (name == b"IFEQ")
+        return reader.exists(args[at]) == (name == b"IFXX")
+    return (reader.string(args[at]) == args[at + 2]) == (name == b"IFEQ")
 
 
-def _present(view: View, args: Args, parsed: _Parsed) -> list[Reply]:
-    return [0, *[view.string(args[check[1]]) for check in parsed.checks]]
+def _present(reader: KeyspaceReader, args: Args, parsed: _Parsed) -> list[Reply]:
+    return [0, *[reader.string(args[check[1]]) for check in parsed.checks]]
 
 
 def _parse(args: Args) -> _Parsed:

@@ -16,9 +16,9 @@ from typing import NamedTuple, Protocol
 from marram.commands.spec import Args
 from marram.foundation.coding.batch import Batch, Change
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
-Attempt = Callable[[View, Args], Reply | Batch]
+Attempt = Callable[[KeyspaceReader, Args], Reply | Batch]
 """Tries some of a blocking command's keys. A null reply means that there is nothing yet."""
 
 
@@ -39,7 +39,7 @@ class BlockingContext(Protocol):
     """The part of the server's context that the control handlers in this package use."""
 
     @property
-    def view(self) -> View:
+    def reader(self) -> KeyspaceReader:
         """The session's keyspace, at the time at which the command runs."""
         ...
 

@@ -19,7 +19,7 @@ from marram.commands.values import string_entry
 from marram.foundation.coding.batch import Batch, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 from marram.foundation.native.digits import decimal
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _MIN: Final = -(2**63)
 _MAX: Final = 2**63 - 1
@@ -27,31 +27,31 @@ _MAX: Final = 2**63 - 1
 _INFINITE: Final = "ERR increment would produce NaN or Infinity"
 
 
-def incr(view: View, args: Args) -> Batch:
+def incr(reader: KeyspaceReader, args: Args) -> Batch:
     """INCR key."""
-    return _add(view, args[1], 1)
+    return _add(reader, args[1], 1)
 
 
-def decr(view: View, args: Args) -> Batch:
+def decr(reader: KeyspaceReader, args: Args) -> Batch:
     """DECR key."""
-    return _add(view, args[1], -1)
+    return _add(reader, args[1], -1)
 
 
-def incrby(view: View, args: Args) -> Batch:
+def incrby(reader: KeyspaceReader, args: Args) -> Batch:
     """INCRBY key increment."""
-    return _add(view, args[1], integer(args[2]))
+    return _add(reader, args[1], integer(args[2]))
 
 
-def decrby(view: View, args: Args) -> Batch:
+def decrby(reader: KeyspaceReader, args: Args) -> Batch:
     """DECRBY key decrement."""
     decrement = integer(args[2])
     if decrement == _MIN:
         raise CommandError("ERR decrement would overflow")
-    return _add(view, args[1], -decrement)
+    return _add(reader, args[1], -decrement)
 
 
-def _add(view: View, key: bytes, increment: int) -> Batch:
-    entry = view.stored(key)
+def _add(reader: KeyspaceReader, key: bytes, increment: int) -> Batch:
+    entry = reader.stored(key)
     before = at_ms = 0
     if type(entry) is bytes:  # HOT
         before = integer(entry)
@@ -61,12 +61,12 @@ def _add(view: View, key: bytes, increment: int) -> Batch:
     if before > _MAX - increment if increment > 0 else before < _MIN - increment:
         raise CommandError("ERR increment or decrement would overflow")
     count = before + increment
-    return put_of(count, view.keyspace, key, decimal(b"", count, b""), at_ms)
+    return put_of(count, reader.keyspace, key, decimal(b"", count, b""), at_ms)
 
 
-def incrbyfloat(view: View, args: Args) -> Batch:
+def incrbyfloat(reader: KeyspaceReader, args: Args) -> Batch:
     """INCRBYFLOAT key increment."""
-    entry = string_entry(view, args[1])
+    entry = string_entry(reader, args[1])
     # Parse both texts before checking for infinity, so that a malformed one is reported first.
     number = long_double.ZERO if entry is None else _number(entry.value)
     increment = _number(args[2])
@@ -77,7 +77,7 @@ def incrbyfloat(view: View, args: Args) -> Batch:
     except long_double.Infinite:
         raise CommandError(_INFINITE) from None
     at_ms = 0 if entry is None else entry.deadline_ms
-    return Batch(text, [put(view.keyspace, args[1], text, at_ms)])
+    return Batch(text, [put(reader.keyspace, args[1], text, at_ms)])
 
 
 def _number(text: bytes) -> long_double.Number | None:

@@ -29,17 +29,19 @@ from marram.foundation.protocol.replies import OK, Reply
 from marram.storage.interchange.rdb import payload_of
 from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherType, value_of
 from marram.storage.store.clock import store_time
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 
-def dump(view: View, args: Args) -> Reply:
+def dump(reader: KeyspaceReader, args: Args) -> Reply:
     """DUMP key."""
-    entry = view.entry(args[1])
+    entry = reader.entry(args[1])
     if entry is None:
         return None
-    if 0 < first_due_of(entry.value, entry.type) <= view.now_ms:
-        view.collection(args[1], HASH)  # so that the expired fields are deleted
-    return view.reply_from(args[1], entry, partial(_payload, entry, view.now_ms, view.ahead_ms))
+    if 0 < first_due_of(entry.value, entry.type) <= reader.now_ms:
+        reader.collection(args[1], HASH)  # so that the expired fields are deleted
+    return reader.reply_from(
+        args[1], entry, partial(_payload, entry, reader.now_ms, reader.ahead_ms)
+    )
 
 
 def _payload(entry: Entry, now_ms: int, ahead_ms: int, pause: Pause | None) -> bytes:
@@ -54,7 +56,7 @@ def _payload(entry: Entry, now_ms: int, ahead_ms: int, pause: Pause | None) -> b
 
 def restore(context: BlockingContext, args: Args) -> Reply:
     """RESTORE key ttl value [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]."""
-    view, key = context.view, args[1]
+    reader, key = context.reader, args[1]
     replaces = is_absolute = False
     idle_s = frequency = -1
     words = iter(args[4:])
@@ -74,7 +76,7 @@ def restore(context: BlockingContext, args: Args) -> Reply:
                 raise CommandError("ERR Invalid FREQ value, must be >= 0 and <= 255")
         else:
             raise CommandError(SYNTAX)
-    if not replaces and view.exists(key):
+    if not replaces and reader.exists(key):
         raise CommandError("BUSYKEY Target key name already exists.")
     ttl_ms = integer(args[2])
     if ttl_ms < 0:
@@ -82,19 +84,19 @@ def restore(context: BlockingContext, args: Args) -> Reply:
     type_, value = _decoded(args[3])
     until_ms = 0
     if ttl_ms:
-        until_ms = store_time(ttl_ms, view.ahead_ms) if is_absolute else ttl_ms + view.now_ms
+        until_ms = store_time(ttl_ms, reader.ahead_ms) if is_absolute else ttl_ms + reader.now_ms
         if until_ms > MAX_MS:
             raise invalid_time("restore")
-    if 0 < until_ms <= view.now_ms:
-        context.append([delete(view.keyspace, key)])
+    if 0 < until_ms <= reader.now_ms:
+        context.append([delete(reader.keyspace, key)])
         return OK
-    value = by_clock(type_, value, view.ahead_ms)
-    context.append([(PUT, view.keyspace, key, value, until_ms, type_)])
+    value = by_clock(type_, value, reader.ahead_ms)
+    context.append([(PUT, reader.keyspace, key, value, until_ms, type_)])
     # Only now, because the write itself counts as a use.
     if idle_s >= 0:
-        view.usage().set_idle(key, idle_s * 1000)
+        reader.usage().set_idle(key, idle_s * 1000)
     elif frequency >= 0:
-        view.usage().set_frequency(key, frequency)
+        reader.usage().set_frequency(key, frequency)
     return OK
 
 

@@ -27,7 +27,7 @@ from marram.foundation.coding.streams import STREAM
 from marram.foundation.native.elements import Table, step
 from marram.foundation.protocol.replies import Reply
 from marram.foundation.thresholds import Thresholds
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 _ONE: Final = (1, 1, 1)
@@ -36,23 +36,25 @@ _DRAWN_MAX: Final = 10_000_000
 _INTEGERS_MAX: Final = 512
 
 
-def add(view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes]) -> Change:
+def add(
+    reader: KeyspaceReader, key: bytes, type_: int, kind: int, items: Sequence[bytes]
+) -> Change:
     """The change that adds elements to a collection."""
-    return edit(view.keyspace, key, type_, step(kind, items))
+    return edit(reader.keyspace, key, type_, step(kind, items))
 
 
 def take(
-    view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes], left: int
+    reader: KeyspaceReader, key: bytes, type_: int, kind: int, items: Sequence[bytes], left: int
 ) -> Change:
     """The change that removes elements. left: how many remain; if none, the key is deleted."""
     if not left:
-        return delete(view.keyspace, key)
-    return edit(view.keyspace, key, type_, step(kind, items), True)
+        return delete(reader.keyspace, key)
+    return edit(reader.keyspace, key, type_, step(kind, items), True)
 
 
 def adding(
     reply: Reply,
-    view: View,
+    reader: KeyspaceReader,
     key: bytes,
     type_: int,
     kind: int,
@@ -60,23 +62,31 @@ def adding(
     first: int = 0,
 ) -> Batch:
     """A batch of `reply` and one change, as add() would build it from items[first:]."""
-    return edit_of(reply, view.keyspace, key, type_, step(kind, items, first), False)
+    return edit_of(reply, reader.keyspace, key, type_, step(kind, items, first), False)
 
 
 def taking(
-    reply: Reply, view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes], left: int
+    reply: Reply,
+    reader: KeyspaceReader,
+    key: bytes,
+    type_: int,
+    kind: int,
+    items: Sequence[bytes],
+    left: int,
 ) -> Batch:
     """A batch of `reply` and one change, as take() would build it."""
     if not left:
-        return delete_of(reply, view.keyspace, key)
-    return edit_of(reply, view.keyspace, key, type_, step(kind, items), True)
+        return delete_of(reply, reader.keyspace, key)
+    return edit_of(reply, reader.keyspace, key, type_, step(kind, items), True)
 
 
-def store(view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes]) -> list[Change]:
+def store(
+    reader: KeyspaceReader, key: bytes, type_: int, kind: int, items: Sequence[bytes]
+) -> list[Change]:
     """The changes that replace a key's value by a new collection, or delete it if that is empty."""
     if items:
-        return [(PUT, view.keyspace, key, step(kind, items), 0, type_)]
-    return [delete(view.keyspace, key)] if view.exists(key) else []
+        return [(PUT, reader.keyspace, key, step(kind, items), 0, type_)]
+    return [delete(reader.keyspace, key)] if reader.exists(key) else []
 
 
 def span(start: int, stop: int, count: int) -> tuple[int, int]:
@@ -107,15 +117,15 @@ def counted_keys(args: Args, at: int = 1) -> list[int]:
 # -- random elements -------------------------------------------------------------------------------
 
 
-def distinct_indexes(view: View, count: int, total: int) -> list[int]:
+def distinct_indexes(reader: KeyspaceReader, count: int, total: int) -> list[int]:
     """Pick `count` distinct numbers below `total`, uniformly. Requires count <= total."""
     if count == total:
         return list(range(total))
     if count == 1:  # HOT
-        return [view.random_below(total)]
+        return [reader.random_below(total)]
     chosen: dict[int, None] = {}
     for most in range(total - count, total):  # Floyd's algorithm: each draw gives a new number
-        place = view.random_below(most + 1)
+        place = reader.random_below(most + 1)
         chosen[most if place in chosen else place] = None
     return list(chosen)
 
@@ -124,7 +134,7 @@ Slice = Callable[[int, int], list[Any]]
 """Returns the elements at the indexes [start, stop)."""
 
 
-def sample(view: View, total: int, members: Slice, count: int) -> list[Any]:
+def sample(reader: KeyspaceReader, total: int, members: Slice, count: int) -> list[Any]:
     """Pick from `total` members as SRANDMEMBER does: up to `count` distinct ones, or, if it is
     negative, -count that may repeat.
 
@@ -133,9 +143,9 @@ def sample(view: View, total: int, members: Slice, count: int) -> list[Any]:
     if count < -_DRAWN_MAX:
         raise CommandError(f"ERR value is out of range, {_DRAWN_MAX} can be drawn at once")
     if count < 0:
-        places = [view.random_below(total) for _ in range(-count)]
+        places = [reader.random_below(total) for _ in range(-count)]
     else:
-        places = distinct_indexes(view, min(count, total), total)
+        places = distinct_indexes(reader, min(count, total), total)
     if len(places) > total // 16:
         found = members(0, total)
         return [found[place] for place in places]

@@ -18,50 +18,52 @@ from marram.foundation.coding.batch import Batch, delete_of, expire
 from marram.foundation.coding.entry import MAX_MS, deadline_of
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.clock import store_time, wall_time
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _MIN_MS: Final = -MAX_MS - 1
 
 # -- setting -------------------------------------------------------------------------------------
 
 
-def expire_in_s(view: View, args: Args) -> Reply | Batch:
+def expire_in_s(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """EXPIRE key seconds [NX | XX | GT | LT]."""
-    return _expire(view, args, 1000, True, "expire")
+    return _expire(reader, args, 1000, True, "expire")
 
 
-def expire_in_ms(view: View, args: Args) -> Reply | Batch:
+def expire_in_ms(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """PEXPIRE key milliseconds [NX | XX | GT | LT]."""
-    return _expire(view, args, 1, True, "pexpire")
+    return _expire(reader, args, 1, True, "pexpire")
 
 
-def expire_at_s(view: View, args: Args) -> Reply | Batch:
+def expire_at_s(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """EXPIREAT key unix-time-seconds [NX | XX | GT | LT]."""
-    return _expire(view, args, 1000, False, "expireat")
+    return _expire(reader, args, 1000, False, "expireat")
 
 
-def expire_at_ms(view: View, args: Args) -> Reply | Batch:
+def expire_at_ms(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]."""
-    return _expire(view, args, 1, False, "pexpireat")
+    return _expire(reader, args, 1, False, "pexpireat")
 
 
 _EXPIRE_OPTIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
 
 
-def _expire(view: View, args: Args, unit_ms: int, is_relative: bool, name: str) -> Reply | Batch:
+def _expire(
+    reader: KeyspaceReader, args: Args, unit_ms: int, is_relative: bool, name: str
+) -> Reply | Batch:
     options = _expire_options(args) if len(args) > 3 else None
     given = integer(args[2])
     count = given * unit_ms
-    at_ms = count + view.now_ms if is_relative else store_time(count, view.ahead_ms)
+    at_ms = count + reader.now_ms if is_relative else store_time(count, reader.ahead_ms)
     if not _MIN_MS <= count <= MAX_MS or at_ms > MAX_MS:
         raise invalid_time(name)
     key = args[1]
-    entry = view.stored(key)
+    entry = reader.stored(key)
     if entry is None or (options and not _may_expire(options, deadline_of(entry), at_ms)):
         return 0
-    if at_ms <= view.now_ms:
-        return delete_of(1, view.keyspace, key)
-    return Batch(1, [expire(view.keyspace, key, at_ms)])
+    if at_ms <= reader.now_ms:
+        return delete_of(1, reader.keyspace, key)
+    return Batch(1, [expire(reader.keyspace, key, at_ms)])
 
 
 def _expire_options(args: Args) -> frozenset[bytes]:
@@ -90,43 +92,43 @@ def _may_expire(options: frozenset[bytes], old_ms: int, at_ms: int) -> bool:
     return True
 
 
-def persist(view: View, args: Args) -> Reply | Batch:
+def persist(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """PERSIST key: drops its deadline."""
-    entry = view.entry(args[1])
+    entry = reader.entry(args[1])
     if entry is None or not entry.deadline_ms:
         return 0
-    return Batch(1, [expire(view.keyspace, args[1], 0)])
+    return Batch(1, [expire(reader.keyspace, args[1], 0)])
 
 
 # -- reading ---------------------------------------------------------------------------------------
 
 
-def ttl(view: View, args: Args) -> Reply:
+def ttl(reader: KeyspaceReader, args: Args) -> Reply:
     """TTL key: seconds left, rounded; -1 without a deadline, -2 without the key."""
-    left_ms = pttl(view, args)
+    left_ms = pttl(reader, args)
     return (left_ms + 500) // 1000 if left_ms >= 0 else left_ms
 
 
-def pttl(view: View, args: Args) -> int:
+def pttl(reader: KeyspaceReader, args: Args) -> int:
     """PTTL key: milliseconds left; -1 without a deadline, -2 without the key."""
-    entry = view.peek(args[1])
+    entry = reader.peek(args[1])
     if entry is None:
         return -2
-    return entry.deadline_ms - view.now_ms if entry.deadline_ms else -1
+    return entry.deadline_ms - reader.now_ms if entry.deadline_ms else -1
 
 
-def expiretime(view: View, args: Args) -> Reply:
+def expiretime(reader: KeyspaceReader, args: Args) -> Reply:
     """EXPIRETIME key: the deadline, seconds since 1970, rounded; -1, -2 as TTL."""
-    at_ms = pexpiretime(view, args)
+    at_ms = pexpiretime(reader, args)
     return (at_ms + 500) // 1000 if at_ms >= 0 else at_ms
 
 
-def pexpiretime(view: View, args: Args) -> int:
+def pexpiretime(reader: KeyspaceReader, args: Args) -> int:
     """PEXPIRETIME key: the deadline, ms since 1970; -1, -2 as PTTL."""
-    entry = view.peek(args[1])
+    entry = reader.peek(args[1])
     if entry is None:
         return -2
-    return wall_time(entry.deadline_ms, view.ahead_ms) or -1
+    return wall_time(entry.deadline_ms, reader.ahead_ms) or -1
 
 
 # -- rows ------------------------------------------------------------------------------------------

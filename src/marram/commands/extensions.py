@@ -32,12 +32,12 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.entry import is_string, string_of
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 DEFAULT_LIMIT: Final = 1000
 _MAX_LIMIT: Final = 100_000
 SLICE: Final = knob("commands.ordered.slice", 256)
-"""How many keys are fetched from the view at a time."""
+"""How many keys are fetched from the reader at a time."""
 
 
 # -- SCANRANGE -------------------------------------------------------------------------------------
@@ -51,7 +51,7 @@ class _Range(NamedTuple):
     keys_only: bool
 
 
-def scanrange(view: View, args: Args) -> Reply:
+def scanrange(reader: KeyspaceReader, args: Args) -> Reply:
     """SCANRANGE start stop [LIMIT n] [REV] [KEYS]: [key, value, ...] of [start, stop) in order.
 
     Collections are skipped, because they have no string value. KEYS returns only the keys, and
@@ -64,11 +64,11 @@ def scanrange(view: View, args: Args) -> Reply:
     left = asked.limit
     size = 0
     while left > 0 and size < MAX_ANSWER_BYTES:
-        keys, onward = view.keys(start, stop, min(left, SLICE), reverse=asked.reverse)
+        keys, onward = reader.keys(start, stop, min(left, SLICE), reverse=asked.reverse)
         for key in keys:
             if size >= MAX_ANSWER_BYTES:
                 break
-            entry = None if asked.keys_only else view.stored(key)
+            entry = None if asked.keys_only else reader.stored(key)
             if entry is not None and not is_string(entry):
                 continue
             found.append(key)
@@ -115,7 +115,7 @@ def _range(args: Args) -> _Range:
 # -- CAS -------------------------------------------------------------------------------------------
 
 
-def cas(view: View, args: Args) -> Reply | Batch:
+def cas(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """CAS key expected new [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]: 1, or 0 and no change.
 
     Replaces the string at a key if it equals `expected`; a missing key never does. As with SET, the
@@ -130,13 +130,13 @@ def cas(view: View, args: Args) -> Reply | Batch:
             raise CommandError(SYNTAX)
         expiry = option
         time = following(words) if option in UNITS else b""
-    at_ms = deadline(time, UNITS[expiry], view, "cas") if expiry in UNITS else 0
-    entry = string_entry(view, args[1])
+    at_ms = deadline(time, UNITS[expiry], reader, "cas") if expiry in UNITS else 0
+    entry = string_entry(reader, args[1])
     if entry is None or entry.value != args[2]:
         return 0
     if expiry == b"KEEPTTL":
         at_ms = entry.deadline_ms
-    return Batch(1, write(view, args[1], args[3], at_ms))
+    return Batch(1, write(reader, args[1], args[3], at_ms))
 
 
 # -- rows ------------------------------------------------------------------------------------------

@@ -34,14 +34,14 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, SORTED_SET, SortedSet
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText, Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 # Members fetched at a time, so that a search with ANY can stop early.
 _SLICE: Final = knob("commands.geo.slice", 1000)
 
 
-def geoadd(view: View, args: Args) -> Reply | Batch:
+def geoadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]."""
     at, options = 2, set[bytes]()
     while at < len(args) and args[at].upper() in (b"NX", b"XX", b"CH"):
@@ -52,31 +52,31 @@ def geoadd(view: View, args: Args) -> Reply | Batch:
     scored: list[bytes] = []
     for index in range(at, len(args), 3):
         scored += (b"%d" % number_of(_point(args[index : index + 2])), args[index + 2])
-    return zadd(view, [b"ZADD", args[1], *options, *scored])
+    return zadd(reader, [b"ZADD", args[1], *options, *scored])
 
 
-def geodist(view: View, args: Args) -> Reply:
+def geodist(reader: KeyspaceReader, args: Args) -> Reply:
     """GEODIST key member1 member2 [M|KM|FT|MI]."""
     unit_m = _unit_m(args[4]) if len(args) == 5 else 1.0
     if len(args) > 5:
         raise CommandError(SYNTAX)
-    one, other = _points(view, args[:4])
+    one, other = _points(reader, args[:4])
     return None if one is None or other is None else _distance(distance_m(one, other) / unit_m)
 
 
-def geohash(view: View, args: Args) -> Reply:
+def geohash(reader: KeyspaceReader, args: Args) -> Reply:
     """GEOHASH key [member [member ...]]."""
-    return [None if point is None else text_of(point) for point in _points(view, args)]
+    return [None if point is None else text_of(point) for point in _points(reader, args)]
 
 
-def geopos(view: View, args: Args) -> Reply:
+def geopos(reader: KeyspaceReader, args: Args) -> Reply:
     """GEOPOS key [member [member ...]]."""
-    return [NULL_ARRAY if point is None else _degrees(point) for point in _points(view, args)]
+    return [NULL_ARRAY if point is None else _degrees(point) for point in _points(reader, args)]
 
 
-def _points(view: View, args: Args) -> list[Point | None]:
+def _points(reader: KeyspaceReader, args: Args) -> list[Point | None]:
     """The positions of the members in args[2:]; None for a missing one."""
-    zset: SortedSet | None = view.collection(args[1], SORTED_SET)
+    zset: SortedSet | None = reader.collection(args[1], SORTED_SET)
     scores = [None if zset is None else zset.score(member) for member in args[2:]]
     return [None if score is None else point_of(score) for score in scores]
 
@@ -269,7 +269,7 @@ def _read(search: _Search, args: Args, options: dict[bytes, int], stores: str) -
         )
 
 
-def _answer(view: View, search: _Search) -> Reply | Batch:
+def _answer(reader: KeyspaceReader, search: _Search) -> Reply | Batch:
     """Run a parsed search, and store or return the results. Raises CommandError."""
     if search.any and not search.count:
         raise CommandError("ERR the ANY argument requires COUNT argument")
@@ -280,26 +280,26 @@ def _answer(view: View, search: _Search) -> Reply | Batch:
         (each.distance / search.unit_m if search.by_distance else each.score, each.member)
         for each in found
     )
-    return Batch(len(pairs), store(view, search.target, SORTED_SET, ADD, items_of(pairs)))
+    return Batch(len(pairs), store(reader, search.target, SORTED_SET, ADD, items_of(pairs)))
 
 
 def _georadius(
-    view: View, args: Args, *, options: dict[bytes, int], by_member: bool
+    reader: KeyspaceReader, args: Args, *, options: dict[bytes, int], by_member: bool
 ) -> Reply | Batch:
     """GEORADIUS key longitude latitude radius unit [options]; GEORADIUSBYMEMBER key member ..."""
-    search = _Search(view.collection(args[1], SORTED_SET))
+    search = _Search(reader.collection(args[1], SORTED_SET))
     at = 3 if by_member else 4
     if not by_member or search.zset is not None:
         search.set_center(b"FROMMEMBER" if by_member else b"FROMLONLAT", args[2:at])
         search.set_size(b"BYRADIUS", args[at : at + 2])
     _read(search, args[at + 2 :], options, "STORE option in GEORADIUS")
-    return _answer(view, search)
+    return _answer(reader, search)
 
 
-def _geosearch(view: View, args: Args, *, stores: bool) -> Reply | Batch:
+def _geosearch(reader: KeyspaceReader, args: Args, *, stores: bool) -> Reply | Batch:
     """GEOSEARCH key from by [options]; GEOSEARCHSTORE destination source from by [options]."""
     at = 2 if stores else 1
-    search = _Search(view.collection(args[at], SORTED_SET), target=args[1] if stores else None)
+    search = _Search(reader.collection(args[at], SORTED_SET), target=args[1] if stores else None)
     options = {**_SEARCHES, b"STOREDIST": 0} if stores else _SEARCHES
     _read(search, args[at + 1 :], options, "GEOSEARCHSTORE")
     name = args[0].decode("utf-8", "surrogateescape")
@@ -308,7 +308,7 @@ def _geosearch(view: View, args: Args, *, stores: bool) -> Reply | Batch:
     elif not search.size_by:
         either = "BYRADIUS and BYBOX"
     else:
-        return _answer(view, search)
+        return _answer(reader, search)
     raise CommandError(f"ERR exactly one of {either} can be specified for {name}")
 
 

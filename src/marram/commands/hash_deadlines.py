@@ -33,7 +33,7 @@ from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash,
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.clock import store_time, wall_time
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _LATEST_MS: Final = 2**46 - 1  # as in Redis
 _NO_FIELD, _NO_DEADLINE = -2, -1
@@ -44,8 +44,8 @@ _BAD_COUNT: Final = "ERR Number of fields must be a positive integer"
 _OTHER_COUNT: Final = "ERR The `numfields` parameter must match the number of arguments"
 
 
-def _hash_at(view: View, key: bytes) -> Hash:
-    hash_ = view.collection(key, HASH)
+def _hash_at(reader: KeyspaceReader, key: bytes) -> Hash:
+    hash_ = reader.collection(key, HASH)
     return Hash(0) if hash_ is None else hash_
 
 
@@ -61,38 +61,38 @@ def _fields(args: Args, at: int, refusal: str = _BAD_COUNT) -> Args:
     return args[at + 2 :]
 
 
-def _time(view: View, text: bytes, unit: Unit, command: str) -> int:
+def _time(reader: KeyspaceReader, text: bytes, unit: Unit, command: str) -> int:
     """Parse a time argument into a deadline in ms. It is positive, but may have passed."""
     count = integer(text)
     if count < 0:
         raise CommandError("ERR invalid expire time, must be >= 0")
-    since_ms = view.now_ms if unit.relative else 0
+    since_ms = reader.now_ms if unit.relative else 0
     if count > (_LATEST_MS - since_ms) // unit.ms:
         raise invalid_time(command)
     at_ms = since_ms + count * unit.ms
-    return at_ms if unit.relative else max(1, store_time(at_ms, view.ahead_ms))
+    return at_ms if unit.relative else max(1, store_time(at_ms, reader.ahead_ms))
 
 
 def _deadline_changes(
-    view: View, key: bytes, hash_: Hash, fields: Sequence[bytes], at_ms: int
+    reader: KeyspaceReader, key: bytes, hash_: Hash, fields: Sequence[bytes], at_ms: int
 ) -> list[Change]:
     """The changes that set the fields' deadline, or clear it (0). They exist and are distinct."""
     if not fields:
         return []
-    if 0 < at_ms <= view.now_ms:  # it has passed already
-        return [take(view, key, HASH, REMOVE, fields, hash_.count() - len(fields))]
+    if 0 < at_ms <= reader.now_ms:  # it has passed already
+        return [take(reader, key, HASH, REMOVE, fields, hash_.count() - len(fields))]
     time = number(at_ms)
     steps = step(UNTIL, [item for field in fields for item in (time, field)])
-    return [edit(view.keyspace, key, HASH, steps, takes_away=True)]
+    return [edit(reader.keyspace, key, HASH, steps, takes_away=True)]
 
 
 # -- setting ---------------------------------------------------------------------------------------
 
 
-def _expire(view: View, args: Args, unit: Unit) -> Batch:
+def _expire(reader: KeyspaceReader, args: Args, unit: Unit) -> Batch:
     """HEXPIRE and its variants: key time [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
-    hash_ = _hash_at(view, args[1])
-    at_ms = _time(view, args[2], unit, args[0].decode().lower())
+    hash_ = _hash_at(reader, args[1])
+    at_ms = _time(reader, args[2], unit, args[0].decode().lower())
     condition = args[3].upper() if args[3].upper() in _CONDITIONS else b""
     fields = _fields(
         args, 4 if condition else 3, "ERR Parameter `numFields` should be greater than 0"
@@ -101,14 +101,14 @@ def _expire(view: View, args: Args, unit: Unit) -> Batch:
     replies = []
     for field in fields:
         before_ms = at_ms if field in changed else hash_.deadline(field)  # it may be named twice
-        if not hash_.has(field) or (field in changed and at_ms <= view.now_ms):
+        if not hash_.has(field) or (field in changed and at_ms <= reader.now_ms):
             replies.append(_NO_FIELD)
         elif condition and not _may_expire(condition, before_ms, at_ms):
             replies.append(_REFUSED)
         else:
             changed[field] = None
-            replies.append(_REMOVED if at_ms <= view.now_ms else _DONE)
-    return Batch(replies, _deadline_changes(view, args[1], hash_, list(changed), at_ms))
+            replies.append(_REMOVED if at_ms <= reader.now_ms else _DONE)
+    return Batch(replies, _deadline_changes(reader, args[1], hash_, list(changed), at_ms))
 
 
 def _may_expire(condition: bytes, before_ms: int, at_ms: int) -> bool:
@@ -120,9 +120,9 @@ def _may_expire(condition: bytes, before_ms: int, at_ms: int) -> bool:
     return bool(before_ms) and (condition == b"XX" or at_ms > before_ms)
 
 
-def hpersist(view: View, args: Args) -> Batch:
+def hpersist(reader: KeyspaceReader, args: Args) -> Batch:
     """HPERSIST key FIELDS numfields field [field ...]."""
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     changed: dict[bytes, None] = {}
     replies = []
     for field in _fields(args, 2):
@@ -133,20 +133,20 @@ def hpersist(view: View, args: Args) -> Batch:
         else:
             changed[field] = None
             replies.append(_DONE)
-    return Batch(replies, _deadline_changes(view, args[1], hash_, list(changed), 0))
+    return Batch(replies, _deadline_changes(reader, args[1], hash_, list(changed), 0))
 
 
 # -- reading ---------------------------------------------------------------------------------------
 
 
-def _ttls(view: View, args: Args, unit: Unit) -> Reply:
+def _ttls(reader: KeyspaceReader, args: Args, unit: Unit) -> Reply:
     """HTTL and its variants: key FIELDS numfields field [field ...]. Seconds are rounded up."""
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     replies = []
     for field in _fields(args, 2):
         at_ms = hash_.deadline(field)
         if at_ms:
-            shown_ms = at_ms - view.now_ms if unit.relative else wall_time(at_ms, view.ahead_ms)
+            shown_ms = at_ms - reader.now_ms if unit.relative else wall_time(at_ms, reader.ahead_ms)
             replies.append(-(-shown_ms // unit.ms))
         else:
             replies.append(_NO_DEADLINE if hash_.has(field) else _NO_FIELD)
@@ -156,9 +156,9 @@ def _ttls(view: View, args: Args, unit: Unit) -> Reply:
 # -- with values -----------------------------------------------------------------------------------
 
 
-def hgetdel(view: View, args: Args) -> Reply | Batch:
+def hgetdel(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """HGETDEL key FIELDS numfields field [field ...]."""
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     fields = _fields(args, 2)
     found = {field: hash_.get(field) for field in fields if hash_.has(field)}
     deleted = list(found)
@@ -166,16 +166,16 @@ def hgetdel(view: View, args: Args) -> Reply | Batch:
     if not deleted:
         return replies
     return Batch(
-        replies, [take(view, args[1], HASH, REMOVE, deleted, hash_.count() - len(deleted))]
+        replies, [take(reader, args[1], HASH, REMOVE, deleted, hash_.count() - len(deleted))]
     )
 
 
-def hgetex(view: View, args: Args) -> Reply | Batch:
+def hgetex(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]."""
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     option, at, at_ms = args[2].upper(), 2, 0
     if option in UNITS:
-        at, at_ms = 4, _time(view, args[3], UNITS[option], "hgetex")
+        at, at_ms = 4, _time(reader, args[3], UNITS[option], "hgetex")
     elif option == b"PERSIST":
         at = 3
     fields = _fields(args, at)
@@ -185,37 +185,37 @@ def hgetex(view: View, args: Args) -> Reply | Batch:
     changed = [field for field in dict.fromkeys(fields) if hash_.has(field)]
     if not at_ms:
         changed = [field for field in changed if hash_.deadline(field)]
-    elif at_ms <= view.now_ms:
+    elif at_ms <= reader.now_ms:
         replies = [
             None if field in fields[:place] else replies[place]
             for place, field in enumerate(fields)
         ]
-    return Batch(replies, _deadline_changes(view, args[1], hash_, changed, at_ms))
+    return Batch(replies, _deadline_changes(reader, args[1], hash_, changed, at_ms))
 
 
-def hsetex(view: View, args: Args) -> Reply | Batch:
+def hsetex(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
     FIELDS numfields field value [field value ...]: 1, or 0 if the condition does not hold.
     """
-    condition, keeps, at_ms, pairs = _hsetex_options(view, args)
-    hash_ = _hash_at(view, args[1])
+    condition, keeps, at_ms, pairs = _hsetex_options(reader, args)
+    hash_ = _hash_at(reader, args[1])
     fields = list(dict.fromkeys(pairs[::2]))
     if condition and any(hash_.has(field) != (condition == b"FXX") for field in fields):
         return 0
-    if 0 < at_ms <= view.now_ms:  # the fields would expire at once: only delete existing ones
+    if 0 < at_ms <= reader.now_ms:  # the fields would expire at once: only delete existing ones
         there = [field for field in fields if hash_.has(field)]
-        return Batch(1, _deadline_changes(view, args[1], hash_, there, at_ms))
-    changes = [add(view, args[1], HASH, ADD, pairs)]
+        return Batch(1, _deadline_changes(reader, args[1], hash_, there, at_ms))
+    changes = [add(reader, args[1], HASH, ADD, pairs)]
     if at_ms:
-        changes += _deadline_changes(view, args[1], hash_, fields, at_ms)
+        changes += _deadline_changes(reader, args[1], hash_, fields, at_ms)
     elif keeps:
         for field in fields:
             if hash_.deadline(field):
-                changes += _deadline_changes(view, args[1], hash_, [field], hash_.deadline(field))
+                changes += _deadline_changes(reader, args[1], hash_, [field], hash_.deadline(field))
     return Batch(1, changes)
 
 
-def _hsetex_options(view: View, args: Args) -> tuple[bytes, bool, int, Args]:
+def _hsetex_options(reader: KeyspaceReader, args: Args) -> tuple[bytes, bool, int, Args]:
     """Parse HSETEX into (condition, KEEPTTL, the deadline or 0, fields and values in turn)."""
     condition, expiry, at_ms, at = b"", b"", 0, 2
     while at < len(args):
@@ -244,7 +244,7 @@ def _hsetex_options(view: View, args: Args) -> tuple[bytes, bool, int, Args]:
                 at += 1
                 if at == len(args):
                     raise CommandError("ERR missing expire time")
-                at_ms = _time(view, args[at], UNITS[option], "hsetex")
+                at_ms = _time(reader, args[at], UNITS[option], "hsetex")
         else:
             raise CommandError(f"ERR unknown argument: {args[at].decode('utf-8', 'replace')}")
         at += 1

@@ -35,7 +35,7 @@ from marram.foundation.native.bulks import ARRAY, MAP
 from marram.foundation.native.digits import decimal
 from marram.foundation.native.elements import NAMES, VALUES, step
 from marram.foundation.protocol.replies import OK, Pairs, Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _LISTED_MAX: Final = 512  # HSCAN returns a hash of up to this many fields in one call
 _MIN, _MAX = -(2**63), 2**63 - 1
@@ -44,9 +44,9 @@ _MIN, _MAX = -(2**63), 2**63 - 1
 _EMPTY: Final = Hash(0)
 
 
-def _hash_at(view: View, key: bytes) -> Hash:
+def _hash_at(reader: KeyspaceReader, key: bytes) -> Hash:
     """The hash at a key, or an empty one if the key is missing. Don't modify it."""
-    hash_ = view.collection(key, HASH)
+    hash_ = reader.collection(key, HASH)
     return _EMPTY if hash_ is None else hash_
 
 
@@ -55,113 +55,115 @@ def _check_pairs(args: Args) -> None:
         raise wrong_arity(args[0].decode().lower())
 
 
-def hset(view: View, args: Args) -> Batch:
+def hset(reader: KeyspaceReader, args: Args) -> Batch:
     """HSET key field value [field value ...]: how many fields are new."""
     _check_pairs(args)
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     if len(args) == 4:  # HOT
         count = 0 if hash_.has(args[2]) else 1
     else:
         count = len({field for field in args[2::2] if not hash_.has(field)})
-    return adding(count, view, args[1], HASH, ADD, args, 2)
+    return adding(count, reader, args[1], HASH, ADD, args, 2)
 
 
-def hmset(view: View, args: Args) -> Batch:
+def hmset(reader: KeyspaceReader, args: Args) -> Batch:
     """HMSET key field value [field value ...]."""
     _check_pairs(args)
-    _hash_at(view, args[1])  # raises WrongType if the key has another type
-    return adding(OK, view, args[1], HASH, ADD, args, 2)
+    _hash_at(reader, args[1])  # raises WrongType if the key has another type
+    return adding(OK, reader, args[1], HASH, ADD, args, 2)
 
 
-def hsetnx(view: View, args: Args) -> Reply | Batch:
+def hsetnx(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """HSETNX key field value."""
-    if _hash_at(view, args[1]).has(args[2]):
+    if _hash_at(reader, args[1]).has(args[2]):
         return 0
-    return adding(1, view, args[1], HASH, ADD, args[2:])
+    return adding(1, reader, args[1], HASH, ADD, args[2:])
 
 
-def hget(view: View, args: Args) -> Reply:
+def hget(reader: KeyspaceReader, args: Args) -> Reply:
     """HGET key field."""
-    return _hash_at(view, args[1]).get(args[2])
+    return _hash_at(reader, args[1]).get(args[2])
 
 
-def hmget(view: View, args: Args) -> Reply:
+def hmget(reader: KeyspaceReader, args: Args) -> Reply:
     """HMGET key field [field ...]."""
-    return _hash_at(view, args[1]).get_many(args[2:])
+    return _hash_at(reader, args[1]).get_many(args[2:])
 
 
-def hgetall(view: View, args: Args) -> Reply:
+def hgetall(reader: KeyspaceReader, args: Args) -> Reply:
     """HGETALL key."""
-    return _hash_at(view, args[1]).bulks(NAMES | VALUES, MAP)
+    return _hash_at(reader, args[1]).bulks(NAMES | VALUES, MAP)
 
 
-def hkeys(view: View, args: Args) -> Reply:
+def hkeys(reader: KeyspaceReader, args: Args) -> Reply:
     """HKEYS key."""
-    return _hash_at(view, args[1]).bulks(NAMES, ARRAY)
+    return _hash_at(reader, args[1]).bulks(NAMES, ARRAY)
 
 
-def hvals(view: View, args: Args) -> Reply:
+def hvals(reader: KeyspaceReader, args: Args) -> Reply:
     """HVALS key."""
-    return _hash_at(view, args[1]).bulks(VALUES, ARRAY)
+    return _hash_at(reader, args[1]).bulks(VALUES, ARRAY)
 
 
-def hlen(view: View, args: Args) -> Reply:
+def hlen(reader: KeyspaceReader, args: Args) -> Reply:
     """HLEN key."""
-    return _hash_at(view, args[1]).count()
+    return _hash_at(reader, args[1]).count()
 
 
-def hexists(view: View, args: Args) -> Reply:
+def hexists(reader: KeyspaceReader, args: Args) -> Reply:
     """HEXISTS key field."""
-    return int(_hash_at(view, args[1]).has(args[2]))
+    return int(_hash_at(reader, args[1]).has(args[2]))
 
 
-def hstrlen(view: View, args: Args) -> Reply:
+def hstrlen(reader: KeyspaceReader, args: Args) -> Reply:
     """HSTRLEN key field."""
-    return len(_hash_at(view, args[1]).get(args[2]) or b"")
+    return len(_hash_at(reader, args[1]).get(args[2]) or b"")
 
 
-def hdel(view: View, args: Args) -> Reply | Batch:
+def hdel(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """HDEL key field [field ...]: how many fields were deleted."""
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     found = by_presence(hash_, args, True)
     if not found:
         return 0
     left = hash_.count() - len(found)
-    return taking(len(found), view, args[1], HASH, REMOVE, found, left)
+    return taking(len(found), reader, args[1], HASH, REMOVE, found, left)
 
 
-def hincrby(view: View, args: Args) -> Batch:
+def hincrby(reader: KeyspaceReader, args: Args) -> Batch:
     """HINCRBY key field increment."""
     increment = integer(args[3])
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     value = hash_.get(args[2])
     total = 0 if value is None else integer(value, "ERR hash value is not an integer")
     total += increment
     if not _MIN <= total <= _MAX:
         raise CommandError("ERR increment or decrement would overflow")
-    return _replacing(total, view, args, hash_, decimal(b"", total, b""))
+    return _replacing(total, reader, args, hash_, decimal(b"", total, b""))
 
 
-def hincrbyfloat(view: View, args: Args) -> Batch:
+def hincrbyfloat(reader: KeyspaceReader, args: Args) -> Batch:
     """HINCRBYFLOAT key field increment."""
     increment = _float(args[3], NOT_A_FLOAT)
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     value = hash_.get(args[2])
     before = long_double.ZERO if value is None else _float(value, "ERR hash value is not a float")
     try:
         text = long_double.to_text(long_double.add(before, increment))
     except long_double.Infinite:
         raise CommandError("ERR increment would produce NaN or Infinity") from None
-    return _replacing(text, view, args, hash_, text)
+    return _replacing(text, reader, args, hash_, text)
 
 
-def _replacing(reply: Reply, view: View, args: Args, hash_: Hash, value: bytes) -> Batch:
+def _replacing(
+    reply: Reply, reader: KeyspaceReader, args: Args, hash_: Hash, value: bytes
+) -> Batch:
     """The batch that sets the field args[2] to `value`, and keeps the field's deadline."""
     at_ms = hash_.deadline(args[2])
     if not at_ms:  # HOT
-        return adding(reply, view, args[1], HASH, ADD, [args[2], value])
+        return adding(reply, reader, args[1], HASH, ADD, [args[2], value])
     steps = step(ADD, [args[2], value]) + step(UNTIL, [number(at_ms), args[2]])
-    return edit_of(reply, view.keyspace, args[1], HASH, steps, False)
+    return edit_of(reply, reader.keyspace, args[1], HASH, steps, False)
 
 
 def _float(text: bytes, refusal: str) -> long_double.Number:
@@ -173,21 +175,21 @@ def _float(text: bytes, refusal: str) -> long_double.Number:
         raise CommandError(refusal) from None
 
 
-def hrandfield(view: View, args: Args) -> Reply:
+def hrandfield(reader: KeyspaceReader, args: Args) -> Reply:
     """HRANDFIELD key [count [WITHVALUES]]."""
     if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"WITHVALUES"):
         raise CommandError(SYNTAX)
     count = random_count(args, of_pairs=len(args) == 4)
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     if not hash_.count():
         return None if len(args) == 2 else []
-    found = _sample_fields(view, hash_, count)
+    found = _sample_fields(reader, hash_, count)
     if len(args) == 2:
         return found[0]
     return found if len(args) == 3 else Pairs([(field, hash_.get(field)) for field in found])
 
 
-def _sample_fields(view: View, hash_: Hash, count: int) -> list[bytes]:
+def _sample_fields(reader: KeyspaceReader, hash_: Hash, count: int) -> list[bytes]:
     """sample() for the fields of a hash.
 
     Expired fields may still be stored, and leaving them out means listing all the others. So if
@@ -195,11 +197,11 @@ def _sample_fields(view: View, hash_: Hash, count: int) -> list[bytes]:
     """
     stored, total = hash_.stored(), hash_.count()
     if stored is hash_ or 2 * total < stored.count() or abs(count) > total // 16:
-        return sample(view, total, hash_.names, count)
+        return sample(reader, total, hash_.names, count)
     found: list[bytes] = []
     seen: set[bytes] = set()
     while len(found) < abs(count):
-        (field,) = sample(view, stored.count(), stored.names, 1)
+        (field,) = sample(reader, stored.count(), stored.names, 1)
         if hash_.has(field) and field not in seen:
             found.append(field)
             if count > 0:
@@ -207,13 +209,13 @@ def _sample_fields(view: View, hash_: Hash, count: int) -> list[bytes]:
     return found
 
 
-def hscan(view: View, args: Args) -> Reply:
+def hscan(reader: KeyspaceReader, args: Args) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]."""
     at = 3
     while at < len(args) and args[at].upper() != b"NOVALUES":
         at += 2
     has_values, args = at >= len(args), [*args[:at], *args[at + 1 :]]
-    hash_ = _hash_at(view, args[1])
+    hash_ = _hash_at(reader, args[1])
     stored = hash_.stored()  # a cursor counts expired fields too, as long as they are stored
     cursor, fields = scanned(args, stored.count(), stored.names, _LISTED_MAX)
     pairs = zip(fields, hash_.get_many(fields), strict=True)

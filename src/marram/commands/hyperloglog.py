@@ -29,7 +29,7 @@ from marram.foundation.coding.batch import Batch, Change, patch
 from marram.foundation.coding.entry import Entry
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _NO_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 _DAMAGED: Final = "INVALIDOBJ Corrupted HLL object detected"
@@ -37,10 +37,10 @@ _DAMAGED: Final = "INVALIDOBJ Corrupted HLL object detected"
 _PATCHES_MAX: Final = knob("commands.hyperloglog.patches_max", 16)
 
 
-def pfadd(view: View, args: Args) -> Reply | Batch:
+def pfadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """PFADD key [element [element ...]]."""
-    entry = _sketch_at(view, args[1])
-    sketch = Sketch(EMPTY if entry is None else entry.value, view.thresholds.sparse_sketch_bytes)
+    entry = _sketch_at(reader, args[1])
+    sketch = Sketch(EMPTY if entry is None else entry.value, reader.thresholds.sparse_sketch_bytes)
     was_dense = is_dense(sketch.data)
     try:
         has_changed = sketch.add(args[2:]) or entry is None
@@ -50,44 +50,44 @@ def pfadd(view: View, args: Args) -> Reply | Batch:
         return 0
     sketch.note_change()
     if was_dense and len(sketch.touched) < _PATCHES_MAX:
-        return Batch(1, _patches(view, args[1], sketch))
-    return Batch(1, _stored(view, args[1], entry, sketch))
+        return Batch(1, _patches(reader, args[1], sketch))
+    return Batch(1, _stored(reader, args[1], entry, sketch))
 
 
-def pfcount(view: View, args: Args) -> Reply | Batch:
+def pfcount(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """PFCOUNT key [key ...]. For a single key, the estimate is cached in its value."""
     if len(args) > 2:
-        registers, _ = _union(view, args[1:])
+        registers, _ = _union(reader, args[1:])
         return _signed(estimate(registers))
-    entry = _sketch_at(view, args[1])
+    entry = _sketch_at(reader, args[1])
     if entry is None:
         return 0
     found = cached(entry.value)
     if found is not None:
         return found
     found = estimate(_registers(entry))
-    kept = patch(view.keyspace, args[1], ESTIMATE_AT, found.to_bytes(8, "little"))
+    kept = patch(reader.keyspace, args[1], ESTIMATE_AT, found.to_bytes(8, "little"))
     return Batch(_signed(found), [kept])
 
 
-def pfmerge(view: View, args: Args) -> Batch:
+def pfmerge(reader: KeyspaceReader, args: Args) -> Batch:
     """PFMERGE destkey [sourcekey [sourcekey ...]]."""
-    registers, is_any_dense = _union(view, args[1:])
-    entry = _sketch_at(view, args[1])
-    sketch = Sketch(EMPTY if entry is None else entry.value, view.thresholds.sparse_sketch_bytes)
+    registers, is_any_dense = _union(reader, args[1:])
+    entry = _sketch_at(reader, args[1])
+    sketch = Sketch(EMPTY if entry is None else entry.value, reader.thresholds.sparse_sketch_bytes)
     if is_any_dense:
         sketch.make_dense()
     sketch.raise_all(registers)
     sketch.note_change()
-    return Batch(OK, _stored(view, args[1], entry, sketch))
+    return Batch(OK, _stored(reader, args[1], entry, sketch))
 
 
 # -- private ---------------------------------------------------------------------------------------
 
 
-def _sketch_at(view: View, key: bytes) -> Entry | None:
+def _sketch_at(reader: KeyspaceReader, key: bytes) -> Entry | None:
     """The HyperLogLog at a key. Raises CommandError, WrongType."""
-    entry = string_entry(view, key)
+    entry = string_entry(reader, key)
     if entry is not None and not is_sketch(entry.value):
         raise CommandError(_NO_SKETCH)
     return entry
@@ -100,14 +100,14 @@ def _registers(entry: Entry) -> bytes:
         raise CommandError(_DAMAGED) from None
 
 
-def _union(view: View, keys: Args) -> tuple[bytes, bool]:
+def _union(reader: KeyspaceReader, keys: Args) -> tuple[bytes, bool]:
     """Return the merged registers of all keys, and whether any of the keys is dense.
 
     Raises CommandError, WrongType.
     """
     found, is_any_dense = bytes(REGISTERS), False
     for key in keys:
-        entry = _sketch_at(view, key)
+        entry = _sketch_at(reader, key)
         if entry is not None:
             found = highest(found, _registers(entry))
             is_any_dense |= is_dense(entry.value)
@@ -119,15 +119,17 @@ def _signed(number: int) -> int:
     return number if number < 1 << 63 else number - (1 << 64)
 
 
-def _stored(view: View, key: bytes, entry: Entry | None, sketch: Sketch) -> list[Change]:
-    return write(view, key, bytes(sketch.data), 0 if entry is None else entry.deadline_ms)
+def _stored(
+    reader: KeyspaceReader, key: bytes, entry: Entry | None, sketch: Sketch
+) -> list[Change]:
+    return write(reader, key, bytes(sketch.data), 0 if entry is None else entry.deadline_ms)
 
 
-def _patches(view: View, key: bytes, sketch: Sketch) -> list[Change]:
+def _patches(reader: KeyspaceReader, key: bytes, sketch: Sketch) -> list[Change]:
     """Patches for the changed registers, and for the byte that marks the estimate as stale."""
     places = [(ESTIMATE_AT + 7, 1), *((at, 2) for at in sorted(sketch.touched))]
     data = bytes(sketch.data)
-    return [patch(view.keyspace, key, at, data[at : at + size]) for at, size in places]
+    return [patch(reader.keyspace, key, at, data[at : at + size]) for at, size in places]
 
 
 # -- rows ------------------------------------------------------------------------------------------

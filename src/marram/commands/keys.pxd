@@ -1,4 +1,4 @@
 from marram.foundation.coding.batch cimport delete, delete_of
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 
-cpdef delete_keys(View view, args)
+cpdef delete_keys(KeyspaceReader reader, args)

@@ -31,7 +31,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.entry import Entry, Pause, flat, is_large
 from marram.foundation.coding.live import TYPE_NAMES, live_in
 from marram.foundation.protocol.replies import OK, Reply, Simple
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 SAME_OBJECT: Final = "ERR source and destination objects are the same"
 BAD_KEYSPACE: Final = "ERR DB index is out of range"
@@ -47,44 +47,44 @@ def prefix_stop(prefix: bytes) -> bytes | None:
 # -- deleting and looking up -----------------------------------------------------------------------
 
 
-def delete_keys(view: View, args: Args) -> Reply | Batch:
+def delete_keys(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """DEL and UNLINK key ...: returns how many keys were deleted."""
-    keyspace = view.keyspace
+    keyspace = reader.keyspace
     if len(args) == 2:
-        if not view.exists(args[1]):
+        if not reader.exists(args[1]):
             return 0
         return delete_of(1, keyspace, args[1])
-    found = [key for key in dict.fromkeys(args[1:]) if view.exists(key)]
+    found = [key for key in dict.fromkeys(args[1:]) if reader.exists(key)]
     return Batch(len(found), [delete(keyspace, key) for key in found]) if found else 0
 
 
-def exists(view: View, args: Args) -> Reply:
+def exists(reader: KeyspaceReader, args: Args) -> Reply:
     """EXISTS key ...: a key named twice counts twice."""
-    return sum([view.exists(key) for key in args[1:]])
+    return sum([reader.exists(key) for key in args[1:]])
 
 
-def touch(view: View, args: Args) -> Reply:
+def touch(reader: KeyspaceReader, args: Args) -> Reply:
     """TOUCH key ...: like EXISTS, but it counts as an access to each key."""
-    return sum([view.stored(key) is not None for key in args[1:]])
+    return sum([reader.stored(key) is not None for key in args[1:]])
 
 
-def type_(view: View, args: Args) -> Reply:
+def type_(reader: KeyspaceReader, args: Args) -> Reply:
     """TYPE key."""
-    entry = view.peek(args[1])
+    entry = reader.peek(args[1])
     return Simple("none" if entry is None else TYPE_NAMES[entry.type])
 
 
-def keys(view: View, args: Args) -> Reply:
+def keys(reader: KeyspaceReader, args: Args) -> Reply:
     """KEYS pattern: in key order."""
     pattern = Glob(args[1])
     if pattern.literal is not None:
-        return [pattern.literal] if view.exists(pattern.literal) else []
+        return [pattern.literal] if reader.exists(pattern.literal) else []
     all_ = args[1] == b"*"
     found: list[bytes] = []
     start: bytes | None = pattern.prefix
     stop = prefix_stop(pattern.prefix)
     while start is not None:
-        slice_, start = view.keys(start, stop)
+        slice_, start = reader.keys(start, stop)
         found += slice_ if all_ else filter(pattern.matches, slice_)
     return found
 
@@ -92,41 +92,41 @@ def keys(view: View, args: Args) -> Reply:
 # -- moving and copying ----------------------------------------------------------------------------
 
 
-def rename(view: View, args: Args) -> Reply | Batch:
+def rename(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """RENAME key newkey: overwrites newkey."""
     source, target = args[1], args[2]
-    entry = view.entry(source)
+    entry = reader.entry(source)
     if entry is None:
         raise CommandError(NO_SUCH_KEY)
-    return OK if source == target else _moved(OK, view, source, entry, view.keyspace, target)
+    return OK if source == target else _moved(OK, reader, source, entry, reader.keyspace, target)
 
 
-def renamenx(view: View, args: Args) -> Reply | Batch:
+def renamenx(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """RENAMENX key newkey: only where newkey does not exist."""
     source, target = args[1], args[2]
-    entry = view.entry(source)
+    entry = reader.entry(source)
     if entry is None:
         raise CommandError(NO_SUCH_KEY)
-    if view.entry(target) is not None:
+    if reader.entry(target) is not None:
         return 0
-    return _moved(1, view, source, entry, view.keyspace, target)
+    return _moved(1, reader, source, entry, reader.keyspace, target)
 
 
-def move(view: View, args: Args) -> Reply | Batch:
+def move(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """MOVE key db: only where the key does not exist there."""
     key = args[1]
     keyspace = _keyspace(args[2])
-    if keyspace == view.keyspace:
+    if keyspace == reader.keyspace:
         raise CommandError(SAME_OBJECT)
-    entry = view.entry(key)
-    if entry is None or view.at(keyspace).entry(key) is not None:
+    entry = reader.entry(key)
+    if entry is None or reader.at(keyspace).entry(key) is not None:
         return 0
-    return _moved(1, view, key, entry, keyspace, key)
+    return _moved(1, reader, key, entry, keyspace, key)
 
 
-def copy(view: View, args: Args, *, in_cluster: bool = False) -> Reply | Batch:
+def copy(reader: KeyspaceReader, args: Args, *, in_cluster: bool = False) -> Reply | Batch:
     """COPY source destination [DB db] [REPLACE]: the copy has the same deadline."""
-    keyspace = view.keyspace
+    keyspace = reader.keyspace
     replace = False
     words = iter(args[3:])
     for given in words:
@@ -138,14 +138,14 @@ def copy(view: View, args: Args, *, in_cluster: bool = False) -> Reply | Batch:
         else:
             raise CommandError(SYNTAX)
     source, target = args[1], args[2]
-    if source == target and keyspace == view.keyspace:
+    if source == target and keyspace == reader.keyspace:
         raise CommandError(SAME_OBJECT)
-    entry = view.entry(source)
-    if entry is None or (view.at(keyspace).entry(target) is not None and not replace):
+    entry = reader.entry(source)
+    if entry is None or (reader.at(keyspace).entry(target) is not None and not replace):
         return 0
-    if in_cluster and keyspace != view.keyspace:
+    if in_cluster and keyspace != reader.keyspace:
         raise CommandError("ERR Copying to another database is not allowed in cluster mode")
-    return view.reply_from(source, entry, partial(_stored, 1, keyspace, target, entry, []))
+    return reader.reply_from(source, entry, partial(_stored, 1, keyspace, target, entry, []))
 
 
 def _keyspace(text: bytes) -> int:
@@ -159,10 +159,10 @@ def _keyspace(text: bytes) -> int:
 
 
 def _moved(
-    reply: Reply, view: View, key: bytes, entry: Entry, keyspace: int, new_key: bytes
+    reply: Reply, reader: KeyspaceReader, key: bytes, entry: Entry, keyspace: int, new_key: bytes
 ) -> Batch:
-    work = partial(_stored, reply, keyspace, new_key, entry, [delete(view.keyspace, key)])
-    return view.reply_from(key, entry, work)
+    work = partial(_stored, reply, keyspace, new_key, entry, [delete(reader.keyspace, key)])
+    return reader.reply_from(key, entry, work)
 
 
 def _stored(
@@ -178,19 +178,19 @@ def _stored(
 # -- whole keyspaces -------------------------------------------------------------------------------
 
 
-def flushdb(view: View, args: Args) -> Batch:
+def flushdb(reader: KeyspaceReader, args: Args) -> Batch:
     """FLUSHDB [ASYNC | SYNC]: both are immediate."""
     _check_flush(args)
-    return Batch(OK, _flushed(view, view.keyspace))
+    return Batch(OK, _flushed(reader, reader.keyspace))
 
 
-def flushall(view: View, args: Args) -> Batch:
+def flushall(reader: KeyspaceReader, args: Args) -> Batch:
     """FLUSHALL [ASYNC | SYNC]: both are immediate."""
     _check_flush(args)
-    return Batch(OK, [change for number in range(DATABASES) for change in _flushed(view, number)])
+    return Batch(OK, [change for number in range(DATABASES) for change in _flushed(reader, number)])
 
 
-def _one_keyspace(view: View, args: Args) -> Reply:
+def _one_keyspace(reader: KeyspaceReader, args: Args) -> Reply:
     """MOVE and SWAPDB in a cluster."""
     name = args[0].decode().upper()
     raise CommandError(f"ERR {name} is not allowed in cluster mode")
@@ -201,12 +201,12 @@ def _check_flush(args: Args) -> None:
         raise CommandError(SYNTAX)
 
 
-def _flushed(view: View, keyspace: int) -> list[Change]:
+def _flushed(reader: KeyspaceReader, keyspace: int) -> list[Change]:
     """The changes that empty a keyspace; none if it is empty already."""
-    return [] if view.at(keyspace).is_empty() else [delete_range(keyspace, b"", None)]
+    return [] if reader.at(keyspace).is_empty() else [delete_range(keyspace, b"", None)]
 
 
-def swapdb(view: View, args: Args) -> Reply | Batch:
+def swapdb(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SWAPDB db db."""
     numbers = []
     for text, place in ((args[1], "first"), (args[2], "second")):
@@ -235,13 +235,13 @@ _NO_FREQUENCY: Final = (
 _NO_TIME: Final = f"ERR An LFU maxmemory policy is selected, idle time not tracked. {_ADJUSTS}"
 
 
-def object_encoding(view: View, args: Args) -> Reply:
+def object_encoding(reader: KeyspaceReader, args: Args) -> Reply:
     """OBJECT ENCODING key: computed from the value alone, whichever command wrote it."""
-    entry = view.peek(args[2])
+    entry = reader.peek(args[2])
     if entry is None:
         return None
     if entry.type:
-        return encoding(view.collection(args[2], entry.type), view.thresholds)
+        return encoding(reader.collection(args[2], entry.type), reader.thresholds)
     value = entry.value
     try:
         if len(value) <= _INT_TEXT_MAX:
@@ -252,29 +252,29 @@ def object_encoding(view: View, args: Args) -> Reply:
     return b"embstr" if len(value) <= _EMBEDDED_MAX else b"raw"
 
 
-def object_freq(view: View, args: Args) -> Reply:
+def object_freq(reader: KeyspaceReader, args: Args) -> Reply:
     """OBJECT FREQ key: Redis's logarithmic counter."""
-    if not view.exists(args[2]):
+    if not reader.exists(args[2]):
         return None
-    usage = view.usage()
+    usage = reader.usage()
     if not usage.by_frequency:
         raise CommandError(_NO_FREQUENCY)
     return usage.frequency(args[2])
 
 
-def object_idletime(view: View, args: Args) -> Reply:
+def object_idletime(reader: KeyspaceReader, args: Args) -> Reply:
     """OBJECT IDLETIME key."""
-    if not view.exists(args[2]):
+    if not reader.exists(args[2]):
         return None
-    usage = view.usage()
+    usage = reader.usage()
     if usage.by_frequency:
         raise CommandError(_NO_TIME)
     return usage.idle_ms(args[2]) // 1000
 
 
-def object_refcount(view: View, args: Args) -> Reply:
+def object_refcount(reader: KeyspaceReader, args: Args) -> Reply:
     """OBJECT REFCOUNT key."""
-    return 1 if view.exists(args[2]) else None
+    return 1 if reader.exists(args[2]) else None
 
 
 # -- rows ------------------------------------------------------------------------------------------

@@ -25,7 +25,7 @@ from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import MAX_STRING_BYTES
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _CELL_BYTES: Final = 4
 
@@ -45,10 +45,10 @@ class _Options(NamedTuple):
     min_size: int
 
 
-def lcs(view: View, args: Args) -> Reply:
+def lcs(reader: KeyspaceReader, args: Args) -> Reply:
     """LCS key key [LEN | IDX ...]: missing keys are empty strings."""
     try:
-        first, second = view.string(args[1]) or b"", view.string(args[2]) or b""
+        first, second = reader.string(args[1]) or b"", reader.string(args[2]) or b""
     except WrongType:
         raise CommandError("ERR The specified keys must contain string values") from None
     options = _options(args)

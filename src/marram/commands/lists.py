@@ -40,7 +40,7 @@ from marram.foundation.coding.collections import (
 from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _SIDES: Final = (b"LEFT", b"RIGHT")
 _NO_RANK: Final = (
@@ -52,36 +52,36 @@ _SLICE: Final = knob("commands.lists.slice", 128)  # elements fetched at a time 
 _FIRST, _LAST = (step(kind, []) for kind in (POP_HEAD, POP_TAIL))  # the steps that pop one element
 
 
-def _list_at(view: View, key: bytes) -> List | None:
-    return view.collection(key, LIST)  # type: ignore[no-any-return]
+def _list_at(reader: KeyspaceReader, key: bytes) -> List | None:
+    return reader.collection(key, LIST)  # type: ignore[no-any-return]
 
 
-def lpush(view: View, args: Args) -> Reply | Batch:
+def lpush(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """LPUSH key element [element ...]: the new length."""
-    return _push(view, args, PUSH_HEAD, False)
+    return _push(reader, args, PUSH_HEAD, False)
 
 
-def rpush(view: View, args: Args) -> Reply | Batch:
+def rpush(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """RPUSH key element [element ...]."""
-    return _push(view, args, PUSH_TAIL, False)
+    return _push(reader, args, PUSH_TAIL, False)
 
 
-def lpushx(view: View, args: Args) -> Reply | Batch:
+def lpushx(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """LPUSHX key element [element ...]."""
-    return _push(view, args, PUSH_HEAD, True)
+    return _push(reader, args, PUSH_HEAD, True)
 
 
-def rpushx(view: View, args: Args) -> Reply | Batch:
+def rpushx(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """RPUSHX key element [element ...]."""
-    return _push(view, args, PUSH_TAIL, True)
+    return _push(reader, args, PUSH_TAIL, True)
 
 
-def _push(view: View, args: Args, kind: int, only_if_there: bool) -> Reply | Batch:
-    list_ = _list_at(view, args[1])
+def _push(reader: KeyspaceReader, args: Args, kind: int, only_if_there: bool) -> Reply | Batch:
+    list_ = _list_at(reader, args[1])
     if list_ is None and only_if_there:
         return 0
     count = (0 if list_ is None else list_.count()) + len(args) - 2
-    return adding(count, view, args[1], LIST, kind, args, 2)
+    return adding(count, reader, args[1], LIST, kind, args, 2)
 
 
 def _end(list_: List, at_head: bool) -> bytes:
@@ -104,51 +104,53 @@ def _outermost(list_: List, count: int, at_head: bool) -> list[bytes]:
     return list_.slice(0, count) if at_head else list_.slice(total - count, total)[::-1]
 
 
-def _popping(reply: Reply, view: View, key: bytes, list_: List, count: int, at_head: bool) -> Batch:
+def _popping(
+    reply: Reply, reader: KeyspaceReader, key: bytes, list_: List, count: int, at_head: bool
+) -> Batch:
     """The batch that pops `count` elements from one end, and replies with `reply`."""
     if count == 1 < list_.count():  # HOT
-        return edit_of(reply, view.keyspace, key, LIST, _FIRST if at_head else _LAST, True)
+        return edit_of(reply, reader.keyspace, key, LIST, _FIRST if at_head else _LAST, True)
     kind = POP_HEAD if at_head else POP_TAIL
-    return taking(reply, view, key, LIST, kind, [number(count)], list_.count() - count)
+    return taking(reply, reader, key, LIST, kind, [number(count)], list_.count() - count)
 
 
-def lpop(view: View, args: Args) -> Reply | Batch:
+def lpop(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """LPOP key [count]."""
-    return _pop(view, args, True)
+    return _pop(reader, args, True)
 
 
-def rpop(view: View, args: Args) -> Reply | Batch:
+def rpop(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """RPOP key [count]."""
-    return _pop(view, args, False)
+    return _pop(reader, args, False)
 
 
-def _pop(view: View, args: Args, at_head: bool) -> Reply | Batch:
+def _pop(reader: KeyspaceReader, args: Args, at_head: bool) -> Reply | Batch:
     if len(args) > 3:
         name = args[0].decode().lower()
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
     count = integer(args[2], NOT_POSITIVE) if len(args) == 3 else 1
     if count < 0:
         raise CommandError(NOT_POSITIVE)
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     if list_ is None:
         return None if len(args) == 2 else NULL_ARRAY
     if not count:
         return []
     if len(args) == 2:  # HOT
-        return _popping(_end(list_, at_head), view, args[1], list_, 1, at_head)
+        return _popping(_end(list_, at_head), reader, args[1], list_, 1, at_head)
     found = _outermost(list_, count, at_head)
-    return _popping(found, view, args[1], list_, len(found), at_head)
+    return _popping(found, reader, args[1], list_, len(found), at_head)
 
 
-def llen(view: View, args: Args) -> Reply:
+def llen(reader: KeyspaceReader, args: Args) -> Reply:
     """LLEN key."""
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     return 0 if list_ is None else list_.count()
 
 
-def lindex(view: View, args: Args) -> Reply:
+def lindex(reader: KeyspaceReader, args: Args) -> Reply:
     """LINDEX key index."""
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     if list_ is None:
         return None
     index = integer(args[2])
@@ -158,9 +160,9 @@ def lindex(view: View, args: Args) -> Reply:
     return list_.get(index + total if index < 0 else index)
 
 
-def lset(view: View, args: Args) -> Batch:
+def lset(reader: KeyspaceReader, args: Args) -> Batch:
     """LSET key index element."""
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     if list_ is None:
         raise CommandError(NO_SUCH_KEY)
     index = integer(args[2])
@@ -168,44 +170,44 @@ def lset(view: View, args: Args) -> Batch:
     if not -total <= index < total:
         raise CommandError("ERR index out of range")
     place = number(index % total)
-    return adding(OK, view, args[1], LIST, REPLACE, [place, args[3]])
+    return adding(OK, reader, args[1], LIST, REPLACE, [place, args[3]])
 
 
-def lrange(view: View, args: Args) -> Reply:
+def lrange(reader: KeyspaceReader, args: Args) -> Reply:
     """LRANGE key start stop."""
     start, stop = integer(args[2]), integer(args[3])
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     if list_ is None:
         return []
     start, stop = span(start, stop, list_.count())
     return list_.bulks(start, stop)
 
 
-def ltrim(view: View, args: Args) -> Reply | Batch:
+def ltrim(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """LTRIM key start stop: removes the elements outside the range."""
     start, stop = integer(args[2]), integer(args[3])
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     if list_ is None:
         return OK
     total = list_.count()
     first, end = span(start, stop, total)
     parts = ((POP_TAIL, total - end), (POP_HEAD, first))
     changes = [
-        take(view, args[1], LIST, kind, [number(count)], end - first)
+        take(reader, args[1], LIST, kind, [number(count)], end - first)
         for kind, count in parts
         if count
     ]
     return Batch(OK, changes[:1] if first == end else changes)
 
 
-def _trim_nothing(view: View, args: Args) -> Change:
-    return take(view, args[1], LIST, POP_HEAD, [number(0)], 1)
+def _trim_nothing(reader: KeyspaceReader, args: Args) -> Change:
+    return take(reader, args[1], LIST, POP_HEAD, [number(0)], 1)
 
 
-def lrem(view: View, args: Args) -> Reply | Batch:
+def lrem(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """LREM key count element: from the tail for a count below 0, all of them for 0."""
     count = integer(args[2])
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     if list_ is None:
         return 0
     total = list_.count()
@@ -217,25 +219,25 @@ def lrem(view: View, args: Args) -> Reply | Batch:
     left = total - len(found)
     from_tail = [total - 1 - at for at in found] if count < 0 else found[::-1]
     dropped = [number(at) for at in from_tail]
-    return taking(len(found), view, args[1], LIST, DROP, dropped, left)
+    return taking(len(found), reader, args[1], LIST, DROP, dropped, left)
 
 
-def linsert(view: View, args: Args) -> Reply | Batch:
+def linsert(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """LINSERT key BEFORE|AFTER pivot element: the new length, or -1 if the pivot is missing."""
     where = args[2].upper()
     if where not in (b"BEFORE", b"AFTER"):
         raise CommandError(SYNTAX)
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     if list_ is None:
         return 0
     found = next((at for at, element in enumerate(_each(list_)) if element == args[3]), None)
     if found is None:
         return -1
     inserted = [number(found + (where == b"AFTER")), args[4]]
-    return adding(list_.count() + 1, view, args[1], LIST, INSERT, inserted)
+    return adding(list_.count() + 1, reader, args[1], LIST, INSERT, inserted)
 
 
-def lpos(view: View, args: Args) -> Reply:
+def lpos(reader: KeyspaceReader, args: Args) -> Reply:
     """LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]."""
     rank, count, most = 1, -1, 0
     words = iter(args[3:])
@@ -251,7 +253,7 @@ def lpos(view: View, args: Args) -> Reply:
             count = _not_negative(operand, "COUNT")
         else:
             most = _not_negative(operand, "MAXLEN")
-    list_ = _list_at(view, args[1])
+    list_ = _list_at(reader, args[1])
     if list_ is None:
         return None if count < 0 else []
     total = list_.count()
@@ -282,27 +284,27 @@ def _side(text: bytes) -> bool:
 
 
 def _move(
-    view: View, source: bytes, target: bytes, from_head: bool, to_head: bool
+    reader: KeyspaceReader, source: bytes, target: bytes, from_head: bool, to_head: bool
 ) -> Reply | Batch:
-    list_ = _list_at(view, source)
+    list_ = _list_at(reader, source)
     if list_ is None:
         return None
-    there = _list_at(view, target)  # raises WrongType if the key has another type
+    there = _list_at(reader, target)  # raises WrongType if the key has another type
     element = _end(list_, from_head)
-    added = add(view, target, LIST, PUSH_HEAD if to_head else PUSH_TAIL, [element])
+    added = add(reader, target, LIST, PUSH_HEAD if to_head else PUSH_TAIL, [element])
     left = list_.count() - (there is not list_)
     kind = POP_HEAD if from_head else POP_TAIL
-    return Batch(element, [added, take(view, source, LIST, kind, [number(1)], left)])
+    return Batch(element, [added, take(reader, source, LIST, kind, [number(1)], left)])
 
 
-def lmove(view: View, args: Args) -> Reply | Batch:
+def lmove(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """LMOVE source destination LEFT|RIGHT LEFT|RIGHT."""
-    return _move(view, args[1], args[2], _side(args[3]), _side(args[4]))
+    return _move(reader, args[1], args[2], _side(args[3]), _side(args[4]))
 
 
-def rpoplpush(view: View, args: Args) -> Reply | Batch:
+def rpoplpush(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """RPOPLPUSH source destination."""
-    return _move(view, args[1], args[2], False, True)
+    return _move(reader, args[1], args[2], False, True)
 
 
 def mpop_options(args: Args, sides: tuple[bytes, bytes]) -> tuple[Args, bytes, int]:
@@ -323,19 +325,19 @@ def mpop_options(args: Args, sides: tuple[bytes, bytes]) -> tuple[Args, bytes, i
     return keys, rest[0].upper(), count
 
 
-def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply | Batch:
+def _pop_any(reader: KeyspaceReader, keys: Args, side: bytes, count: int) -> Reply | Batch:
     for key in keys:
-        list_ = _list_at(view, key)
+        list_ = _list_at(reader, key)
         if list_ is not None:
             at_head = side == b"LEFT"
             found = _outermost(list_, count, at_head)
-            return _popping([key, found], view, key, list_, len(found), at_head)
+            return _popping([key, found], reader, key, list_, len(found), at_head)
     return NULL_ARRAY
 
 
-def lmpop(view: View, args: Args) -> Reply | Batch:
+def lmpop(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
-    return _pop_any(view, *mpop_options(args[1:], _SIDES))
+    return _pop_any(reader, *mpop_options(args[1:], _SIDES))
 
 
 # -- blocking --------------------------------------------------------------------------------------
@@ -344,8 +346,8 @@ def lmpop(view: View, args: Args) -> Reply | Batch:
 def _blpop(context: BlockingContext, args: Args, *, side: bytes) -> object:
     """BLPOP, BRPOP key [key ...] timeout."""
 
-    def attempt(view: View, keys: Args) -> Reply | Batch:
-        found: Any = _pop_any(view, keys, side, 1)
+    def attempt(reader: KeyspaceReader, keys: Args) -> Reply | Batch:
+        found: Any = _pop_any(reader, keys, side, 1)
         if found is NULL_ARRAY:
             return found
         key, (element,) = found.reply
@@ -357,14 +359,14 @@ def _blpop(context: BlockingContext, args: Args, *, side: bytes) -> object:
 def _blmpop(context: BlockingContext, args: Args) -> object:
     """BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
     keys, side, count = mpop_options(args[2:], _SIDES)
-    awaited = Awaited(keys, LIST, lambda view, keys: _pop_any(view, keys, side, count))
+    awaited = Awaited(keys, LIST, lambda reader, keys: _pop_any(reader, keys, side, count))
     return context.wait_for(awaited, args[1])
 
 
 def _blmove(context: BlockingContext, args: Args) -> object:
     """BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout."""
     target, sides = args[2], (_side(args[3]), _side(args[4]))
-    awaited = Awaited(args[1:2], LIST, lambda view, keys: _move(view, keys[0], target, *sides))
+    awaited = Awaited(args[1:2], LIST, lambda reader, keys: _move(reader, keys[0], target, *sides))
     return context.wait_for(awaited, args[5])
 
 

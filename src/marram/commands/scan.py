@@ -23,7 +23,7 @@ from marram.commands.keys import prefix_stop
 from marram.commands.spec import SYNTAX, Args, CommandError, integer, parse_cursor
 from marram.foundation.coding.live import TYPE_NAMES
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _CURSOR_MAX: Final = 2**63 - 1
 _DEFAULT_COUNT: Final = 10
@@ -93,7 +93,7 @@ class Scanning(Protocol):
     """What SCAN needs of its context."""
 
     @property
-    def view(self) -> View:
+    def reader(self) -> KeyspaceReader:
         """The session's keyspace."""
         ...
 
@@ -119,27 +119,27 @@ def scan(context: Scanning, args: Args) -> Reply:
     options = _parse_options(args)
     if options.type is not None and options.type not in TYPE_NAMES.values():
         return [b"0", []]
-    view = context.view
+    reader = context.reader
     pattern = options.pattern
     if pattern.literal is not None:
-        found = [pattern.literal] if _is_of_type(view, pattern.literal, options.type) else []
+        found = [pattern.literal] if _is_of_type(reader, pattern.literal, options.type) else []
         return [b"0", found]
     start = pattern.prefix
-    after = context.cursors.key(view.keyspace, cursor) if cursor else None
+    after = context.cursors.key(reader.keyspace, cursor) if cursor else None
     if after is not None:
         start = max(start, after + b"\0")
-    keys, onward = view.keys(start, prefix_stop(pattern.prefix), options.limit)
+    keys, onward = reader.keys(start, prefix_stop(pattern.prefix), options.limit)
     found = [key for key in keys if pattern.matches(key)]
     if options.type is not None:
-        found = [key for key in found if _is_of_type(view, key, options.type)]
+        found = [key for key in found if _is_of_type(reader, key, options.type)]
     if onward is None:
         return [b"0", found]
-    return [b"%d" % context.cursors.cursor(view.keyspace, onward[:-1]), found]
+    return [b"%d" % context.cursors.cursor(reader.keyspace, onward[:-1]), found]
 
 
-def _is_of_type(view: View, key: bytes, type_: str | None) -> bool:
+def _is_of_type(reader: KeyspaceReader, key: bytes, type_: str | None) -> bool:
     """Whether the key exists and has the type; None matches any type."""
-    entry = view.entry(key)
+    entry = reader.entry(key)
     return entry is not None and type_ in (None, TYPE_NAMES[entry.type])
 
 

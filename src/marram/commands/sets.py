@@ -31,7 +31,7 @@ from marram.foundation.coding.collections import ADD, REMOVE, SET, Set
 from marram.foundation.native.bulks import SET as AS_SET
 from marram.foundation.native.elements import NAMES
 from marram.foundation.protocol.replies import Reply, SetReply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _LISTED_MAX: Final = 128  # SSCAN returns a set of up to this many members in one call
 
@@ -39,48 +39,48 @@ _LISTED_MAX: Final = 128  # SSCAN returns a set of up to this many members in on
 _EMPTY: Final = Set(0)
 
 
-def _set_at(view: View, key: bytes) -> Set:
+def _set_at(reader: KeyspaceReader, key: bytes) -> Set:
     """The set at a key, or an empty one if the key is missing. Don't modify it."""
-    set_ = view.collection(key, SET)
+    set_ = reader.collection(key, SET)
     return _EMPTY if set_ is None else set_
 
 
-def sadd(view: View, args: Args) -> Reply | Batch:
+def sadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SADD key member [member ...]: how many are new."""
-    set_ = _set_at(view, args[1])
+    set_ = _set_at(reader, args[1])
     new = by_presence(set_, args, False)
-    return adding(len(new), view, args[1], SET, ADD, new) if new else 0
+    return adding(len(new), reader, args[1], SET, ADD, new) if new else 0
 
 
-def srem(view: View, args: Args) -> Reply | Batch:
+def srem(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SREM key member [member ...]: how many were removed."""
-    set_ = _set_at(view, args[1])
+    set_ = _set_at(reader, args[1])
     found = by_presence(set_, args, True)
     if not found:
         return 0
     left = set_.count() - len(found)
-    return taking(len(found), view, args[1], SET, REMOVE, found, left)
+    return taking(len(found), reader, args[1], SET, REMOVE, found, left)
 
 
-def scard(view: View, args: Args) -> Reply:
+def scard(reader: KeyspaceReader, args: Args) -> Reply:
     """SCARD key."""
-    return _set_at(view, args[1]).count()
+    return _set_at(reader, args[1]).count()
 
 
-def sismember(view: View, args: Args) -> Reply:
+def sismember(reader: KeyspaceReader, args: Args) -> Reply:
     """SISMEMBER key member."""
-    return int(_set_at(view, args[1]).has(args[2]))
+    return int(_set_at(reader, args[1]).has(args[2]))
 
 
-def smismember(view: View, args: Args) -> Reply:
+def smismember(reader: KeyspaceReader, args: Args) -> Reply:
     """SMISMEMBER key member [member ...]."""
-    set_ = _set_at(view, args[1])
+    set_ = _set_at(reader, args[1])
     return [int(set_.has(member)) for member in args[2:]]
 
 
-def smembers(view: View, args: Args) -> Reply:
+def smembers(reader: KeyspaceReader, args: Args) -> Reply:
     """SMEMBERS key."""
-    set_ = _set_at(view, args[1])
+    set_ = _set_at(reader, args[1])
     if may_be_integer(set_.names(0, 1)):
         return SetReply(_in_order(set_.names()))
     return set_.bulks(NAMES, AS_SET)
@@ -91,18 +91,18 @@ def _in_order(members: list[bytes]) -> list[bytes]:
     return sorted(members, key=int) if are_few_integers(members) else members
 
 
-def smove(view: View, args: Args) -> Reply | Batch:
+def smove(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SMOVE source destination member."""
     source, target, member = args[1:]
-    if not view.exists(source):
+    if not reader.exists(source):
         return 0
-    set_, there = _set_at(view, source), _set_at(view, target)
+    set_, there = _set_at(reader, source), _set_at(reader, target)
     if source == target or not set_.has(member):
         return int(set_.has(member))
     left = set_.count() - 1
-    changes = [take(view, source, SET, REMOVE, [member], left)]
+    changes = [take(reader, source, SET, REMOVE, [member], left)]
     if not there.has(member):
-        changes.append(add(view, target, SET, ADD, [member]))
+        changes.append(add(reader, target, SET, ADD, [member]))
     return Batch(1, changes)
 
 
@@ -131,17 +131,17 @@ def _difference(sets: list[Set]) -> list[bytes]:
 _Combine = Callable[[list[Set]], list[bytes]]
 
 
-def _combined(view: View, args: Args, combine: _Combine) -> Reply:
-    found = combine([_set_at(view, key) for key in args[1:]])
+def _combined(reader: KeyspaceReader, args: Args, combine: _Combine) -> Reply:
+    found = combine([_set_at(reader, key) for key in args[1:]])
     return SetReply(_in_order(found))
 
 
-def _stored(view: View, args: Args, combine: _Combine) -> Batch:
-    found = combine([_set_at(view, key) for key in args[2:]])
-    return Batch(len(found), store(view, args[1], SET, ADD, found))
+def _stored(reader: KeyspaceReader, args: Args, combine: _Combine) -> Batch:
+    found = combine([_set_at(reader, key) for key in args[2:]])
+    return Batch(len(found), store(reader, args[1], SET, ADD, found))
 
 
-def sintercard(view: View, args: Args) -> Reply:
+def sintercard(reader: KeyspaceReader, args: Args) -> Reply:
     """SINTERCARD numkeys key [key ...] [LIMIT limit]."""
     count = integer(args[1], "ERR numkeys should be greater than 0")
     if count < 1:
@@ -149,7 +149,7 @@ def sintercard(view: View, args: Args) -> Reply:
     if count > len(args) - 2:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     keys, limit = args[2 : 2 + count], limit_of(args[2 + count :])
-    count = len(_intersection([_set_at(view, key) for key in keys]))
+    count = len(_intersection([_set_at(reader, key) for key in keys]))
     return min(count, limit) if limit else count
 
 
@@ -168,48 +168,50 @@ def limit_of(rest: Args) -> int:
 # -- at random -------------------------------------------------------------------------------------
 
 
-def _any_one(view: View, set_: Set) -> bytes:
+def _any_one(reader: KeyspaceReader, set_: Set) -> bytes:
     """A random member of a set that is not empty."""
-    place = view.random_below(set_.count())
+    place = reader.random_below(set_.count())
     return set_.names(place, place + 1)[0]
 
 
-def _some(view: View, set_: Set, count: int) -> list[bytes]:
+def _some(reader: KeyspaceReader, set_: Set, count: int) -> list[bytes]:
     """Random members; `count` means what it does for SRANDMEMBER."""
-    return sample(view, set_.count(), set_.names, count) if set_.count() else []
+    return sample(reader, set_.count(), set_.names, count) if set_.count() else []
 
 
-def spop(view: View, args: Args) -> Reply | Batch:
+def spop(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SPOP key [count]."""
     if len(args) > 3:
         raise CommandError(SYNTAX)
     count = integer(args[2], NOT_POSITIVE) if len(args) == 3 else 1
     if count < 0:
         raise CommandError(NOT_POSITIVE)
-    set_ = _set_at(view, args[1])
+    set_ = _set_at(reader, args[1])
     total = set_.count()
     if len(args) == 2:
-        found = [_any_one(view, set_)] if total else []
+        found = [_any_one(reader, set_)] if total else []
     else:
-        found = _some(view, set_, count)
+        found = _some(reader, set_, count)
     reply = SetReply(found) if len(args) == 3 else found[0] if found else None
-    return taking(reply, view, args[1], SET, REMOVE, found, total - len(found)) if found else reply
+    return (
+        taking(reply, reader, args[1], SET, REMOVE, found, total - len(found)) if found else reply
+    )
 
 
-def srandmember(view: View, args: Args) -> Reply:
+def srandmember(reader: KeyspaceReader, args: Args) -> Reply:
     """SRANDMEMBER key [count]: with a negative count, members may repeat."""
     if len(args) > 3:
         raise CommandError(SYNTAX)
     count = random_count(args, of_pairs=False)
-    set_ = _set_at(view, args[1])
+    set_ = _set_at(reader, args[1])
     if len(args) == 2:
-        return _any_one(view, set_) if set_.count() else None
-    return _some(view, set_, count)
+        return _any_one(reader, set_) if set_.count() else None
+    return _some(reader, set_, count)
 
 
-def sscan(view: View, args: Args) -> Reply:
+def sscan(reader: KeyspaceReader, args: Args) -> Reply:
     """SSCAN key cursor [MATCH pattern] [COUNT count]."""
-    set_ = _set_at(view, args[1])
+    set_ = _set_at(reader, args[1])
     return list(scanned(args, set_.count(), set_.names, _LISTED_MAX))
 
 

@@ -26,27 +26,29 @@ from marram.foundation.coding.collections import ADD, SORTED_SET, Set, SortedSet
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.native.elements import Pair
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 
-def _scores_at(view: View, key: bytes) -> dict[bytes, float]:
+def _scores_at(reader: KeyspaceReader, key: bytes) -> dict[bytes, float]:
     """The scores of a sorted set by member; a plain set's are all 1. Raises WrongType."""
     try:
-        zset: SortedSet | None = view.collection(key, SORTED_SET)
+        zset: SortedSet | None = reader.collection(key, SORTED_SET)
         pairs = [] if zset is None else zset.pairs(0, zset.count())
         return {member: score for score, member in pairs}
     except WrongType:
-        members: Set = view.collection(key, Set.type)
+        members: Set = reader.collection(key, Set.type)
         return dict.fromkeys(members.names(), 1.0)
 
 
-def _combined(view: View, args: Args, name: str, *, can_show: bool) -> tuple[list[Pair], bool]:
+def _combined(
+    reader: KeyspaceReader, args: Args, name: str, *, can_show: bool
+) -> tuple[list[Pair], bool]:
     """Combine the sets of "numkeys key [key ...] [options]" as the command `name` does.
 
     Return the sorted pairs, and whether WITHSCORES was given. Raises CommandError.
     """
     keys, rest = _input_keys(args, name)
-    sets, count = [_scores_at(view, key) for key in keys], len(keys)
+    sets, count = [_scores_at(reader, key) for key in keys], len(keys)
     kind = name.removesuffix("store")
     weights, aggregate, with_scores = [1.0] * count, b"SUM", False
     words = iter(rest)
@@ -107,21 +109,21 @@ def _number(score: float) -> float:
     return 0.0 if isnan(score) else score
 
 
-def _join_shown(view: View, args: Args) -> Reply:
+def _join_shown(reader: KeyspaceReader, args: Args) -> Reply:
     """ZUNION, ZINTER, ZDIFF numkeys key [key ...] [options]."""
-    return pairs_reply(*_combined(view, args[1:], args[0].decode().lower(), can_show=True))
+    return pairs_reply(*_combined(reader, args[1:], args[0].decode().lower(), can_show=True))
 
 
-def _join_stored(view: View, args: Args) -> Batch:
+def _join_stored(reader: KeyspaceReader, args: Args) -> Batch:
     """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys key [key ...] [options]."""
-    pairs, _ = _combined(view, args[2:], args[0].decode().lower(), can_show=False)
-    return Batch(len(pairs), store(view, args[1], SORTED_SET, ADD, items_of(pairs)))
+    pairs, _ = _combined(reader, args[2:], args[0].decode().lower(), can_show=False)
+    return Batch(len(pairs), store(reader, args[1], SORTED_SET, ADD, items_of(pairs)))
 
 
-def zintercard(view: View, args: Args) -> Reply:
+def zintercard(reader: KeyspaceReader, args: Args) -> Reply:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
     keys, rest = _input_keys(args[1:], "zintercard")
-    sets = [set(_scores_at(view, key)) for key in keys]
+    sets = [set(_scores_at(reader, key)) for key in keys]
     limit = limit_of(rest)
     count = len(set.intersection(*sets))
     return min(count, limit) if limit else count

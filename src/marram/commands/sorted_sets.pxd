@@ -6,12 +6,12 @@ from marram.commands.elements cimport adding, by_presence, span, taking
 from marram.commands.scores cimport Range, by_score, ends_of, limited, pairs_in, score_of
 from marram.commands.spec cimport integer
 from marram.foundation.native.elements cimport score_bytes
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 
 cdef SortedSet _EMPTY
 
-cdef SortedSet _zset_at(View view, bytes key)
-cdef _add_one(View view, bytes key, double score, bytes member)
+cdef SortedSet _zset_at(KeyspaceReader reader, bytes key)
+cdef _add_one(KeyspaceReader reader, bytes key, double score, bytes member)
 
 
 cdef class _RangeOptions:
@@ -24,22 +24,22 @@ cdef class _RangeOptions:
 
 cdef _RangeOptions _range_options(args, _RangeOptions found, tuple allowed)
 @cython.locals(zset=SortedSet, total=Py_ssize_t, found=Range, reverse=bint)
-cdef list _selected(View view, bytes key, bytes first, bytes last, _RangeOptions options)
-cpdef zcard(View view, args)
-cpdef zscore(View view, args)
-cpdef zrank(View view, args)
+cdef list _selected(KeyspaceReader reader, bytes key, bytes first, bytes last, _RangeOptions options)
+cpdef zcard(KeyspaceReader reader, args)
+cpdef zscore(KeyspaceReader reader, args)
+cpdef zrank(KeyspaceReader reader, args)
 @cython.locals(zset=SortedSet)
-cpdef zrange(View view, args)
-cdef Batch _removing(object reply, View view, bytes key, list members, Py_ssize_t total)
-cpdef zpopmin(View view, list args)
-cpdef zpopmax(View view, list args)
+cpdef zrange(KeyspaceReader reader, args)
+cdef Batch _removing(object reply, KeyspaceReader reader, bytes key, list members, Py_ssize_t total)
+cpdef zpopmin(KeyspaceReader reader, list args)
+cpdef zpopmax(KeyspaceReader reader, list args)
 @cython.locals(zset=SortedSet, place=Py_ssize_t)
-cdef _pop(View view, list args, bint most)
+cdef _pop(KeyspaceReader reader, list args, bint most)
 @cython.locals(zset=SortedSet)
-cpdef zincrby(View view, args)
+cpdef zincrby(KeyspaceReader reader, args)
 
 # Typed as object here, because its methods are passed as arguments, which C methods cannot be.
 @cython.locals(zset=object)
-cpdef zrandmember(View view, args)
+cpdef zrandmember(KeyspaceReader reader, args)
 @cython.locals(zset=object)
-cpdef zscan(View view, args)
+cpdef zscan(KeyspaceReader reader, args)

@@ -44,7 +44,7 @@ from marram.foundation.coding.collections import ADD, FEW, REMOVE, SORTED_SET, S
 from marram.foundation.native.elements import Pair, score_bytes
 from marram.foundation.protocol.replies import NULL_ARRAY, Pairs, Reply
 from marram.foundation.protocol.resp import format_double
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _LISTED_MAX: Final = FEW  # ZSCAN returns a sorted set of up to this many members in one call
 _NOT_A_NUMBER: Final = "ERR resulting score is not a number (NaN)"
@@ -55,9 +55,9 @@ _ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 _EMPTY: Final = SortedSet(0)
 
 
-def _zset_at(view: View, key: bytes) -> SortedSet:
+def _zset_at(reader: KeyspaceReader, key: bytes) -> SortedSet:
     """The sorted set at a key, or an empty one if the key is missing. Don't modify it."""
-    zset = view.collection(key, SORTED_SET)
+    zset = reader.collection(key, SORTED_SET)
     return _EMPTY if zset is None else zset
 
 
@@ -69,10 +69,10 @@ def items_of(pairs: Iterable[Pair]) -> list[bytes]:
 # -- adding ----------------------------------------------------------------------------------------
 
 
-def zadd(view: View, args: Args) -> Reply | Batch:
+def zadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]."""
     if len(args) == 4 and args[2] < b":":  # HOT: one pair; options begin with a letter
-        return _add_one(view, args[1], score_of(args[2]), args[3])
+        return _add_one(reader, args[1], score_of(args[2]), args[3])
     at, options = 2, set[bytes]()
     while at < len(args) and args[at].upper() in _ADD_OPTIONS:
         options.add(args[at].upper())
@@ -87,7 +87,7 @@ def zadd(view: View, args: Args) -> Reply | Batch:
     if b"INCR" in options and len(rest) > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
     given = [(score_of(rest[i]), rest[i + 1]) for i in range(0, len(rest), 2)]
-    zset = _zset_at(view, args[1])
+    zset = _zset_at(reader, args[1])
     new: dict[bytes, float] = {}
     added = changed = 0
     result: float | None = None
@@ -112,16 +112,16 @@ def zadd(view: View, args: Args) -> Reply | Batch:
     if not new:
         return reply
     items = items_of((score, member) for member, score in new.items())
-    return adding(reply, view, args[1], SORTED_SET, ADD, items)
+    return adding(reply, reader, args[1], SORTED_SET, ADD, items)
 
 
-def _add_one(view: View, key: bytes, score: float, member: bytes) -> Reply | Batch:
+def _add_one(reader: KeyspaceReader, key: bytes, score: float, member: bytes) -> Reply | Batch:
     """ZADD of one member, without options."""
-    before = _zset_at(view, key).score(member)
+    before = _zset_at(reader, key).score(member)
     if before is not None and float(before) == score:
         return 0
     items = [score_bytes(score or 0.0), member]
-    return adding(1 if before is None else 0, view, key, SORTED_SET, ADD, items)
+    return adding(1 if before is None else 0, reader, key, SORTED_SET, ADD, items)
 
 
 def _after(before: float | None, score: float, options: set[bytes]) -> float | None:
@@ -139,73 +139,75 @@ def _after(before: float | None, score: float, options: set[bytes]) -> float | N
     return score
 
 
-def zincrby(view: View, args: Args) -> Reply | Batch:
+def zincrby(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """ZINCRBY key increment member."""
     score, member = score_of(args[2]), args[3]
-    before = _zset_at(view, args[1]).score(member)
+    before = _zset_at(reader, args[1]).score(member)
     if before is not None:
         score += before
         if isnan(score):
             raise CommandError(_NOT_A_NUMBER)
         if score == before:
             return score
-    return adding(score, view, args[1], SORTED_SET, ADD, [score_bytes(score or 0.0), member])
+    return adding(score, reader, args[1], SORTED_SET, ADD, [score_bytes(score or 0.0), member])
 
 
 # -- reading ---------------------------------------------------------------------------------------
 
 
-def zcard(view: View, args: Args) -> Reply:
+def zcard(reader: KeyspaceReader, args: Args) -> Reply:
     """ZCARD key."""
-    return _zset_at(view, args[1]).count()
+    return _zset_at(reader, args[1]).count()
 
 
-def zscore(view: View, args: Args) -> Reply:
+def zscore(reader: KeyspaceReader, args: Args) -> Reply:
     """ZSCORE key member."""
-    return _zset_at(view, args[1]).score(args[2])
+    return _zset_at(reader, args[1]).score(args[2])
 
 
-def zmscore(view: View, args: Args) -> Reply:
+def zmscore(reader: KeyspaceReader, args: Args) -> Reply:
     """ZMSCORE key member [member ...]."""
-    zset = _zset_at(view, args[1])
+    zset = _zset_at(reader, args[1])
     return [zset.score(member) for member in args[2:]]
 
 
-def zrank(view: View, args: Args) -> Reply:
+def zrank(reader: KeyspaceReader, args: Args) -> Reply:
     """ZRANK key member [WITHSCORE]."""
     if len(args) > 3:
-        return _with_score(zrank, view, args)
-    return _zset_at(view, args[1]).rank(args[2])
+        return _with_score(zrank, reader, args)
+    return _zset_at(reader, args[1]).rank(args[2])
 
 
-def zrevrank(view: View, args: Args) -> Reply:
+def zrevrank(reader: KeyspaceReader, args: Args) -> Reply:
     """ZREVRANK key member [WITHSCORE]."""
     if len(args) > 3:
-        return _with_score(zrevrank, view, args)
-    zset = _zset_at(view, args[1])
+        return _with_score(zrevrank, reader, args)
+    zset = _zset_at(reader, args[1])
     rank = zset.rank(args[2])
     return None if rank is None else zset.count() - 1 - rank
 
 
-def _with_score(rank_of: Callable[[View, Args], Reply], view: View, args: Args) -> Reply:
+def _with_score(
+    rank_of: Callable[[KeyspaceReader, Args], Reply], reader: KeyspaceReader, args: Args
+) -> Reply:
     if len(args) > 4:
         raise wrong_arity(args[0].decode().lower())
     if args[3].upper() != b"WITHSCORE":
         raise CommandError(SYNTAX)
-    rank = rank_of(view, args[:3])
-    return NULL_ARRAY if rank is None else [rank, zscore(view, args)]
+    rank = rank_of(reader, args[:3])
+    return NULL_ARRAY if rank is None else [rank, zscore(reader, args)]
 
 
-def zcount(view: View, args: Args) -> Reply:
+def zcount(reader: KeyspaceReader, args: Args) -> Reply:
     """ZCOUNT key min max."""
     ends = ends_of(args[2], args[3])
-    return by_score(_zset_at(view, args[1]), ends).size
+    return by_score(_zset_at(reader, args[1]), ends).size
 
 
-def zlexcount(view: View, args: Args) -> Reply:
+def zlexcount(reader: KeyspaceReader, args: Args) -> Reply:
     """ZLEXCOUNT key min max."""
     by_lex(None, args[2], args[3])  # report a bad bound before a wrong type
-    return by_lex(_zset_at(view, args[1]), args[2], args[3]).size
+    return by_lex(_zset_at(reader, args[1]), args[2], args[3]).size
 
 
 # -- ranges ----------------------------------------------------------------------------------------
@@ -253,7 +255,7 @@ def _range_options(args: Args, found: _RangeOptions, allowed: tuple[bytes, ...])
 
 
 def _selected(
-    view: View, key: bytes, first: bytes, last: bytes, options: _RangeOptions
+    reader: KeyspaceReader, key: bytes, first: bytes, last: bytes, options: _RangeOptions
 ) -> list[Pair]:
     """Return the members of a range with their scores, in order.
 
@@ -262,7 +264,7 @@ def _selected(
     reverse = options.reverse
     if not options.by:
         start, stop = integer(first), integer(last)
-        zset = _zset_at(view, key)
+        zset = _zset_at(reader, key)
         total = zset.count()
         start, stop = span(start, stop, total)
         found = Range(total - stop, total - start) if reverse else Range(start, stop)
@@ -271,11 +273,11 @@ def _selected(
         first, last = last, first
     if options.by == b"BYSCORE":
         ends = ends_of(first, last)
-        zset = _zset_at(view, key)
+        zset = _zset_at(reader, key)
         found = by_score(zset, ends)
     else:
         by_lex(None, first, last)
-        zset = _zset_at(view, key)
+        zset = _zset_at(reader, key)
         found = by_lex(zset, first, last)
     return pairs_in(zset, limited(found, options.offset, options.limit, reverse), reverse)
 
@@ -287,50 +289,52 @@ def pairs_reply(pairs: list[Pair], with_scores: bool) -> Reply:
     return [member for _, member in pairs]
 
 
-def _range(by: bytes, reverse: bool, allowed: tuple[bytes, ...], view: View, args: Args) -> Reply:
+def _range(
+    by: bytes, reverse: bool, allowed: tuple[bytes, ...], reader: KeyspaceReader, args: Args
+) -> Reply:
     """ZRANGE and its older variants: key start stop [options]."""
     options = _range_options(args[4:], _RangeOptions(by, reverse), allowed)
-    return pairs_reply(_selected(view, args[1], args[2], args[3], options), options.with_scores)
+    return pairs_reply(_selected(reader, args[1], args[2], args[3], options), options.with_scores)
 
 
-def zrange(view: View, args: Args) -> Reply:
+def zrange(reader: KeyspaceReader, args: Args) -> Reply:
     """ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]."""
     if len(args) > 4:
-        return _range(b"", False, _ALL_OPTIONS, view, args)
+        return _range(b"", False, _ALL_OPTIONS, reader, args)
     start, stop = integer(args[2]), integer(args[3])  # HOT: members by their ranks
-    zset = _zset_at(view, args[1])
+    zset = _zset_at(reader, args[1])
     start, stop = span(start, stop, zset.count())
     return zset.ranked_bulks(start, stop)
 
 
-def zrangestore(view: View, args: Args) -> Batch:
+def zrangestore(reader: KeyspaceReader, args: Args) -> Batch:
     """ZRANGESTORE dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]."""
     options = _range_options(args[5:], _RangeOptions(), (b"BYSCORE", b"BYLEX", b"REV", b"LIMIT"))
-    pairs = _selected(view, args[2], args[3], args[4], options)
-    return Batch(len(pairs), store(view, args[1], SORTED_SET, ADD, items_of(pairs)))
+    pairs = _selected(reader, args[2], args[3], args[4], options)
+    return Batch(len(pairs), store(reader, args[1], SORTED_SET, ADD, items_of(pairs)))
 
 
 # -- removing --------------------------------------------------------------------------------------
 
 
-def _removing(reply: Reply, view: View, key: bytes, members: Args, total: int) -> Batch:
+def _removing(reply: Reply, reader: KeyspaceReader, key: bytes, members: Args, total: int) -> Batch:
     """The batch that removes members, and replies with `reply`. total: the size before."""
-    return taking(reply, view, key, SORTED_SET, REMOVE, members, total - len(members))
+    return taking(reply, reader, key, SORTED_SET, REMOVE, members, total - len(members))
 
 
-def zrem(view: View, args: Args) -> Reply | Batch:
+def zrem(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """ZREM key member [member ...]."""
-    zset = _zset_at(view, args[1])
+    zset = _zset_at(reader, args[1])
     found = by_presence(zset, args, True)
-    return _removing(len(found), view, args[1], found, zset.count()) if found else 0
+    return _removing(len(found), reader, args[1], found, zset.count()) if found else 0
 
 
-def _remove_range(view: View, args: Args, *, by: bytes) -> Reply | Batch:
+def _remove_range(reader: KeyspaceReader, args: Args, *, by: bytes) -> Reply | Batch:
     """ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX key first last."""
-    found = [m for _, m in _selected(view, args[1], args[2], args[3], _RangeOptions(by))]
+    found = [m for _, m in _selected(reader, args[1], args[2], args[3], _RangeOptions(by))]
     if not found:
         return 0
-    return _removing(len(found), view, args[1], found, _zset_at(view, args[1]).count())
+    return _removing(len(found), reader, args[1], found, _zset_at(reader, args[1]).count())
 
 
 def _outermost(zset: SortedSet, count: int, *, most: bool) -> list[Pair]:
@@ -342,58 +346,58 @@ def _outermost(zset: SortedSet, count: int, *, most: bool) -> list[Pair]:
     return pairs_in(zset, Range(total - count, total) if most else Range(0, count), most)
 
 
-def zpopmin(view: View, args: Args) -> Reply | Batch:
+def zpopmin(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """ZPOPMIN key [count]."""
-    return _pop(view, args, False)
+    return _pop(reader, args, False)
 
 
-def zpopmax(view: View, args: Args) -> Reply | Batch:
+def zpopmax(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """ZPOPMAX key [count]."""
-    return _pop(view, args, True)
+    return _pop(reader, args, True)
 
 
-def _pop(view: View, args: Args, most: bool) -> Reply | Batch:
+def _pop(reader: KeyspaceReader, args: Args, most: bool) -> Reply | Batch:
     if len(args) > 3:
         raise CommandError(SYNTAX)
     count = integer(args[2], NOT_POSITIVE) if len(args) == 3 else 1
     if count < 0:
         raise CommandError(NOT_POSITIVE)
-    zset = _zset_at(view, args[1])
+    zset = _zset_at(reader, args[1])
     if not zset.count():
         return []
     if len(args) == 2:  # HOT
         place = zset.count() - 1 if most else 0
         ((score, member),) = zset.pairs(place, place + 1)
-        return _removing([member, score], view, args[1], [member], zset.count())
+        return _removing([member, score], reader, args[1], [member], zset.count())
     pairs = _outermost(zset, count, most=most)
     reply: Reply = [half for score, member in pairs for half in (member, score)]
     if len(args) == 3:
         reply = pairs_reply(pairs, True)
     if not pairs:
         return reply
-    return _removing(reply, view, args[1], [member for _, member in pairs], zset.count())
+    return _removing(reply, reader, args[1], [member for _, member in pairs], zset.count())
 
 
-def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply | Batch:
+def _pop_any(reader: KeyspaceReader, keys: Args, side: bytes, count: int) -> Reply | Batch:
     for key in keys:
-        zset = _zset_at(view, key)
+        zset = _zset_at(reader, key)
         pairs = _outermost(zset, count, most=side == b"MAX")
         if pairs:
             reply = [key, [[member, score] for score, member in pairs]]
-            return _removing(reply, view, key, [member for _, member in pairs], zset.count())
+            return _removing(reply, reader, key, [member for _, member in pairs], zset.count())
     return NULL_ARRAY
 
 
-def zmpop(view: View, args: Args) -> Reply | Batch:
+def zmpop(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]."""
-    return _pop_any(view, *mpop_options(args[1:], _SIDES))
+    return _pop_any(reader, *mpop_options(args[1:], _SIDES))
 
 
 def _bzpop(context: BlockingContext, args: Args, *, side: bytes) -> object:
     """BZPOPMIN, BZPOPMAX key [key ...] timeout."""
 
-    def attempt(view: View, keys: Args) -> Reply | Batch:
-        found = _pop_any(view, keys, side, 1)
+    def attempt(reader: KeyspaceReader, keys: Args) -> Reply | Batch:
+        found = _pop_any(reader, keys, side, 1)
         if not isinstance(found, Batch):
             return found
         key, (pair,) = found.reply
@@ -405,28 +409,28 @@ def _bzpop(context: BlockingContext, args: Args, *, side: bytes) -> object:
 def _bzmpop(context: BlockingContext, args: Args) -> object:
     """BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]."""
     keys, side, count = mpop_options(args[2:], _SIDES)
-    awaited = Awaited(keys, SORTED_SET, lambda view, keys: _pop_any(view, keys, side, count))
+    awaited = Awaited(keys, SORTED_SET, lambda reader, keys: _pop_any(reader, keys, side, count))
     return context.wait_for(awaited, args[1])
 
 
 # -- at random, and scanning -----------------------------------------------------------------------
 
 
-def zrandmember(view: View, args: Args) -> Reply:
+def zrandmember(reader: KeyspaceReader, args: Args) -> Reply:
     """ZRANDMEMBER key [count [WITHSCORES]]."""
     if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"WITHSCORES"):
         raise CommandError(SYNTAX)
     count = random_count(args, of_pairs=len(args) == 4)
-    zset = _zset_at(view, args[1])
+    zset = _zset_at(reader, args[1])
     if not zset.count():
         return None if len(args) == 2 else []
-    pairs = sample(view, zset.count(), zset.pairs, count)
+    pairs = sample(reader, zset.count(), zset.pairs, count)
     return pairs[0][1] if len(args) == 2 else pairs_reply(pairs, len(args) == 4)
 
 
-def zscan(view: View, args: Args) -> Reply:
+def zscan(reader: KeyspaceReader, args: Args) -> Reply:
     """ZSCAN key cursor [MATCH pattern] [COUNT count]."""
-    zset = _zset_at(view, args[1])
+    zset = _zset_at(reader, args[1])
     members = zset.members if zset.count() <= _LISTED_MAX else zset.names
     cursor, found = scanned(args, zset.count(), members, _LISTED_MAX)
     scores: list[Any] = [zset.score(member) for member in found]

@@ -26,7 +26,7 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import HASH, LIST, PUSH_TAIL, SET, SORTED_SET
 from marram.foundation.coding.entry import WrongType, is_string, string_of
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _NO_NUMBER: Final = "ERR One or more scores can't be converted into double"
 _FIRST: Final = b""
@@ -80,14 +80,16 @@ def _options(args: Args) -> _Options:
     return found
 
 
-def _elements(view: View, key: bytes, *, is_descending: bool, keeps_order: bool) -> list[bytes]:
+def _elements(
+    reader: KeyspaceReader, key: bytes, *, is_descending: bool, keeps_order: bool
+) -> list[bytes]:
     """Return the elements of the collection at a key. Raises WrongType."""
-    entry = view.stored(key)
+    entry = reader.stored(key)
     if entry is None:
         return []
     if is_string(entry) or entry[2] not in (LIST, SET, SORTED_SET):
         raise WrongType
-    collection: Any = view.collection(key, entry[2])
+    collection: Any = reader.collection(key, entry[2])
     if collection.type == SET:
         return collection.names()  # type: ignore[no-any-return]
     if collection.type == LIST:
@@ -97,7 +99,7 @@ def _elements(view: View, key: bytes, *, is_descending: bool, keeps_order: bool)
     return elements[::-1] if keeps_order and is_descending else elements
 
 
-def _looked_up(view: View, pattern: bytes, element: bytes) -> bytes | None:
+def _looked_up(reader: KeyspaceReader, pattern: bytes, element: bytes) -> bytes | None:
     """Return the value that a pattern ("#", "weight_*", "object_*->field") names for an element."""
     if pattern == b"#":
         return element
@@ -108,18 +110,18 @@ def _looked_up(view: View, pattern: bytes, element: bytes) -> bytes | None:
     key = before + element + (name if arrow and field else after)
     if arrow and field:
         try:
-            collection = view.collection(key, HASH)
+            collection = reader.collection(key, HASH)
         except WrongType:
             return None
         return None if collection is None else collection.get(field)
-    found = view.stored(key)
+    found = reader.stored(key)
     return string_of(found) if found is not None and is_string(found) else None
 
 
-def _in_order(view: View, elements: list[bytes], options: _Options) -> list[bytes]:
+def _in_order(reader: KeyspaceReader, elements: list[bytes], options: _Options) -> list[bytes]:
     weights: list[bytes | None] = list(elements)
     if options.by is not None:
-        weights = [_looked_up(view, options.by, element) for element in elements]
+        weights = [_looked_up(reader, options.by, element) for element in elements]
     if options.is_alphabetic:
         # Without a weight an element comes first.
         ranked: list[Any] = [
@@ -139,33 +141,33 @@ def _number_of(weight: bytes | None) -> float:
     return score_of(weight.lstrip() or weight, _NO_NUMBER) if weight else 0.0
 
 
-def _is_set(view: View, key: bytes) -> bool:
-    entry = view.stored(key)
+def _is_set(reader: KeyspaceReader, key: bytes) -> bool:
+    entry = reader.stored(key)
     return entry is not None and not is_string(entry) and entry[2] == SET
 
 
-def sort(view: View, args: Args) -> Reply | Batch:
+def sort(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]
     [STORE destination].
     """
     options = _options(args)
     elements = _elements(
-        view, args[1], is_descending=options.is_descending, keeps_order=options.keeps_order
+        reader, args[1], is_descending=options.is_descending, keeps_order=options.keeps_order
     )
     if not options.keeps_order:
-        elements = _in_order(view, elements, options)
-    elif _is_set(view, args[1]):
+        elements = _in_order(reader, elements, options)
+    elif _is_set(reader, args[1]):
         elements.sort(reverse=options.is_descending)  # a set has no order; scripts need one
     start = max(0, options.offset)
     stop = len(elements) if options.limit < 0 else start + options.limit
     elements = elements[start:stop]
     found: list[bytes | None] = list(elements)
     if options.gets:
-        found = [_looked_up(view, get, element) for element in elements for get in options.gets]
+        found = [_looked_up(reader, get, element) for element in elements for get in options.gets]
     if options.target is None:
         return found
     items = [item or b"" for item in found]
-    return Batch(len(items), store(view, options.target, LIST, PUSH_TAIL, items))
+    return Batch(len(items), store(reader, options.target, LIST, PUSH_TAIL, items))
 
 
 def _operands(args: Args) -> Iterator[tuple[bytes, int]]:

@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 
 cdef bint _COMPILED
 cdef Py_ssize_t _DIGITS_SHORT
@@ -20,4 +20,4 @@ cdef class Unit:
 
 
 @cython.locals(count="long long", since_ms="long long", at_ms="long long")
-cpdef long long deadline(text, Unit unit, View view, str command) except? -1
+cpdef long long deadline(text, Unit unit, KeyspaceReader reader, str command) except? -1

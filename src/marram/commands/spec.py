@@ -2,13 +2,13 @@
 
 A row (Command) holds all facts about one command. There are two kinds of handler.
 
-A data handler is a pure function of a view of the store and the arguments:
+A data handler is a pure function of a reader of the store and the arguments:
 
-    run(view, args) -> reply                     it only reads
-    run(view, args) -> Batch(reply, changes)     it writes: the store logs and applies the changes
-    run(view, args) -> put_of(reply, ...)        the same, for one string
+    run(reader, args) -> reply                     it only reads
+    run(reader, args) -> Batch(reply, changes)     it writes: the store logs and applies the changes
+    run(reader, args) -> put_of(reply, ...)        the same, for one string
 
-It does no I/O, and gets time and randomness only from view.now_ms and view.random_below(). Data
+It does no I/O, and gets time and randomness only from reader.now_ms and reader.random_below(). Data
 handlers run one at a time. Each sees all earlier writes, but never its own changes. A read-only
 command may return changes too, as PFCOUNT does to cache its result; they are dropped if the store
 is not accepting writes. A handler that has to block the client raises context.MustWait.
@@ -39,7 +39,7 @@ from marram.errors import Error
 from marram.foundation.coding.batch import Change
 from marram.foundation.coding.entry import MAX_MS
 from marram.storage.store.clock import store_time
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 Args = Sequence[bytes]
 
@@ -185,7 +185,7 @@ class Command:
     events: str | Events | Callable[[Args], Events] = ""
     # For a write that Redis reports even if it changes nothing, as LTRIM: a change without effect.
     # It replaces an empty batch while clients watch keys, track them or get keyspace events.
-    touch: Callable[[View, Args], Change] | None = field(default=None)
+    touch: Callable[[KeyspaceReader, Args], Change] | None = field(default=None)
     # Whether a missing key causes a "keymiss" event. Default: yes for keys that it only reads.
     keymiss: bool | None = None
 
@@ -194,7 +194,7 @@ class Command:
     tips: str = ""  # Redis's command tips: how cluster clients send it and merge the replies
 
     # How the node runs it.
-    control: bool = False  # the handler takes a Context, not a View
+    control: bool = False  # the handler takes a Context, not a KeyspaceReader
     # The handler that replaces `run` on the nodes of a cluster.
     run_in_cluster: Handler | None = field(default=None)
     subcommands: tuple[Command, ...] = ()
@@ -365,17 +365,17 @@ UNITS: Final = {
 """The expiry options of SET, GETEX and others. EXPIRE also takes negative times: expiry.py."""
 
 
-def deadline(text: bytes, unit: Unit, view: View, command: str) -> int:
+def deadline(text: bytes, unit: Unit, reader: KeyspaceReader, command: str) -> int:
     """Parse an expiry option's argument into a deadline in [1, 2**63), which may have passed.
 
     Raises CommandError if it is not an integer, not positive, or too large.
     """
     count = integer(text)
-    since_ms = view.now_ms if unit.relative else 0
+    since_ms = reader.now_ms if unit.relative else 0
     if not 0 < count <= (_MAX_MS - since_ms) // unit.ms:
         raise invalid_time(command)
     at_ms = since_ms + count * unit.ms
-    return at_ms if unit.relative else store_time(at_ms, view.ahead_ms)
+    return at_ms if unit.relative else store_time(at_ms, reader.ahead_ms)
 
 
 def batch_time(text: bytes, command: str) -> int:
@@ -386,8 +386,8 @@ def batch_time(text: bytes, command: str) -> int:
     return time_ms
 
 
-def batch_deadline(text: bytes, view: View, command: str) -> int:
+def batch_deadline(text: bytes, reader: KeyspaceReader, command: str) -> int:
     """Parse that expiry into a deadline: Unix time in ms, +ms from now, or 0 for none."""
     if text.startswith(b"+"):
-        return deadline(text[1:], UNITS[b"PX"], view, command)
-    return store_time(batch_time(text, command), view.ahead_ms)
+        return deadline(text[1:], UNITS[b"PX"], reader, command)
+    return store_time(batch_time(text, command), reader.ahead_ms)

@@ -33,7 +33,7 @@ from marram.foundation.coding.streams import (
 )
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import OK, Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _NO_KEY: Final = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
@@ -44,7 +44,7 @@ _NO_KEY: Final = (
 # -- XGROUP ----------------------------------------------------------------------------------------
 
 
-def _xgroup_create(view: View, args: Args) -> Batch:
+def _xgroup_create(reader: KeyspaceReader, args: Args) -> Batch:
     """XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]."""
     makes, read = False, -1
     words = iter(args[5:])
@@ -56,7 +56,7 @@ def _xgroup_create(view: View, args: Args) -> Batch:
         else:
             raise CommandError(SYNTAX)
     key, name = args[2], args[3]
-    stream = stream_at(view, key)
+    stream = stream_at(reader, key)
     if stream is None and not makes:
         raise CommandError(_NO_KEY)
     last = stream.last if stream is not None and args[4] == b"$" else NO_ID
@@ -64,7 +64,7 @@ def _xgroup_create(view: View, args: Args) -> Batch:
         last = id_of(args[4])
     if stream is not None and name in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    return Batch(OK, [stream_edit(view, key, [step(GROUP, [name, last, number(read + 1)])])])
+    return Batch(OK, [stream_edit(reader, key, [step(GROUP, [name, last, number(read + 1)])])])
 
 
 def _entries_read(text: bytes) -> int:
@@ -74,9 +74,9 @@ def _entries_read(text: bytes) -> int:
     return read
 
 
-def _known_group(view: View, args: Args) -> tuple[Stream, Group]:
+def _known_group(reader: KeyspaceReader, args: Args) -> tuple[Stream, Group]:
     """The stream and the group that args[2] and args[3] name. Raises CommandError."""
-    stream = stream_at(view, args[2])
+    stream = stream_at(reader, args[2])
     if stream is None:
         raise CommandError(_NO_KEY)
     group = stream.groups.get(args[3])
@@ -86,60 +86,62 @@ def _known_group(view: View, args: Args) -> tuple[Stream, Group]:
     return stream, group
 
 
-def _xgroup_setid(view: View, args: Args) -> Batch:
+def _xgroup_setid(reader: KeyspaceReader, args: Args) -> Batch:
     """XGROUP SETID key group id|$ [ENTRIESREAD entries-read]."""
     read = -1
     if len(args) > 5:
         if len(args) != 7 or args[5].upper() != b"ENTRIESREAD":
             raise CommandError(SYNTAX)
         read = _entries_read(args[6])
-    stream, _ = _known_group(view, args)
+    stream, _ = _known_group(reader, args)
     last = {b"$": stream.last, b"-": NO_ID, b"+": LAST_ID}.get(args[4]) or id_of(args[4])
-    return Batch(OK, [stream_edit(view, args[2], [step(GROUP, [args[3], last, number(read + 1)])])])
+    return Batch(
+        OK, [stream_edit(reader, args[2], [step(GROUP, [args[3], last, number(read + 1)])])]
+    )
 
 
-def _xgroup_destroy(view: View, args: Args) -> Reply | Batch:
+def _xgroup_destroy(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XGROUP DESTROY key group."""
-    stream = stream_at(view, args[2])
+    stream = stream_at(reader, args[2])
     if stream is None:
         raise CommandError(_NO_KEY)
     if args[3] not in stream.groups:
         return 0
-    return Batch(1, [stream_edit(view, args[2], [step(NO_GROUP, [args[3]])], takes_away=True)])
+    return Batch(1, [stream_edit(reader, args[2], [step(NO_GROUP, [args[3]])], takes_away=True)])
 
 
-def _xgroup_createconsumer(view: View, args: Args) -> Reply | Batch:
+def _xgroup_createconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XGROUP CREATECONSUMER key group consumer."""
-    _, group = _known_group(view, args)
+    _, group = _known_group(reader, args)
     if args[4] in group.consumers:
         return 0
-    items = [args[3], args[4], number(wall_ms(view))]
-    return Batch(1, [stream_edit(view, args[2], [step(CONSUMER, items)])])
+    items = [args[3], args[4], number(wall_ms(reader))]
+    return Batch(1, [stream_edit(reader, args[2], [step(CONSUMER, items)])])
 
 
-def _xgroup_delconsumer(view: View, args: Args) -> Reply | Batch:
+def _xgroup_delconsumer(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XGROUP DELCONSUMER key group consumer: how many entries were pending for it."""
-    _, group = _known_group(view, args)
+    _, group = _known_group(reader, args)
     if args[4] not in group.consumers:
         return 0
     count = group.consumers[args[4]].count
-    change = stream_edit(view, args[2], [step(NO_CONSUMER, args[3:5])], takes_away=True)
+    change = stream_edit(reader, args[2], [step(NO_CONSUMER, args[3:5])], takes_away=True)
     return Batch(count, [change])
 
 
 # -- XINFO -----------------------------------------------------------------------------------------
 
 
-def _known(view: View, key: bytes) -> Stream:
-    stream = stream_at(view, key)
+def _known(reader: KeyspaceReader, key: bytes) -> Stream:
+    stream = stream_at(reader, key)
     if stream is None:
         raise CommandError("ERR no such key")
     return stream
 
 
-def _xinfo_stream(view: View, args: Args) -> Reply:
+def _xinfo_stream(reader: KeyspaceReader, args: Args) -> Reply:
     """XINFO STREAM key [FULL [COUNT count]]."""
-    stream = _known(view, args[2])
+    stream = _known(reader, args[2])
     if len(args) == 3:
         return stream_info.summary(stream)
     if args[3].upper() != b"FULL" or len(args) not in (4, 6):
@@ -148,21 +150,21 @@ def _xinfo_stream(view: View, args: Args) -> Reply:
     return stream_info.details(stream, 10 if count < 0 else count)
 
 
-def _xinfo_groups(view: View, args: Args) -> Reply:
+def _xinfo_groups(reader: KeyspaceReader, args: Args) -> Reply:
     """XINFO GROUPS key."""
-    return stream_info.of_groups(_known(view, args[2]))
+    return stream_info.of_groups(_known(reader, args[2]))
 
 
-def _xinfo_consumers(view: View, args: Args) -> Reply:
+def _xinfo_consumers(reader: KeyspaceReader, args: Args) -> Reply:
     """XINFO CONSUMERS key group."""
-    _known(view, args[2])
-    return stream_info.of_consumers(_known_group(view, args)[1], wall_ms(view))
+    _known(reader, args[2])
+    return stream_info.of_consumers(_known_group(reader, args)[1], wall_ms(reader))
 
 
 # -- rows ------------------------------------------------------------------------------------------
 
 
-_OnView = Callable[[View, Args], Reply | Batch]
+_OnView = Callable[[KeyspaceReader, Args], Reply | Batch]
 
 
 def _sub(
@@ -172,7 +174,7 @@ def _sub(
     return row(
         "stream",
         name,
-        _on_view(run),
+        _on_reader(run),
         arity,
         words,
         usage,
@@ -183,11 +185,11 @@ def _sub(
     )
 
 
-def _on_view(run: _OnView) -> Callable[[BlockingContext, Args], Reply]:
+def _on_reader(run: _OnView) -> Callable[[BlockingContext, Args], Reply]:
     """Wrap a pure handler as a control handler."""
 
     def handler(context: BlockingContext, args: Args) -> Reply:
-        reply = run(context.view, args)
+        reply = run(context.reader, args)
         if not isinstance(reply, Batch):
             return reply
         context.append(changes_of(reply))

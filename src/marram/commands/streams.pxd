@@ -7,7 +7,7 @@ from marram.commands.stream_ids cimport id_of, new_id
 from marram.foundation.native.bulks cimport Bulks
 from marram.foundation.native.digits cimport id_text, next_id
 from marram.foundation.native.elements cimport step
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 
 
 cdef class _Read:
@@ -20,17 +20,17 @@ cdef class _Read:
     cdef public bint no_ack
 
     @cython.locals(stream=Stream, entries=Bulks, key=bytes, at=Py_ssize_t)
-    cpdef read(self, View view, keys)
+    cpdef read(self, KeyspaceReader reader, keys)
 
-cpdef Stream stream_at(View view, bytes key)
-cdef _read_or_wait(View view, _Read wanted, attempt, str if_deleted=*)
-cpdef long long wall_ms(View view) except? -1
+cpdef Stream stream_at(KeyspaceReader reader, bytes key)
+cdef _read_or_wait(KeyspaceReader reader, _Read wanted, attempt, str if_deleted=*)
+cpdef long long wall_ms(KeyspaceReader reader) except? -1
 
 @cython.locals(at=Py_ssize_t, stream=Stream, wanted=bytes, last=bytes, made=bytes)
-cpdef xadd(View view, list args)
+cpdef xadd(KeyspaceReader reader, list args)
 
 @cython.locals(wanted=_Read, at=Py_ssize_t, left=Py_ssize_t, half=Py_ssize_t)
 cdef _Read _read_options(list args, bint of_group)
 
 @cython.locals(wanted=_Read, at=Py_ssize_t, stream=Stream, text=bytes)
-cpdef xread(View view, list args)
+cpdef xread(KeyspaceReader reader, list args)

@@ -58,7 +58,7 @@ from marram.foundation.coding.streams import (
 from marram.foundation.native.digits import id_text, next_id
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey, Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 _LONGEST_MS: Final = 2**53
 _COUNT_MAX: Final = 2**63 - 1  # the highest delivery count
@@ -76,30 +76,30 @@ _STREAM_DELETED: Final = "UNBLOCKED the stream key no longer exists"
 _GROUP_DELETED: Final = "NOGROUP the consumer group this client was blocked on no longer exists"
 
 
-def stream_at(view: View, key: bytes) -> Stream | None:
+def stream_at(reader: KeyspaceReader, key: bytes) -> Stream | None:
     """The stream at a key, or None. Raises WrongType."""
-    return view.collection(key, STREAM)  # type: ignore[no-any-return]
+    return reader.collection(key, STREAM)  # type: ignore[no-any-return]
 
 
 def stream_edit(
-    view: View, key: bytes, steps: Sequence[bytes], *, takes_away: bool = False
+    reader: KeyspaceReader, key: bytes, steps: Sequence[bytes], *, takes_away: bool = False
 ) -> Change:
     """The change that applies `steps` to a stream.
 
     takes_away: the change is reported with the event for removed elements, not for added ones.
     """
-    return edit(view.keyspace, key, STREAM, b"".join(steps), takes_away=takes_away)
+    return edit(reader.keyspace, key, STREAM, b"".join(steps), takes_away=takes_away)
 
 
-def wall_ms(view: View) -> int:
+def wall_ms(reader: KeyspaceReader) -> int:
     """The wall clock's time. Ids and delivery times use it, and not the store's clock."""
-    return view.now_ms - view.ahead_ms
+    return reader.now_ms - reader.ahead_ms
 
 
 # -- entries ---------------------------------------------------------------------------------------
 
 
-def xadd(view: View, args: Args) -> Reply | Batch:
+def xadd(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value ..."""
     at, makes, trim = 2, True, None
     while at < len(args) and args[at] != b"*":
@@ -117,27 +117,27 @@ def xadd(view: View, args: Args) -> Reply | Batch:
     wanted, fields = args[at], args[at + 1 :]
     if wanted != b"*" and id_of(wanted, may_end_in_star=True) == NO_ID and wanted[-1:] != b"*":
         raise CommandError(NOT_ZERO)
-    stream = stream_at(view, args[1])
+    stream = stream_at(reader, args[1])
     if stream is None and not makes:
         return None
     last = NO_ID if stream is None else stream.last
-    made = new_id(wanted, last, wall_ms(view))
+    made = new_id(wanted, last, wall_ms(reader))
     entry = [made, *fields]
     trimmed = 0
     if trim is not None:
-        trimmed = trim.excess(stream, view.thresholds, made)
+        trimmed = trim.excess(stream, reader.thresholds, made)
     if not trimmed:
-        return adding(id_text(made), view, args[1], STREAM, ADD, entry)
+        return adding(id_text(made), reader, args[1], STREAM, ADD, entry)
     changes = [
-        stream_edit(view, args[1], [step(ADD, entry)]),
-        stream_edit(view, args[1], [step(TRIM, [number(trimmed)])], takes_away=True),
+        stream_edit(reader, args[1], [step(ADD, entry)]),
+        stream_edit(reader, args[1], [step(TRIM, [number(trimmed)])], takes_away=True),
     ]
     return Batch(id_text(made), changes)
 
 
-def xlen(view: View, args: Args) -> Reply:
+def xlen(reader: KeyspaceReader, args: Args) -> Reply:
     """XLEN key."""
-    stream = stream_at(view, args[1])
+    stream = stream_at(reader, args[1])
     return 0 if stream is None else stream.count()
 
 
@@ -146,7 +146,7 @@ def _entries_reply(stream: Stream, ids: Sequence[bytes]) -> list[list[Reply]]:
     return [[id_text(id_), stream.get(id_)] for id_ in ids]
 
 
-def _range(view: View, args: Args, *, reverse: bool) -> Reply:
+def _range(reader: KeyspaceReader, args: Args, *, reverse: bool) -> Reply:
     """XRANGE key start end, XREVRANGE key end start [COUNT count]."""
     first, last = (args[3], args[2]) if reverse else (args[2], args[3])
     start, stop = bound(first, is_end=False), bound(last, is_end=True)
@@ -155,7 +155,7 @@ def _range(view: View, args: Args, *, reverse: bool) -> Reply:
         if len(args) != 6 or args[4].upper() != b"COUNT":
             raise CommandError(SYNTAX)
         count = max(0, integer(args[5]))
-    stream = stream_at(view, args[1])
+    stream = stream_at(reader, args[1])
     if stream is None:
         return []
     if not count:
@@ -163,34 +163,34 @@ def _range(view: View, args: Args, *, reverse: bool) -> Reply:
     return stream.bulks(start, stop, count, reverse)
 
 
-def xdel(view: View, args: Args) -> Reply | Batch:
+def xdel(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XDEL key id [id ...]."""
-    stream = stream_at(view, args[1])
+    stream = stream_at(reader, args[1])
     if stream is None:
         return 0
     found = [id_ for id_ in dict.fromkeys(map(id_of, args[2:])) if stream.get(id_) is not None]
     if not found:
         return 0
-    return Batch(len(found), [stream_edit(view, args[1], [step(REMOVE, found)], takes_away=True)])
+    return Batch(len(found), [stream_edit(reader, args[1], [step(REMOVE, found)], takes_away=True)])
 
 
-def xtrim(view: View, args: Args) -> Reply | Batch:
+def xtrim(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]."""
     if args[2].upper() not in (b"MAXLEN", b"MINID"):
         raise CommandError(SYNTAX)
     trim, at = trim_options(args, 2)
     if at != len(args):
         raise CommandError(TWO_TRIMS if args[at].upper() in (b"MAXLEN", b"MINID") else SYNTAX)
-    stream = stream_at(view, args[1])
-    trimmed = trim.excess(stream, view.thresholds)
+    stream = stream_at(reader, args[1])
+    trimmed = trim.excess(stream, reader.thresholds)
     if not trimmed:
         return 0
     return Batch(
-        trimmed, [stream_edit(view, args[1], [step(TRIM, [number(trimmed)])], takes_away=True)]
+        trimmed, [stream_edit(reader, args[1], [step(TRIM, [number(trimmed)])], takes_away=True)]
     )
 
 
-def xsetid(view: View, args: Args) -> Batch:
+def xsetid(reader: KeyspaceReader, args: Args) -> Batch:
     """XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]."""
     last, added, deleted = id_of(args[2]), None, None
     words = iter(args[3:])
@@ -209,7 +209,7 @@ def xsetid(view: View, args: Args) -> Batch:
                     "ERR The ID specified in XSETID is smaller than the provided "
                     "max_deleted_entry_id"
                 )
-    stream = stream_at(view, args[1])
+    stream = stream_at(reader, args[1])
     if stream is None:
         raise CommandError("ERR no such key")
     if last < (stream.end(reverse=True) or NO_ID):
@@ -225,7 +225,7 @@ def xsetid(view: View, args: Args) -> Batch:
         number(stream.added if added is None else added),
         stream.most_deleted if deleted is None else deleted,
     ]
-    return Batch(OK, [stream_edit(view, args[1], [step(SET_LAST, items)])])
+    return Batch(OK, [stream_edit(reader, args[1], [step(SET_LAST, items)])])
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -249,12 +249,12 @@ class _Read:  # HOT: a named tuple would be slower to build
         self.consumer: bytes = b""
         self.no_ack: bool = False
 
-    def read(self, view: View, keys: Args) -> Reply:
+    def read(self, reader: KeyspaceReader, keys: Args) -> Reply:
         """XREAD's reply for those of its streams that are in `keys`."""
         found: list[tuple[bytes, Reply]] = []
         for at in range(len(self.keys)):
             key = self.keys[at]
-            stream = stream_at(view, key) if key in keys else None
+            stream = stream_at(reader, key) if key in keys else None
             if stream is not None:
                 entries = stream.bulks(self.ids[at], LAST_ID, self.limit)
                 if entries.count:
@@ -311,9 +311,9 @@ def _streams_keys(args: Args) -> list[int]:
 
 
 def _read_or_wait(
-    view: View, wanted: _Read, attempt: Attempt, if_deleted: str = ""
+    reader: KeyspaceReader, wanted: _Read, attempt: Attempt, if_deleted: str = ""
 ) -> Reply | Batch:
-    reply = attempt(view, wanted.keys)
+    reply = attempt(reader, wanted.keys)
     if reply is NULL_ARRAY and wanted.block_ms >= 0:
         firsts: dict[bytes, bytes] = {}  # a stream given twice is waited for once
         for key, id_ in zip(wanted.keys, wanted.ids, strict=True):
@@ -324,12 +324,12 @@ def _read_or_wait(
     return reply
 
 
-def xread(view: View, args: Args) -> Reply | Batch:
+def xread(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]."""
     wanted = _read_options(args, False)
     keys, ids = [], []
     for key, text in zip(wanted.keys, wanted.ids, strict=True):
-        stream = stream_at(view, key)
+        stream = stream_at(reader, key)
         if text == b">":
             raise CommandError(_NOT_IN_XREAD)
         if text not in (b"$", b"+"):
@@ -342,16 +342,16 @@ def xread(view: View, args: Args) -> Reply | Batch:
             keys.append(key)
             ids.append(next_id(last))
     wanted.keys, wanted.ids = keys, ids
-    return _read_or_wait(view, wanted, wanted.read)
+    return _read_or_wait(reader, wanted, wanted.read)
 
 
-def xreadgroup(view: View, args: Args) -> Reply | Batch:
+def xreadgroup(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key ... id ..."""
     wanted = _read_options(args, True)
     if not wanted.group:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     for key, text in zip(wanted.keys, wanted.ids, strict=True):
-        _group(view, key, wanted.group, _READING)
+        _group(reader, key, wanted.group, _READING)
         if text == b"$":
             raise CommandError(_NOT_IN_XREADGROUP)
         if text == b"+":
@@ -359,14 +359,14 @@ def xreadgroup(view: View, args: Args) -> Reply | Batch:
         if text != b">":
             id_of(text)
 
-    def attempt(view: View, keys: Args) -> Reply | Batch:
+    def attempt(reader: KeyspaceReader, keys: Args) -> Reply | Batch:
         found: list[tuple[bytes, Reply]] = []
         changes: list[Change] = []
         reached: dict[bytes, tuple[bytes, int]] = {}  # progress by key; one may be given twice
         for key, text in zip(wanted.keys, wanted.ids, strict=True):
             if key not in keys:
                 continue
-            stream = stream_at(view, key)
+            stream = stream_at(reader, key)
             group = None if stream is None else stream.groups.get(wanted.group)
             if stream is None or group is None:  # it was deleted while the client was blocked
                 raise CommandError(_GROUP_DELETED)
@@ -375,7 +375,7 @@ def xreadgroup(view: View, args: Args) -> Reply | Batch:
                 ids = _pending_after(group, wanted.consumer, id_of(text), wanted.limit)
                 shown = _entries_reply(stream, ids)
                 there = [id_ for id_, (_, entry) in zip(ids, shown, strict=True) if entry]
-                again = _Claim(wall_ms(view))
+                again = _Claim(wall_ms(reader))
                 steps = _claimed(stream, group, wanted.group, wanted.consumer, there, again)[1]
             else:
                 last, read = reached.get(key, (group.last, group.read))
@@ -386,13 +386,13 @@ def xreadgroup(view: View, args: Args) -> Reply | Batch:
                 for id_ in ids:
                     read = read_after(stream, read, id_)
                 reached[key] = ids[-1], read
-                steps = _delivery_steps(wanted, ids, read, wall_ms(view))
+                steps = _delivery_steps(wanted, ids, read, wall_ms(reader))
             found.append((key, shown))
             names = [wanted.group, wanted.consumer]
-            changes += _delivery_changes(view, key, group, names, steps, is_any=True)
+            changes += _delivery_changes(reader, key, group, names, steps, is_any=True)
         return Batch(ByKey(found), changes) if found else NULL_ARRAY
 
-    return _read_or_wait(view, wanted, attempt, _STREAM_DELETED)
+    return _read_or_wait(reader, wanted, attempt, _STREAM_DELETED)
 
 
 def _pending_after(group: Group, consumer: bytes, last: bytes, count: int) -> list[bytes]:
@@ -404,7 +404,13 @@ def _pending_after(group: Group, consumer: bytes, last: bytes, count: int) -> li
 
 
 def _delivery_changes(
-    view: View, key: bytes, group: Group, names: Args, steps: list[bytes], *, is_any: bool
+    reader: KeyspaceReader,
+    key: bytes,
+    group: Group,
+    names: Args,
+    steps: list[bytes],
+    *,
+    is_any: bool,
 ) -> list[Change]:
     """The changes of a delivery to a consumer: `steps`, and the consumer's own update.
 
@@ -413,13 +419,13 @@ def _delivery_changes(
     """
     changes: list[Change] = []
     if is_any:
-        seen = step(CONSUMER, [*names, number(wall_ms(view))])
+        seen = step(CONSUMER, [*names, number(wall_ms(reader))])
         if names[1] in group.consumers:
             steps = [seen, *steps]
         else:
-            changes.append(stream_edit(view, key, [seen]))
+            changes.append(stream_edit(reader, key, [seen]))
     if steps:  # takes_away selects Events.removed, which is empty for these commands: no event
-        changes.append(stream_edit(view, key, steps, takes_away=True))
+        changes.append(stream_edit(reader, key, steps, takes_away=True))
     return changes
 
 
@@ -432,9 +438,11 @@ def _delivery_steps(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> 
     return steps
 
 
-def _group(view: View, key: bytes, name: bytes, where: str = "") -> tuple[Stream, Group]:
+def _group(
+    reader: KeyspaceReader, key: bytes, name: bytes, where: str = ""
+) -> tuple[Stream, Group]:
     """A stream and one of its groups. Raises CommandError."""
-    stream = stream_at(view, key)
+    stream = stream_at(reader, key)
     group = None if stream is None else stream.groups.get(name)
     if stream is None or group is None:
         shown = [word.decode("utf-8", "surrogateescape") for word in (key, name)]
@@ -447,9 +455,9 @@ def _group(view: View, key: bytes, name: bytes, where: str = "") -> tuple[Stream
 # -- pending entries -------------------------------------------------------------------------------
 
 
-def xack(view: View, args: Args) -> Reply | Batch:
+def xack(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """XACK key group id [id ...]: how many were pending."""
-    stream = stream_at(view, args[1])
+    stream = stream_at(reader, args[1])
     group = None if stream is None else stream.groups.get(args[2])
     if group is None:
         return 0
@@ -457,11 +465,11 @@ def xack(view: View, args: Args) -> Reply | Batch:
     if not ids:
         return 0
     return Batch(
-        len(ids), [stream_edit(view, args[1], [step(ACK, [args[2], *ids])], takes_away=True)]
+        len(ids), [stream_edit(reader, args[1], [step(ACK, [args[2], *ids])], takes_away=True)]
     )
 
 
-def xpending(view: View, args: Args) -> Reply:
+def xpending(reader: KeyspaceReader, args: Args) -> Reply:
     """XPENDING key group [[IDLE min-idle-time] start end count [consumer]]."""
     rest, idle_ms = args[3:], 0
     if rest and rest[0].upper() == b"IDLE":
@@ -471,11 +479,11 @@ def xpending(view: View, args: Args) -> Reply:
     if rest and not 3 <= len(rest) <= 4:
         raise CommandError(SYNTAX)
     if not rest:
-        return _summary(_group(view, args[1], args[2])[1])
+        return _summary(_group(reader, args[1], args[2])[1])
     count = max(0, integer(rest[2]))
     start, stop = bound(rest[0], is_end=False), bound(rest[1], is_end=True)
-    _, group = _group(view, args[1], args[2])
-    now_ms = wall_ms(view)
+    _, group = _group(reader, args[1], args[2])
+    now_ms = wall_ms(reader)
     found: list[Reply] = []
     ids = group.consumers.get(rest[3], Ids()) if len(rest) > 3 else group.ids
     for id_ in ids.after(start):
@@ -538,11 +546,11 @@ def _is_due(stream: Stream, group: Group, id_: bytes, until_ms: int) -> bool:
     return group.pending[id_].time_ms <= until_ms or stream.get(id_) is None
 
 
-def xclaim(view: View, args: Args) -> Batch:
+def xclaim(reader: KeyspaceReader, args: Args) -> Batch:
     """XCLAIM key group consumer min-idle-time id [id ...] [options]."""
-    stream, group = _group(view, args[1], args[2])
+    stream, group = _group(reader, args[1], args[2])
     least_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XCLAIM"))
-    now_ms, at, ids = wall_ms(view), 5, []
+    now_ms, at, ids = wall_ms(reader), 5, []
     with suppress(CommandError):  # the options begin at the first argument that is not an id
         while at < len(args):
             ids.append(id_of(args[at]))
@@ -579,11 +587,11 @@ def xclaim(view: View, args: Args) -> Batch:
         steps.append(step(GROUP, [args[2], last, number(group.read + 1)]))
     reply = [id_text(id_) for id_ in found] if how.just_id else _entries_reply(stream, found)
     return Batch(
-        reply, _delivery_changes(view, args[1], group, args[2:4], steps, is_any=bool(found))
+        reply, _delivery_changes(reader, args[1], group, args[2:4], steps, is_any=bool(found))
     )
 
 
-def xautoclaim(view: View, args: Args) -> Batch:
+def xautoclaim(reader: KeyspaceReader, args: Args) -> Batch:
     """XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]."""
     least_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM"))
     start, count, just_id = bound(args[5], is_end=False), 100, False
@@ -597,8 +605,8 @@ def xautoclaim(view: View, args: Args) -> Batch:
                 raise CommandError("ERR COUNT must be > 0")
         else:
             raise CommandError(SYNTAX)
-    stream, group = _group(view, args[1], args[2])
-    now_ms = wall_ms(view)
+    stream, group = _group(reader, args[1], args[2])
+    now_ms = wall_ms(reader)
     onward = NO_ID
     wanted: list[bytes] = []
     for seen, id_ in enumerate(group.ids.after(start)):
@@ -614,7 +622,7 @@ def xautoclaim(view: View, args: Args) -> Batch:
     shown = [id_text(id_) for id_ in found] if just_id else _entries_reply(stream, found)
     reply = [id_text(onward), shown, deleted]
     return Batch(
-        reply, _delivery_changes(view, args[1], group, args[2:4], steps, is_any=bool(found))
+        reply, _delivery_changes(reader, args[1], group, args[2:4], steps, is_any=bool(found))
     )
 
 

@@ -2,16 +2,16 @@ cimport cython
 
 from marram.foundation.coding.batch cimport delete_of, put_of, puts_of
 from marram.commands.spec cimport Unit, deadline
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 
 cdef dict _UNITS
 cdef dict _SPELLED
 cdef frozenset _COMPARING
 cdef frozenset _SET_CONDITIONS
 
-cpdef get(View view, list args)
-cpdef mget(View view, args)
-cpdef set_(View view, list args)
+cpdef get(KeyspaceReader reader, list args)
+cpdef mget(KeyspaceReader reader, args)
+cpdef set_(KeyspaceReader reader, list args)
 
 
 cdef class _SetOptions:
@@ -29,6 +29,6 @@ cdef class _SetOptions:
 cdef _SetOptions _set_options(args)
 
 @cython.locals(options=_SetOptions, unit=Unit, at_ms="long long")
-cdef _set_with_options(View view, args)
+cdef _set_with_options(KeyspaceReader reader, args)
 
 cdef bint _allows(_SetOptions options, previous) except -1

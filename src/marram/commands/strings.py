@@ -3,7 +3,7 @@
 Replies and errors are those of Redis 7.0, byte for byte.
 
 SET without options, GET and MSET make up most of a server's load, so their handlers do as little
-as possible. Measured in isolation on Python 3.11: GET 0.12 us, of which the view takes 0.10; SET
+as possible. Measured in isolation on Python 3.11: GET 0.12 us, of which the reader takes 0.10; SET
 0.22 us; MSET 0.11 us a pair; SET with a deadline 0.4 us, and in the form that locks use 0.6 us.
 
 Not here: INCR and similar commands (counters.py), LCS (lcs.py), bit operations (bitmaps.py).
@@ -33,7 +33,7 @@ from marram.commands.values import check_size, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, expire, put_of, puts_of
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.protocol.replies import OK, Reply
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 # Compiled and interpreted code differ in a few places: foundation/interpreted.py explains how.
 if False:  # seen by the compiler only
@@ -44,36 +44,36 @@ else:
 # -- reading ---------------------------------------------------------------------------------------
 
 
-def get(view: View, args: Args) -> Reply:
+def get(reader: KeyspaceReader, args: Args) -> Reply:
     """GET key."""
-    return view.string(args[1])
+    return reader.string(args[1])
 
 
-def mget(view: View, args: Args) -> Reply:
+def mget(reader: KeyspaceReader, args: Args) -> Reply:
     """MGET key ...: null for a missing key, and for one of another type."""
     try:
-        return [view.string(key) for key in args[1:]]
+        return [reader.string(key) for key in args[1:]]
     except WrongType:
-        return [_string_or_none(view, key) for key in args[1:]]
+        return [_string_or_none(reader, key) for key in args[1:]]
 
 
-def _string_or_none(view: View, key: bytes) -> bytes | None:
+def _string_or_none(reader: KeyspaceReader, key: bytes) -> bytes | None:
     try:
-        return view.string(key)
+        return reader.string(key)
     except WrongType:
         return None
 
 
-def strlen(view: View, args: Args) -> Reply:
+def strlen(reader: KeyspaceReader, args: Args) -> Reply:
     """STRLEN key."""
-    return len(view.string(args[1]) or b"")
+    return len(reader.string(args[1]) or b"")
 
 
-def getrange(view: View, args: Args) -> Reply:
+def getrange(reader: KeyspaceReader, args: Args) -> Reply:
     """GETRANGE key start end: both ends included, negative ones count from the end."""
     start = integer(args[2])
     end = integer(args[3])
-    value = view.string(args[1]) or b""
+    value = reader.string(args[1]) or b""
     size = len(value)
     if start < 0 and end < start:
         # A reversed range of negative indexes is empty, even if both would be clamped to 0.
@@ -86,11 +86,11 @@ def getrange(view: View, args: Args) -> Reply:
 # -- SET -------------------------------------------------------------------------------------------
 
 
-def set_(view: View, args: Args) -> Reply | Batch:
+def set_(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SET key value, and its options."""
     if len(args) == 3:
-        return put_of(OK, view.keyspace, args[1], args[2])
-    return _set_with_options(view, args)
+        return put_of(OK, reader.keyspace, args[1], args[2])
+    return _set_with_options(reader, args)
 
 
 @cython.freelist(8)
@@ -149,26 +149,26 @@ def _set_options(args: Args) -> _SetOptions:
     return options
 
 
-def _set_with_options(view: View, args: Args) -> Reply | Batch:
+def _set_with_options(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     options = _set_options(args)
     key, unit = args[1], options.unit
     at_ms = 0
     if unit is not None:
-        at_ms = deadline(options.time, unit, view, "set")
+        at_ms = deadline(options.time, unit, reader, "set")
     entry = None
     if options.get or options.condition in _COMPARING:
-        entry = string_entry(view, key)
+        entry = string_entry(reader, key)
     elif options.condition or options.expiry == b"KEEPTTL":
-        entry = view.entry(key)
+        entry = reader.entry(key)
     previous = None if entry is None else entry.value
     if options.expiry == b"KEEPTTL" and entry is not None:
         at_ms = entry.deadline_ms
     if not _allows(options, previous):
         return previous if options.get else None
     reply = previous if options.get else OK
-    if 0 < at_ms <= view.now_ms:  # the value has expired already
-        return delete_of(reply, view.keyspace, key)
-    return put_of(reply, view.keyspace, key, args[2], at_ms)
+    if 0 < at_ms <= reader.now_ms:  # the value has expired already
+        return delete_of(reply, reader.keyspace, key)
+    return put_of(reply, reader.keyspace, key, args[2], at_ms)
 
 
 def _allows(options: _SetOptions, previous: bytes | None) -> bool:
@@ -185,61 +185,61 @@ def _allows(options: _SetOptions, previous: bytes | None) -> bool:
     return True
 
 
-def setnx(view: View, args: Args) -> Reply | Batch:
+def setnx(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SETNX key value."""
-    if view.exists(args[1]):
+    if reader.exists(args[1]):
         return 0
-    return put_of(1, view.keyspace, args[1], args[2])
+    return put_of(1, reader.keyspace, args[1], args[2])
 
 
-def setex(view: View, args: Args) -> Batch:
+def setex(reader: KeyspaceReader, args: Args) -> Batch:
     """SETEX key seconds value."""
-    at_ms = deadline(args[2], UNITS[b"EX"], view, "setex")
-    return put_of(OK, view.keyspace, args[1], args[3], at_ms)
+    at_ms = deadline(args[2], UNITS[b"EX"], reader, "setex")
+    return put_of(OK, reader.keyspace, args[1], args[3], at_ms)
 
 
-def psetex(view: View, args: Args) -> Batch:
+def psetex(reader: KeyspaceReader, args: Args) -> Batch:
     """PSETEX key milliseconds value."""
-    at_ms = deadline(args[2], UNITS[b"PX"], view, "psetex")
-    return put_of(OK, view.keyspace, args[1], args[3], at_ms)
+    at_ms = deadline(args[2], UNITS[b"PX"], reader, "psetex")
+    return put_of(OK, reader.keyspace, args[1], args[3], at_ms)
 
 
 # -- several keys ----------------------------------------------------------------------------------
 
 
-def mset(view: View, args: Args) -> Batch:
+def mset(reader: KeyspaceReader, args: Args) -> Batch:
     """MSET key value ...: if a key is named twice, its last value wins."""
-    return _puts(OK, view, args, "mset")
+    return _puts(OK, reader, args, "mset")
 
 
-def msetnx(view: View, args: Args) -> Reply | Batch:
+def msetnx(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """MSETNX key value ...: sets all keys, or none if any of them exists."""
-    batch = _puts(1, view, args, "msetnx")
-    return 0 if any(map(view.exists, args[1::2])) else batch
+    batch = _puts(1, reader, args, "msetnx")
+    return 0 if any(map(reader.exists, args[1::2])) else batch
 
 
-def _puts(reply: Reply, view: View, args: Args, name: str) -> Batch:
+def _puts(reply: Reply, reader: KeyspaceReader, args: Args, name: str) -> Batch:
     if len(args) % 2 == 0:
         raise wrong_arity(name)
-    return puts_of(reply, view.keyspace, list(args[1::2]), list(args[2::2]))
+    return puts_of(reply, reader.keyspace, list(args[1::2]), list(args[2::2]))
 
 
 # -- reading and writing ---------------------------------------------------------------------------
 
 
-def getset(view: View, args: Args) -> Batch:
+def getset(reader: KeyspaceReader, args: Args) -> Batch:
     """GETSET key value: the new value has no deadline."""
-    previous = view.string(args[1])
-    return put_of(previous, view.keyspace, args[1], args[2])
+    previous = reader.string(args[1])
+    return put_of(previous, reader.keyspace, args[1], args[2])
 
 
-def getdel(view: View, args: Args) -> Reply | Batch:
+def getdel(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """GETDEL key."""
-    value = view.string(args[1])
-    return None if value is None else delete_of(value, view.keyspace, args[1])
+    value = reader.string(args[1])
+    return None if value is None else delete_of(value, reader.keyspace, args[1])
 
 
-def getex(view: View, args: Args) -> Reply | Batch:
+def getex(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     expiry = time = b""
     words = iter(args[2:])
@@ -250,54 +250,54 @@ def getex(view: View, args: Args) -> Reply | Batch:
         expiry = option
         time = following(words) if option in UNITS else b""
     key = args[1]
-    entry = string_entry(view, key)
+    entry = string_entry(reader, key)
     if entry is None:
         return None  # before the time is validated, as in Redis
     if expiry == b"PERSIST" and entry.deadline_ms:
-        return Batch(entry.value, [expire(view.keyspace, key, 0)])
+        return Batch(entry.value, [expire(reader.keyspace, key, 0)])
     if expiry in UNITS:
-        at_ms = deadline(time, UNITS[expiry], view, "getex")
-        if at_ms <= view.now_ms:
-            return delete_of(entry.value, view.keyspace, key)
-        return Batch(entry.value, [expire(view.keyspace, key, at_ms)])
+        at_ms = deadline(time, UNITS[expiry], reader, "getex")
+        if at_ms <= reader.now_ms:
+            return delete_of(entry.value, reader.keyspace, key)
+        return Batch(entry.value, [expire(reader.keyspace, key, at_ms)])
     return entry.value
 
 
-def append(view: View, args: Args) -> Reply | Batch:
+def append(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """APPEND key value."""
     key, data = args[1], args[2]
-    entry = string_entry(view, key)
+    entry = string_entry(reader, key)
     size = 0 if entry is None else len(entry.value)
     check_size(size + len(data))
     if entry is not None and not data:
         return size
-    return Batch(size + len(data), overwrite(view, key, entry, size, data))
+    return Batch(size + len(data), overwrite(reader, key, entry, size, data))
 
 
-def setrange(view: View, args: Args) -> Reply | Batch:
+def setrange(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """SETRANGE key offset value: empty data changes nothing and creates nothing."""
     offset = integer(args[2])
     if offset < 0:
         raise CommandError("ERR offset is out of range")
     key, data = args[1], args[3]
-    entry = string_entry(view, key)
+    entry = string_entry(reader, key)
     size = 0 if entry is None else len(entry.value)
     if not data:
         return size
     check_size(offset + len(data))
-    return Batch(max(size, offset + len(data)), overwrite(view, key, entry, offset, data))
+    return Batch(max(size, offset + len(data)), overwrite(reader, key, entry, offset, data))
 
 
-def delex(view: View, args: Args) -> Reply | Batch:
+def delex(reader: KeyspaceReader, args: Args) -> Reply | Batch:
     """DELEX key [IFEQ value | IFNE value]: remove it if it exists and the condition holds."""
     if len(args) == 2:
-        exists = view.exists(args[1])
+        exists = reader.exists(args[1])
     elif len(args) == 4 and args[2].upper() in (b"IFEQ", b"IFNE"):
-        value = view.string(args[1])
+        value = reader.string(args[1])
         exists = value is not None and (value == args[3]) == (args[2].upper() == b"IFEQ")
     else:
         raise CommandError(SYNTAX)
-    return delete_of(1, view.keyspace, args[1]) if exists else 0
+    return delete_of(1, reader.keyspace, args[1]) if exists else 0
 
 
 # -- rows ------------------------------------------------------------------------------------------

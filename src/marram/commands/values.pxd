@@ -1,3 +1,3 @@
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 
-cpdef string_entry(View view, key)
+cpdef string_entry(KeyspaceReader reader, key)

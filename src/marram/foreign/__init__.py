@@ -1,19 +1,19 @@
-"""marram's API over a foreign engine, that is, a store that is not marram's: etcd, PostgreSQL.
+"""marram's API over a foreign store, that is, a store that is not marram's: etcd, PostgreSQL.
 
-These modules map the API's methods to the operations of such an engine; they don't use marram's
-wire protocols. They are imported only when a URL names the engine.
+These modules map the API's methods to the operations of such a store; they don't use marram's
+wire protocols. They are imported only when a URL names the store.
 
-    engine.py         the seam: the protocol that an engine implements
+    driver.py         the seam: the protocol that a driver implements
     url.py            etcd://host:port/prefix
     keys.py           adds and strips the handle's prefix; reduces the writes of a commit
     handle.py         AsyncForeignDB, the handle
-    views.py          the views of snapshots and transactions
+    readers.py        the readers of snapshots and transactions
     watch.py          the change feed
-    etcd.py           the engine for etcd's v3 API
+    etcd.py           the driver for etcd's v3 API
     etcd_channels.py  its connections and errors
     etcd.proto        its messages; etcd_pb2.py is generated from it (CONTRIBUTING.md)
 
-    postgres.py             the engine for PostgreSQL
+    postgres.py             the driver for PostgreSQL
     postgres_url.py         postgresql://user@host/database?schema=name
     postgres_sql.py         its tables and statements
     postgres_pipeline.py    what is sent around them: the lock, and the wait for the disk
@@ -23,7 +23,7 @@ wire protocols. They are imported only when a URL names the engine.
     postgres_feed.py        its change feed, and LISTEN
     postgres_jobs.py        takes and completes a queue's jobs in SQL
 
-To add an engine, put a file beside etcd.py, add a row to ENGINES, and its URLs to
+To add a driver, put a file beside etcd.py, add a row to DRIVERS, and its URLs to
 api/client/schemes.py.
 
 Threading: constants and pure functions.
@@ -35,7 +35,7 @@ from typing import Final, NamedTuple
 
 
 class Known(NamedTuple):
-    """A supported engine.
+    """A supported driver.
 
     module, name: where its class is. extra: the extra of marram's package that installs its
     dependencies. port: its default port.
@@ -47,8 +47,8 @@ class Known(NamedTuple):
     port: int
 
 
-ENGINES: Final = {
-    "etcd": Known("marram.foreign.etcd", "EtcdEngine", "grpc", 2379),
-    "postgresql": Known("marram.foreign.postgres", "PostgresEngine", "postgres", 5432),
+DRIVERS: Final = {
+    "etcd": Known("marram.foreign.etcd", "EtcdDriver", "grpc", 2379),
+    "postgresql": Known("marram.foreign.postgres", "PostgresDriver", "postgres", 5432),
 }
-"""The engines by URL scheme."""
+"""The drivers by URL scheme."""

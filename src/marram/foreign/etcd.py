@@ -1,10 +1,10 @@
-r"""etcd as an engine, through its v3 API: Range, Txn, Watch and leases.
+r"""The driver for etcd, through its v3 API: Range, Txn, Watch and leases.
 
 * A position is (cluster id, revision), so a position from another cluster is recognised as such.
 * A commit is one Txn, and its conditions compare revisions. A key must have exactly the revision
   that was read, so that a deletion counts as a change. In a range, no key may be newer.
 * To etcd, a range that ends at b"\0" means all keys from its start on. In marram's API such a range
-  is empty, and it never gets here (rule engine-ranges-not-empty).
+  is empty, and it never gets here (rule driver-ranges-not-empty).
 
 Not here: connections and errors (etcd_channels.py).
 Threading: any thread, any event loop.
@@ -26,12 +26,12 @@ from marram.api.client.run_sync import Timeouts, until
 from marram.api.handles.loading import Portion
 from marram.errors import Conflict, Error, LogGone, ServerError
 from marram.foreign import etcd_pb2 as messages
-from marram.foreign.engine import (
+from marram.foreign.driver import (
     At,
     Change,
     Commit,
     Count,
-    Engine,
+    Driver,
     Feed,
     Found,
     Limits,
@@ -73,8 +73,8 @@ _KV: Final = "/etcdserverpb.KV"
 _LEASE: Final = "/etcdserverpb.Lease"
 
 
-class EtcdEngine(Engine):
-    """etcd. See engine.py for what each method promises."""
+class EtcdDriver(Driver):
+    """etcd. See driver.py for what each method promises."""
 
     name = "etcd"
     lacks: Mapping[str, str] = LACKS

@@ -1,4 +1,4 @@
-"""AsyncForeignDB: marram's API in terms of the reads and commits of a foreign engine.
+"""AsyncForeignDB: marram's API in terms of the reads and commits of a foreign store.
 
 BlockingDB (client/blocking.py) wraps this class for threads.
 
@@ -7,7 +7,7 @@ BlockingDB (client/blocking.py) wraps this class for threads.
   again.
 * A cancelled call may still take effect; it does not affect the calls of other tasks.
 
-Not here: how the engine reads and commits (engine.py).
+Not here: how the driver reads and commits (driver.py).
 Threading: on any event loop; through BlockingDB from any thread.
 """
 
@@ -31,12 +31,12 @@ from marram.api.handles.watch import parse_after
 from marram.api.handles.writes import KEEP_TTL, Write, checked_key, checked_value, ttl_ms_of
 from marram.api.recipes import leases
 from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
-from marram.foreign import ENGINES
-from marram.foreign.engine import Commit, Engine
+from marram.foreign import DRIVERS
+from marram.foreign.driver import Commit, Driver
 from marram.foreign.keys import Keys, OnePage, Pages, ReadAt, has_room, value_of
 from marram.foreign.postgres_url import parse_postgres_url
+from marram.foreign.readers import ForeignReader, ForeignTransactionReader
 from marram.foreign.url import ForeignTarget, parse_foreign_url
-from marram.foreign.views import ForeignTransactionView, ForeignView
 from marram.foreign.watch import AsyncForeignSource
 from marram.foundation.arguments import Columns, Duration, to_bytes
 from marram.foundation.coding.batch import DELETE, PUT
@@ -45,39 +45,39 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.installation import install_command
 
 
-def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
-    """Create the engine for a target.
+def driver_at(target: ForeignTarget, timeout_s: float | None) -> Driver:
+    """Create the driver for a target.
 
     Raises InvalidArgument, or Unsupported if a package is missing.
     """
-    known = ENGINES[target.scheme]
+    known = DRIVERS[target.scheme]
     try:
         module = import_module(known.module)
     except ModuleNotFoundError as error:
         raise Unsupported(
             f"{target.scheme}:// needs {error.name}: {install_command(known.extra)}"
         ) from error
-    engine: Engine = getattr(module, known.name)(target, timeout_s)
-    return engine
+    driver: Driver = getattr(module, known.name)(target, timeout_s)
+    return driver
 
 
 def opened(url: str, timeout_s: float | None, max_connections: int = 16) -> AsyncForeignDB:
-    """Return a handle that connects on first use. Raises as engine_at()."""
+    """Return a handle that connects on first use. Raises as driver_at()."""
     parsed = parse_postgres_url(url) if is_postgres(url) else parse_foreign_url(url)
     target = replace(parsed, max_connections=max_connections)
-    return AsyncForeignDB(target, engine_at(target, timeout_s), timeout_s)
+    return AsyncForeignDB(target, driver_at(target, timeout_s), timeout_s)
 
 
 class AsyncForeignDB(AsyncRemoteDB):
-    """A handle on the keys below a prefix of a foreign engine, for asyncio."""
+    """A handle on the keys below a prefix of a foreign store, for asyncio."""
 
     __slots__ = ("_keys", "_target", "_timeout_s")
 
-    def __init__(self, target: ForeignTarget, engine: Engine, timeout_s: float | None) -> None:
+    def __init__(self, target: ForeignTarget, driver: Driver, timeout_s: float | None) -> None:
         """Use marram.connect_async()."""
         self._target = target
         self._timeout_s = timeout_s
-        self._keys = Keys(engine, target.prefix)
+        self._keys = Keys(driver, target.prefix)
 
     @property
     def target(self) -> ForeignTarget:
@@ -110,7 +110,7 @@ class AsyncForeignDB(AsyncRemoteDB):
         key, value, ttl_ms = checked_key(key), checked_value(value), ttl_ms_of(ttl, keep_ttl)
         keys = self._keys
         if ttl_ms != KEEP_TTL:
-            await keys.engine.put([(keys.prefix + key, value, ttl_ms and await keys.lease(ttl_ms))])
+            await keys.driver.put([(keys.prefix + key, value, ttl_ms and await keys.lease(ttl_ms))])
             return
         while True:
             with suppress(Conflict):  # the key has changed since its ttl was read
@@ -122,24 +122,24 @@ class AsyncForeignDB(AsyncRemoteDB):
         return await self._keys.commit([(DELETE, checked_key(key), None, 0)]) > 0
 
     async def ping(self) -> None:
-        await self._keys.engine.ping()
+        await self._keys.driver.ping()
 
     async def sync(self) -> None:
-        await self._keys.engine.sync()
+        await self._keys.driver.sync()
 
     async def stats(self) -> dict[str, Any]:
         at, keys = await self._keys.count()
         return {
-            "engine": self._keys.engine.name,
+            "engine": self._keys.driver.name,
             "num_keys": keys,
             "position": at._asdict(),
             "failed_threads": dict(posix_env().failed_threads),  # such as the renewer of leases
-            **await self._keys.engine.stats(),
+            **await self._keys.driver.stats(),
         }
 
     async def close(self) -> None:
         leases.forget(self)
-        self._keys.engine.close()
+        self._keys.driver.close()
 
     def __repr__(self) -> str:
         return f"<marram.AsyncForeignDB {self.target}>"
@@ -150,29 +150,29 @@ class AsyncForeignDB(AsyncRemoteDB):
     # -- primitives --------------------------------------------------------------------------------
 
     def _check_open(self) -> None:
-        self._keys.engine.check_open()
+        self._keys.driver.check_open()
 
     @property
-    def _resource(self) -> Engine:
-        return self._keys.engine
+    def _resource(self) -> Driver:
+        return self._keys.driver
 
     async def _position(self) -> Position:
         return await self._keys.position()
 
-    async def _open_view(self, at_least: Position | None) -> ForeignView:
+    async def _open_reader(self, at_least: Position | None) -> ForeignReader:
         position = await self._keys.position()
         await _check_reached(self._keys, position, at_least)
-        return ForeignView(self._keys, position, {})
+        return ForeignReader(self._keys, position, {})
 
     async def _begin(
         self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]
-    ) -> ForeignTransactionView:
+    ) -> ForeignTransactionReader:
         if lock_s is not None:
-            raise Unsupported(f"{self._keys.engine.name} has no exclusive transactions: use run()")
+            raise Unsupported(f"{self._keys.driver.name} has no exclusive transactions: use run()")
         if not reads:
-            return ForeignTransactionView(self._keys, await self._keys.position(), {})
+            return ForeignTransactionReader(self._keys, await self._keys.position(), {})
         position, rows = await self._keys.read(reads)  # one read gives them and the position
-        return ForeignTransactionView(self._keys, position, dict(zip(reads, rows, strict=True)))
+        return ForeignTransactionReader(self._keys, position, dict(zip(reads, rows, strict=True)))
 
     async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
         await self._keys.commit(writes)
@@ -199,19 +199,19 @@ class AsyncForeignDB(AsyncRemoteDB):
     async def _put_many(self, pairs: Columns, ttl_ms: int, acks: Acks | None) -> None:
         keys, values = self._keys, dict(iter(pairs))
         lease = ttl_ms and await keys.lease(ttl_ms)
-        await keys.engine.put([(keys.prefix + key, values[key], lease) for key in values])
+        await keys.driver.put([(keys.prefix + key, values[key], lease) for key in values])
 
     async def _count(self, start: bytes, stop: bytes | None, type_: str | None) -> int:
         within = self._keys.within(start, stop)
         if type_ not in (None, "string") or not has_room(within):
             return 0
-        return (await self._keys.engine.count(within)).keys
+        return (await self._keys.driver.count(within)).keys
 
     async def _keys_of(
         self, start: bytes, stop: bytes | None, type_: str | None, limit: int | None
     ) -> list[bytes]:
         self._check_open()
-        if type_ != "string":  # a foreign engine has no others
+        if type_ != "string":  # a foreign store has no others
             return []
         wanted = Scan(b"", start, stop, False, limit, self._chunk_rows, keys_only=True)
         return [key async for key in AsyncKeys(self._chunks(wanted, None))]
@@ -229,7 +229,7 @@ class AsyncForeignDB(AsyncRemoteDB):
                 else:  # the row has its lease, so Keys.commit() need not read it again
                     whole = keys.prefix + key
                     puts = [(whole, b"%d" % count, row.lease)]
-                    await keys.engine.commit(
+                    await keys.driver.commit(
                         Commit(puts, unchanged={whole: row.changed}, seen=[at])
                     )
                 return count
@@ -239,14 +239,14 @@ class AsyncForeignDB(AsyncRemoteDB):
         row = await self._keys.row(key)
         if row is not None and not row.lease:
             return None
-        left_s = None if row is None else await self._keys.engine.left_s(row.lease)
+        left_s = None if row is None else await self._keys.driver.left_s(row.lease)
         if left_s is None:
             raise NotFound(repr(key))
         return left_s
 
     async def _expire_many(self, keys: list[bytes], ttl_ms: int) -> list[bool]:
         found: list[bool] = []
-        at_once = self._keys.engine.limits.checked_keys
+        at_once = self._keys.driver.limits.checked_keys
         while part := keys[len(found) : len(found) + at_once]:
             at, rows = await self._keys.read(part)
             present = {key: row for key, row in zip(part, rows, strict=True) if row is not None}
@@ -279,35 +279,35 @@ class AsyncForeignDB(AsyncRemoteDB):
 
     def _refuse(self, feature: str) -> NoReturn:
         self._keys.need(feature)
-        raise Unsupported(f"{self._keys.engine.name} has no {feature}")
+        raise Unsupported(f"{self._keys.driver.name} has no {feature}")
 
     @property
     def _job_steps(self) -> JobSteps | None:
-        return None if self._keys.prefix else self._keys.engine.job_steps  # they take whole keys
+        return None if self._keys.prefix else self._keys.driver.job_steps  # they take whole keys
 
     @property
     def _portion(self) -> Portion:
-        return self._keys.engine.limits.portion
+        return self._keys.driver.limits.portion
 
 
 class _Reached:
     """The pages of a scan, checked against `at_least`. Raises Behind."""
 
-    __slots__ = ("_at_least", "_keys", "_pages", "_view")
+    __slots__ = ("_at_least", "_keys", "_pages", "_reader")
 
     def __init__(
         self, keys: Keys, slices: Slices, at_least: Position | None, keys_only: bool
     ) -> None:
         self._keys = keys
-        self._view = ReadAt()
-        self._pages = Pages(keys, slices, self._view, keys_only=keys_only)
+        self._reader = ReadAt()
+        self._pages = Pages(keys, slices, self._reader, keys_only=keys_only)
         self._at_least = at_least
 
     async def fetch(self) -> list[Pair] | None:
         """The next chunk; None at the end."""
         rows = await self._pages.fetch()
-        if self._view.position is not None:
-            await _check_reached(self._keys, self._view.position, self._at_least)
+        if self._reader.position is not None:
+            await _check_reached(self._keys, self._reader.position, self._at_least)
         return rows
 
 
@@ -316,7 +316,7 @@ async def _check_reached(keys: Keys, position: Position, at_least: Position | No
     if at_least is None:
         return
     wanted = Position(*at_least)
-    is_of_an_earlier_epoch = wanted.epoch < position.epoch and await keys.engine.has(wanted)
+    is_of_an_earlier_epoch = wanted.epoch < position.epoch and await keys.driver.has(wanted)
     if wanted.sequence > position.sequence or not (
         wanted.epoch == position.epoch or is_of_an_earlier_epoch
     ):

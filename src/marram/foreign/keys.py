@@ -1,6 +1,6 @@
-"""The keys of a handle: those keys of an engine that start with the handle's prefix.
+"""The keys of a handle: those keys of a driver that start with the handle's prefix.
 
-Keys adds and strips the prefix, and refuses what the engine lacks. Changes reduces a batch to one
+Keys adds and strips the prefix, and refuses what the driver lacks. Changes reduces a batch to one
 change for each key, with the same result as applying the batch in order. Pages reads a scan; all
 its pages are at the position of the first.
 
@@ -19,11 +19,11 @@ from marram.api.client.calls import Pair, Slice, Slices
 from marram.api.handles.scans import CHUNK_ROWS
 from marram.api.handles.writes import KEEP_TTL, Write
 from marram.errors import InvalidArgument, Unsupported
-from marram.foreign.engine import (
+from marram.foreign.driver import (
     At,
     Commit,
     Count,
-    Engine,
+    Driver,
     Found,
     Page,
     Pairs,
@@ -43,43 +43,43 @@ _SAMPLE_EVERY: Final = 64  # rows
 
 
 class Keys:
-    """An engine, restricted to the keys below a prefix."""
+    """A driver, restricted to the keys below a prefix."""
 
-    __slots__ = ("engine", "prefix")
+    __slots__ = ("driver", "prefix")
 
-    def __init__(self, engine: Engine, prefix: bytes) -> None:
-        self.engine: Engine = engine
+    def __init__(self, driver: Driver, prefix: bytes) -> None:
+        self.driver: Driver = driver
         self.prefix: bytes = prefix
 
     def need(self, name: str) -> None:
-        """Raise Unsupported if the engine lacks the feature `name`; or Closed."""
-        self.engine.check_open()
-        reason = self.engine.lacks.get(name)
+        """Raise Unsupported if the driver lacks the feature `name`; or Closed."""
+        self.driver.check_open()
+        reason = self.driver.lacks.get(name)
         if reason is not None:
-            raise Unsupported(f"{self.engine.name} has no {name}: {reason}")
+            raise Unsupported(f"{self.driver.name} has no {name}: {reason}")
 
     def within(self, start: bytes, stop: bytes | None) -> Range:
-        """Convert a range of this handle's keys to a range of the engine's."""
+        """Convert a range of this handle's keys to a range of the driver's."""
         stop = None if stop is None else self.prefix + stop
         return prefix_range(self.prefix, self.prefix + start, stop)
 
     async def position(self) -> Position:
         """Return the newest position."""
-        return await self.engine.position()
+        return await self.driver.position()
 
     async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
-        """Engine.read() for this handle's keys. The empty key is always missing."""
+        """Driver.read() for this handle's keys. The empty key is always missing."""
         if not self.prefix and all(keys):
-            return await self.engine.read(keys, at)
-        found = await self.engine.read([self.prefix + key for key in keys if key], at)
+            return await self.driver.read(keys, at)
+        found = await self.driver.read([self.prefix + key for key in keys if key], at)
         rows = iter(found.rows)
         return Found(found.at, [next(rows) if key else None for key in keys])
 
     async def row(self, key: bytes, at: At = None) -> Row | None:
-        """Engine.row() for this handle's key."""
+        """Driver.row() for this handle's key."""
         if not key:
             return (await self.read([key], at)).rows[0]
-        return await self.engine.row(self.prefix + key, at)
+        return await self.driver.row(self.prefix + key, at)
 
     async def scan(
         self,
@@ -90,7 +90,7 @@ class Keys:
         changed: dict[bytes, int] | None,
         keys_only: bool,
     ) -> Pairs:
-        """Engine.pairs() for the next `limit` rows of a scan, without the keys below `low`.
+        """Driver.pairs() for the next `limit` rows of a scan, without the keys below `low`.
 
         changed: if given, receives the sequence of the last change of each key.
         """
@@ -99,23 +99,23 @@ class Keys:
             return Pairs((await self.read([b"\0"], at)).at, [], more=False)
         found: Page | Pairs
         if changed is None:
-            read = self.engine.keys if keys_only else self.engine.pairs
+            read = self.driver.keys if keys_only else self.driver.pairs
             found = await read(within, limit, reverse=slices.reverse, at=at)
             if not bare:
                 return found
         else:
-            found = await self.engine.scan(within, limit, reverse=slices.reverse, at=at)
+            found = await self.driver.scan(within, limit, reverse=slices.reverse, at=at)
             changed.update((row.key[bare:], row.changed) for row in found.rows)
         return Pairs(found.at, [(row[0][bare:], row[1]) for row in found.rows], found.more)
 
     async def count(self) -> Count:
-        """Engine.count()."""
-        return await self.engine.count(self.within(b"", None))
+        """Driver.count()."""
+        return await self.driver.count(self.within(b"", None))
 
     async def lease(self, ttl_ms: int) -> int:
-        """Engine.grant(). Raises Unsupported."""
+        """Driver.grant(). Raises Unsupported."""
         self.need("ttl")
-        return await self.engine.grant(ttl_ms)
+        return await self.driver.grant(ttl_ms)
 
     async def commit(
         self,
@@ -124,7 +124,7 @@ class Keys:
         quiet: Sequence[Range] = (),
         at: At = None,
     ) -> int:
-        """Engine.commit(). A ttl counts from now. A key that keeps its ttl counts as read.
+        """Driver.commit(). A ttl counts from now. A key that keeps its ttl counts as read.
 
         at: the position at which `unchanged` and `quiet` were read.
         """
@@ -141,22 +141,22 @@ class Keys:
                 leases[ttl_ms] = await self.lease(ttl_ms)
             puts.append((prefix + key, value, leases[ttl_ms]))
         if kept:
-            found = await self.engine.read([puts[index][0] for index in kept])
+            found = await self.driver.read([puts[index][0] for index in kept])
             seen.append(found.at)
             for index, row in zip(kept, found.rows, strict=True):
                 key, value, _ = puts[index]
                 puts[index] = key, value, row.lease if row else 0
                 checks.setdefault(key, row.changed if row else 0)
         deletes, quiet = self._ranges(changes.deletes()), quiet and self._ranges(quiet)
-        return await self.engine.commit(Commit(puts, deletes, checks, quiet, since, seen))
+        return await self.driver.commit(Commit(puts, deletes, checks, quiet, since, seen))
 
     def _ranges(self, ranges: Iterable[Range]) -> list[Range]:
-        """Convert ranges for the engine, and leave out the empty ones."""
+        """Convert ranges for the driver, and leave out the empty ones."""
         return [*filter(has_room, starmap(self.within, ranges))]
 
 
 def has_room(within: Range) -> bool:
-    r"""Return whether a range can contain a key (rule engine-ranges-not-empty).
+    r"""Return whether a range can contain a key (rule driver-ranges-not-empty).
 
     >>> has_room((b"", b"\0")), has_room((b"", b"\0\0"))
     (False, True)
@@ -241,7 +241,7 @@ class OnePage:
             return await self._pages.fetch()
         if slices.done or not has_room(within := keys.within(slices.low, slices.high)):
             return None
-        rows = await keys.engine.first(within, slices.wanted, slices.reverse)
+        rows = await keys.driver.first(within, slices.wanted, slices.reverse)
         if rows is None:
             self._pages = Pages(keys, slices, ReadAt())
             return await self._pages.fetch()
@@ -255,7 +255,7 @@ class Pages:
     For each page of a reverse scan, etcd reads and sorts the whole range. So once such a scan turns
     out to be long, it is read forwards once, to split the rest into ranges of one page.
 
-    The first page is one chunk. If the engine allows it, later pages have several, as long as the
+    The first page is one chunk. If the driver allows it, later pages have several, as long as the
     rows are small; that saves round trips.
     """
 
@@ -266,9 +266,9 @@ class Pages:
         "_keys",
         "_keys_only",
         "_notes",
+        "_reader",
         "_slices",
         "_splits",
-        "_view",
         "changed",
     )
 
@@ -276,7 +276,7 @@ class Pages:
         self,
         keys: Keys,
         slices: Slices,
-        view: ReadAt,
+        reader: ReadAt,
         *,
         notes_changes: bool = False,
         keys_only: bool = False,
@@ -285,7 +285,7 @@ class Pages:
         self._keys_only = keys_only
         self._notes = notes_changes
         self._slices = slices
-        self._view = view
+        self._reader = reader
         self._fetched = 0  # pages
         self._chunks_at_once = 1
         self._ahead: list[list[Pair]] = []  # the other chunks of the last page, in reverse
@@ -295,13 +295,13 @@ class Pages:
 
     async def fetch(self) -> list[Pair] | None:
         """The next chunk; None at the end."""
-        slices, at = self._slices, self._view.at
+        slices, at = self._slices, self._reader.at
         if self._ahead:
             return self._ahead.pop()
         if slices.done:
             return None
         is_long = slices.reverse and self._fetched == _LONG_SCAN_PAGES
-        if is_long and not self._keys.engine.limits.scans_backwards:
+        if is_long and not self._keys.driver.limits.scans_backwards:
             self._splits = await self._find_splits()
         low = self._splits[-1] if self._splits else slices.low
         self.changed = {}
@@ -309,7 +309,7 @@ class Pages:
         noted = self.changed if self._notes else None
         page = await self._keys.scan(slices, low, limit, at, noted, self._keys_only)
         self._fetched += 1
-        self._view.position = self._view.position or page.at
+        self._reader.position = self._reader.position or page.at
         rows, onward = page.rows, None
         if page.more:
             onward = rows[-1][0] if slices.reverse else rows[-1][0] + b"\0"
@@ -329,12 +329,12 @@ class Pages:
         sample = rows[::_SAMPLE_EVERY]
         row_bytes = sum(len(key) + len(value) for key, value in sample) // len(sample) + 1
         fitting = _PAGE_BYTES // (row_bytes * self._slices.chunk)
-        return max(1, min(fitting, self._keys.engine.limits.chunks_at_once))
+        return max(1, min(fitting, self._keys.driver.limits.chunks_at_once))
 
     async def _find_splits(self) -> list[bytes]:
         """Return the keys at which the second, third, ... page of a forward scan begin."""
         rest = Slices(b"", self._slices.low, self._slices.high, False, None, CHUNK_ROWS)
-        forwards, firsts = Pages(self._keys, rest, self._view, keys_only=True), []
+        forwards, firsts = Pages(self._keys, rest, self._reader, keys_only=True), []
         while rows := await forwards.fetch():
             firsts.append(rows[0][0])
         return firsts[1:]

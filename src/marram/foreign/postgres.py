@@ -1,4 +1,4 @@
-"""PostgreSQL as an engine: five tables, which docs/formats/postgres.md describes.
+"""The driver for PostgreSQL: five tables, which docs/formats/postgres.md describes.
 
 * A position is (epoch, sequence). The first commit after a failover begins a new epoch, and every
   statement that is given a position checks it. A commit that conflicts or changes nothing writes
@@ -31,11 +31,11 @@ from psycopg.pq.abc import PGresult
 from marram.api.handles.loading import PORTION
 from marram.errors import Conflict, LogGone, OutcomeUnknown, ReadOnly, ServerError, StoreFull
 from marram.foreign import postgres_sql as sql
-from marram.foreign.engine import (
+from marram.foreign.driver import (
     At,
     Commit,
     Count,
-    Engine,
+    Driver,
     Found,
     Limits,
     Page,
@@ -91,8 +91,8 @@ class _Head(NamedTuple):
     made_ms: int
 
 
-class PostgresEngine(Engine):
-    """PostgreSQL. See engine.py for what each method promises."""
+class PostgresDriver(Driver):
+    """PostgreSQL. See driver.py for what each method promises."""
 
     name = "PostgreSQL"
     lacks: Mapping[str, str] = LACKS

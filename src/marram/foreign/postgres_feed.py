@@ -1,4 +1,4 @@
-"""The change feed of the PostgreSQL engine: it reads the history in the order of the sequences.
+"""The change feed of the PostgreSQL driver: it reads the history in the order of the sequences.
 
 It has no gaps, because sequences become visible in order (rule lock-orders-commits). A feed
 polls; a notification only ends the pause between two polls, so a lost one delays and loses nothing.
@@ -6,7 +6,7 @@ A poll waits for a sync only if it has found a change that may not be durable ye
 costs the writers nothing.
 
 Threading: a feed's more() by one thread or task at a time, its close() from any thread. One thread
-for each engine receives the notifications, while feeds are waiting.
+for each driver receives the notifications, while feeds are waiting.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Final
 from marram.api.client.run_sync import Timeouts, block_on, until
 from marram.errors import ConnectionLost, Error, LogGone
 from marram.foreign import postgres_sql as sql
-from marram.foreign.engine import Change, Feed
+from marram.foreign.driver import Change, Feed
 from marram.foreign.postgres_connection import Connection, Refused, rows_of
 from marram.foreign.postgres_pool import Pool
 from marram.foundation.coding.position import Position
@@ -44,7 +44,7 @@ def check_kept(sequence: int, oldest: int) -> None:
 
 
 class Listener:
-    """Wakes the waiting feeds of an engine when a commit is announced."""
+    """Wakes the waiting feeds of a driver when a commit is announced."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool

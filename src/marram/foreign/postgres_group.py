@@ -1,4 +1,4 @@
-"""Group commit: the concurrent commits of a PostgreSQL engine share one transaction, and one sync.
+"""Group commit: the concurrent commits of a PostgreSQL driver share one transaction, and one sync.
 
 A caller sends its commit itself if no other is in flight. Otherwise the commit is queued, and a
 thread sends the queue in groups. So no caller sends for another, and an interrupted caller affects
@@ -30,7 +30,7 @@ from psycopg.pq.abc import PGresult
 
 from marram.api.client.run_sync import block_on, until
 from marram.errors import Error, OutcomeUnknown
-from marram.foreign.engine import Put
+from marram.foreign.driver import Put
 from marram.foreign.postgres_pipeline import fit_one_send
 from marram.foreign.postgres_pool import Pool
 from marram.foreign.postgres_sql import Statement, putting
@@ -57,7 +57,7 @@ class _Queued(NamedTuple):
 
 
 class GroupCommit:
-    """Sends the commits of an engine."""
+    """Sends the commits of a driver."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool

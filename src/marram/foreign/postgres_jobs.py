@@ -3,7 +3,8 @@
 They change the same keys, and write the same history, as the queue's transactions would. Workers
 don't conflict, because each chooses its job while it holds the lock of the commits.
 
-Not here: the keys (recipes/queue_keys.py), and all other steps (recipes/queue.py, recipes/jobs.py).
+Not here: the keys (recipes/queue_keys.py), and all other steps (recipes/aio_queue.py,
+recipes/aio_jobs.py).
 Threading: any thread, any event loop.
 """
 
@@ -15,9 +16,9 @@ from functools import lru_cache
 from psycopg.pq.abc import PGresult
 
 from marram.api.handles.job_steps import JobKeys, JobSteps
-from marram.api.recipes.jobs import FIRST_DELIVERY, NOT_DELIVERED
+from marram.api.recipes.aio_jobs import FIRST_DELIVERY, NOT_DELIVERED
 from marram.foreign import postgres_sql as sql
-from marram.foreign.engine import Row
+from marram.foreign.driver import Row
 from marram.foreign.postgres_connection import KeyExists
 from marram.foreign.postgres_sql import Statement, bigint
 from marram.foundation.coding.prefix import after_prefix

@@ -1,4 +1,4 @@
-"""What a connection sends around an engine's statements, and the text that it sends for them.
+"""What a connection sends around a driver's statements, and the text that it sends for them.
 
 A commit is one pipeline, and so one round trip:
 

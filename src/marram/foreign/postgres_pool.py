@@ -1,4 +1,4 @@
-"""The connections of a PostgreSQL engine, and the rules for sending a transaction again.
+"""The connections of a PostgreSQL driver, and the rules for sending a transaction again.
 
 * A transaction that the server rolled back for a serialization failure or a deadlock is sent again
   until the handle's timeout has passed.

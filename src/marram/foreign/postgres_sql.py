@@ -1,4 +1,4 @@
-"""The tables and statements of the PostgreSQL engine. docs/formats/postgres.md explains them.
+"""The tables and statements of the PostgreSQL driver. docs/formats/postgres.md explains them.
 
 marram_keys has the newest state, and marram_history what each commit replaced. The newest sequence
 is the history's last, so a commit writes nothing but its keys and their history. The one row of

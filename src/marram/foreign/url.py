@@ -17,7 +17,7 @@ from urllib.parse import quote, quote_from_bytes, unquote, unquote_to_bytes
 from marram.api.client.tls import Tls
 from marram.api.client.url import address_of, hosts_of, query_of, tls_of
 from marram.errors import InvalidArgument
-from marram.foreign import ENGINES
+from marram.foreign import DRIVERS
 
 _URL = re.compile(
     r"(?P<scheme>etcd)(?P<tls>s?)://"
@@ -30,9 +30,9 @@ _URL = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class ForeignTarget:
-    """A parsed URL of a foreign engine. hosts: host:port of each node that it names.
+    """A parsed URL of a foreign store. hosts: host:port of each node that it names.
 
-    max_connections: the handle's, for an engine that needs a connection for each call in flight.
+    max_connections: the handle's, for a driver that needs a connection for each call in flight.
     """
 
     scheme: str
@@ -67,7 +67,7 @@ def parse_foreign_url(url: str) -> ForeignTarget:
     b'config/'
     """
     match = _URL.fullmatch(url)
-    hosts = [] if match is None else hosts_of(match["hosts"], ENGINES[match["scheme"]].port)
+    hosts = [] if match is None else hosts_of(match["hosts"], DRIVERS[match["scheme"]].port)
     if match is None or not hosts or not all(1 <= number <= 65535 for _, number in hosts):
         raise InvalidArgument(
             "the URL is not etcd://[user:password@]host[:port][,host...][/prefix], nor etcds://..."

@@ -1,12 +1,12 @@
-"""db.watch() over a foreign engine.
+"""db.watch() over a foreign store.
 
-This module turns the engine's changes into events with positions, makes the initial copy, and
+This module turns the driver's changes into events with positions, makes the initial copy, and
 resumes the feed after a broken connection.
 
 * A position within a commit counts only the changes that have the feed's prefix, so it is valid
   only for a feed with the same prefix.
 * The position also moves on while only other keys change. So a watch on a quiet prefix can resume
-  after the engine has dropped the history that followed its last event.
+  after the store has dropped the history that followed its last event.
 * An initial copy starts with the deletion of the whole range, and shows one point in time. The
   changes continue from there.
 
@@ -20,7 +20,7 @@ from marram.api.client.calls import Slices
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause
 from marram.api.handles.scans import CHUNK_ROWS
 from marram.errors import ConnectionLost, LogGone
-from marram.foreign.engine import Change, Feed
+from marram.foreign.driver import Change, Feed
 from marram.foreign.keys import Keys, Pages, ReadAt
 from marram.foundation.coding.event import Event, FeedPosition
 from marram.foundation.coding.position import Position
@@ -28,7 +28,7 @@ from marram.foundation.coding.prefix import after_prefix
 
 
 class AsyncForeignSource:
-    """The source of events for a watch on a foreign engine."""
+    """The source of events for a watch on a foreign store."""
 
     _feed: Feed | None = None
 
@@ -126,15 +126,15 @@ class AsyncForeignSource:
                 self._after = FeedPosition(*feed.examined)
 
     async def _follow(self, after: FeedPosition) -> Feed:
-        """Open the engine's feed after a position. Raises LogGone."""
+        """Open the driver's feed after a position. Raises LogGone."""
         await self._check_known(after)
-        return await self._keys.engine.watch(
+        return await self._keys.driver.watch(
             self._within, _last_complete(after), Position(*after[:2])
         )
 
     async def _check_known(self, after: FeedPosition) -> None:
         """Raise LogGone unless `after` is part of this store's history."""
-        if not await self._keys.engine.has(Position(*after[:2])):
+        if not await self._keys.driver.has(Position(*after[:2])):
             raise LogGone(f"{after} is not here: it was lost in a failover, or is another store's")
 
     def _events_of(self, changes: list[Change], after: FeedPosition) -> list[Event]:
@@ -158,8 +158,8 @@ class _Copy:
 
     def __init__(self, keys: Keys, prefix: bytes) -> None:
         stop = after_prefix(prefix)
-        self._view = ReadAt()
-        self._pages = Pages(keys, Slices(prefix, None, None, False, None, CHUNK_ROWS), self._view)
+        self._reader = ReadAt()
+        self._pages = Pages(keys, Slices(prefix, None, None, False, None, CHUNK_ROWS), self._reader)
         # One event is always kept back, because the last one has to carry the position.
         self._last = Event("delete_range", prefix, stop, 0, "", "")
 
@@ -167,8 +167,8 @@ class _Copy:
         """Return the next events; with the last ones, also the position to continue from."""
         rows = await self._pages.fetch()
         if rows is None:
-            assert self._view.position is not None
-            position = FeedPosition(*self._view.position)
+            assert self._reader.position is not None
+            position = FeedPosition(*self._reader.position)
             return [self._last._replace(position=str(position))], position
         events = [self._last, *(Event("put", key, value, 0, "") for key, value in rows)]
         self._last = events.pop()

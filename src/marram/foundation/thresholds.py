@@ -2,7 +2,7 @@
 
 marram stores collections in its own way, but some of Redis's replies depend on these sizes: the
 name that OBJECT ENCODING gives, how many entries XTRIM removes with "~", and the bytes of a
-HyperLogLog. CONFIG SET changes them, and command handlers find them in their View.
+HyperLogLog. CONFIG SET changes them, and command handlers find them in their KeyspaceReader.
 
 Threading: immutable values.
 """

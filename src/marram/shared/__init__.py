@@ -14,7 +14,7 @@ store moves back to it. The handles stay the same throughout.
     following.py       a watch that continues after a move
     backups.py         where a backup goes
     sharing.py         where the store is, and when this process opens it
-    local_owner.py     a process that has the store: how it hands it over
+    local_host.py      a process that has the store: how it hands it over
     watcher.py         the one thread that waits for the visitors of all such directories
     moved_lock.py      an exclusive transaction that is open when the store moves
     waits.py           how long a call may wait for an owner

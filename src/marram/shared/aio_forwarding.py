@@ -24,7 +24,7 @@ from marram.api.client.aio_remote import AsyncRemoteDB
 from marram.api.client.target import Target
 from marram.api.embedded.aio_db import AsyncDB
 from marram.api.handles.acks import Acks
-from marram.api.handles.aio_views import AsyncView
+from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.scans import AsyncChunks, Pair, Scan
 from marram.api.handles.writes import Limits, Write
@@ -138,12 +138,12 @@ class AsyncForwarding(AsyncRemoteDB):
 
         return await self._on_either(here, lambda db: db._position())
 
-    async def _open_view(self, at_least: Position | None) -> AsyncView:
-        return await self._forward(lambda db: db._open_view(at_least))
+    async def _open_reader(self, at_least: Position | None) -> AsyncReader:
+        return await self._forward(lambda db: db._open_reader(at_least))
 
     async def _begin(
         self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]
-    ) -> AsyncView:
+    ) -> AsyncReader:
         with nullcontext() if lock_s is None else patient_for(lock_s):
             return await self._forward(lambda db: db._begin(acks, lock_s, reads), acks)
 

@@ -14,7 +14,7 @@ waits until that one is ready. The new socket replaces a dead one that a killed 
   not refused meanwhile: they wait in the socket's queue.
 * If the owner cannot start, its starter raises the error, as marram.open() would have.
 * A connection is returned once a PING on it was answered. The listener may be a program that has
-  the store itself (local_owner.py), and must first hand it over. If that program does not, the
+  the store itself (local_host.py), and must first hand it over. If that program does not, the
   visitor logs a warning after WARN_S, and raises Locked after LIMIT_S or the call's own limit
   (waits.py). The program notes in owner.lock what it is doing, and the messages repeat that.
 * No wait is a blocking system call, which would stop all greenlets under gevent.
@@ -55,10 +55,10 @@ from marram.errors import (
     Unsupported,
 )
 from marram.foundation.env import posix_env
+from marram.foundation.env.file_users import explain
 from marram.foundation.env.key_versions import KeyVersions
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.lock import stopped
-from marram.foundation.env.ownership import explain
 from marram.foundation.env.polling import wait_readable
 from marram.foundation.env.posix import stopped_owner
 from marram.foundation.env.presence import Presence, is_anyone_present

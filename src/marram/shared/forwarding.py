@@ -26,8 +26,8 @@ from marram.api.embedded.db import DB
 from marram.api.handle import Handle
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.readers import Reader
 from marram.api.handles.scans import Chunks, Pair, Scan
-from marram.api.handles.views import View
 from marram.api.handles.writes import Limits, Write
 from marram.commands.call import Call
 from marram.errors import Closed, Moved
@@ -137,10 +137,10 @@ class Forwarding(RemoteDB):
 
         return self._on_either(here, lambda db: db._position())
 
-    def _open_view(self, at_least: Position | None) -> View:
-        return self._forward(lambda db: db._open_view(at_least))
+    def _open_reader(self, at_least: Position | None) -> Reader:
+        return self._forward(lambda db: db._open_reader(at_least))
 
-    def _begin(self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]) -> View:
+    def _begin(self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]) -> Reader:
         with nullcontext() if lock_s is None else patient_for(lock_s):
             return self._forward(lambda db: db._begin(acks, lock_s, reads), acks)
 

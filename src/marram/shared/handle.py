@@ -21,8 +21,8 @@ from marram.api.embedded.db import DB
 from marram.api.handle import Handle
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.readers import Batch
 from marram.api.handles.scans import Chunks, Scan
-from marram.api.handles.views import Batch
 from marram.api.handles.watch import Source
 from marram.api.recipes import leases
 from marram.errors import Closed, Error, Unsupported

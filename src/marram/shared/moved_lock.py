@@ -10,7 +10,7 @@ So the visitors can read, and their writes wait as they do for any client's tran
 transaction goes on reading its snapshot, and commits through the other end. The lock ends when that
 is shut down or closed.
 
-Not here: when the store moves (local_owner.py), and the transaction (embedded/transaction.py).
+Not here: when the store moves (local_host.py), and the transaction (embedded/transaction.py).
 Threading: commit() by the transaction's thread; release() from any thread.
 """
 

@@ -1,7 +1,7 @@
 """The background owner of a shared directory: a server on one Unix socket, which ends by itself.
 
     starting   It opens the store, and sends "ready" or the error to the process that started it. If
-               that process has the store itself, it first waits for it (local_owner.py), and
+               that process has the store itself, it first waits for it (local_host.py), and
                takes over the lock of its exclusive transaction (moved_lock.py).
     serving    It runs until it has had no client for linger_s; or until, for hand_back_s, its only
                clients were the shared handles of one process, which then opens the store itself.
@@ -60,7 +60,7 @@ from marram.shared.connect import (
     encode_error,
     encode_info,
 )
-from marram.shared.local_owner import needs_checkpoint
+from marram.shared.local_host import needs_checkpoint
 from marram.shared.moved_lock import LOCKED
 from marram.storage.engines.choice import LSM
 

@@ -1,7 +1,7 @@
 """Where a shared directory's store is, seen from one process: here, or at a background owner.
 
 Whichever process has the store listens on owner.sock. So a process that finds no listener is alone,
-and opens the store itself (local_owner.py); all others are clients. The same rule brings the store
+and opens the store itself (local_host.py); all others are clients. The same rule brings the store
 back: a background owner exits when one process is left, and that process's next call finds no
 listener.
 
@@ -38,7 +38,7 @@ from marram.foundation.env.layout import OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.presence import Presence
 from marram.foundation.options import Options, options_from
 from marram.shared.connect import HAND_BACK_S, SHARING_LIBRARY, OwnerConnector
-from marram.shared.local_owner import LocalOwner
+from marram.shared.local_host import LocalHost
 from marram.storage.store.store import Store
 from marram.version import __version__
 
@@ -50,7 +50,7 @@ class _Directory:
 
     def __init__(self, path: str) -> None:
         self.lock = threading.RLock()  # held while the store is looked for, opened or closed
-        self.owner: LocalOwner | None = None  # the last one that this process was
+        self.host: LocalHost | None = None  # the last one that this process was
         self.sharings: WeakSet[Sharing] = WeakSet()  # the open ones
         self.presence = Presence(f"{path}/{OWNER_LOG}")  # shown unless this process has the store
         self.opened_ns = 0  # when it became that
@@ -68,13 +68,13 @@ class _Directory:
 
     def close_if_unused(self) -> None:
         """Close the store unless a handle is left that can use it. Needs the lock."""
-        owner = self.owner
+        host = self.host
         try:
             if not self.is_used():
-                if owner is not None:
-                    owner.close()
-            elif owner is not None and all(each.refuses(owner.options) for each in self.sharings):
-                owner.give_up()  # their next call opens it with their own options
+                if host is not None:
+                    host.close()
+            elif host is not None and all(each.refuses(host.options) for each in self.sharings):
+                host.give_up()  # their next call opens it with their own options
         finally:
             if not self.is_used():
                 self.presence.end()
@@ -111,7 +111,7 @@ class Sharing(OwnerConnector):
         self._directory = _directories.setdefault(
             os.path.realpath(directory), _Directory(directory)
         )
-        self._checked: ref[LocalOwner] | None = None  # the last one whose options were checked
+        self._checked: ref[LocalHost] | None = None  # the last one whose options were checked
         self.presence = self._directory.presence
         with self._directory.lock:
             self._directory.sharings.add(self)
@@ -134,19 +134,19 @@ class Sharing(OwnerConnector):
         if self.is_closed:
             raise Closed("the store is closed")
         notice_fork()
-        owner = self._directory.owner
-        if owner is None or (store := owner.store) is None:
+        host = self._directory.host
+        if host is None or (store := host.store) is None:
             return None
-        if self._checked is None or self._checked() is not owner:
-            self.check_options(owner.options)
-            self._checked = ref(owner)
+        if self._checked is None or self._checked() is not host:
+            self.check_options(host.options)
+            self._checked = ref(host)
         return store
 
     @property
     def is_alone(self) -> bool:
         """Whether this process has the store."""
-        owner = self._directory.owner
-        return owner is not None and owner.store is not None
+        host = self._directory.host
+        return host is not None and host.store is not None
 
     def check_moved(self, error: Closed, used: Store | None) -> None:
         """Return if a call that raised `error` can be repeated on the other side; else raise.
@@ -206,8 +206,8 @@ class Sharing(OwnerConnector):
         notice_fork()
         directory = self._directory
         with directory.lock:
-            if directory.owner is not None:
-                directory.owner.check()
+            if directory.host is not None:
+                directory.host.check()
             if self.store() is not None:
                 raise Moved("the store is in this process")
             # An owner hands the store back only to a client with this name.
@@ -240,7 +240,7 @@ class Sharing(OwnerConnector):
                 directory = self._directory
                 directory.presence.end()
                 directory.opened_ns = posix_env().monotonic_ns()
-                directory.owner = LocalOwner(db.store, listener, self.linger_s, directory)
+                directory.host = LocalHost(db.store, listener, self.linger_s, directory)
             except BaseException:
                 db.close()
                 raise
@@ -266,7 +266,7 @@ def _host_suits_threads() -> bool:
 def _forget_in_child() -> None:
     """The parent has the store, and its threads, which may have held a lock, are gone."""
     for directory in list(_directories.values()):
-        directory.lock, directory.owner = threading.RLock(), None
+        directory.lock, directory.host = threading.RLock(), None
         for sharing in directory.sharings:
             sharing._was_client = False
 
@@ -274,8 +274,8 @@ def _forget_in_child() -> None:
 def _at_exit() -> None:
     notice_fork()
     for directory in list(_directories.values()):
-        if directory.owner is not None:
-            directory.owner.at_exit()
+        if directory.host is not None:
+            directory.host.at_exit()
 
 
 in_child(_forget_in_child)

@@ -6,7 +6,7 @@ thread that ends with it. So a slow directory delays no other.
 
 The thread starts with the first directory, and has ended when the last one was removed.
 
-Not here: what is done for a directory (local_owner.py).
+Not here: what is done for a directory (local_host.py).
 Threading: any thread. The thread takes no lock, because a finalizer that it runs may close a store.
 """
 

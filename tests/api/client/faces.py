@@ -32,7 +32,7 @@ from marram.shared.connect import OwnerConnector
 from marram.shared.opening import NEAR_BYTES
 from marram.storage.store.directory import prepare_directory
 from tests.api.client import postgres_server
-from tests.api.client.dict_engine import DictEngine
+from tests.api.client.dict_driver import DictDriver
 from tests.api.client.etcd_server import shared_url
 from tests.api.client.spread import await_groups, group, two_groups
 from tests.server.serving import DEADLINE_S, Running, config_for
@@ -46,7 +46,7 @@ FACES = ("DB", "RemoteDB", "AsyncDB", "AsyncRemoteDB")
 # Every method of a blocking client is that of the asynchronous one, waited for (client/sync.py), so
 # that one of the two is enough for these.
 FOREIGN = ("EtcdDB", "PostgresDB", "PooledPostgresDB", "DictDB")
-"""The same API over etcd, PostgreSQL, PgBouncer, and the smallest engine that there can be."""
+"""The same API over etcd, PostgreSQL, PgBouncer, and the smallest driver that there can be."""
 SHARED = ("SharedDB", "VisitedSharedDB", "AsyncSharedDB", "AsyncVisitedSharedDB")
 """marram's own in a shared directory: alone, and with a visitor who keeps a background owner."""
 APART = "GroupsDB"
@@ -192,9 +192,9 @@ def awaited(opening: Any) -> Coroutine[Any, Any, Any]:
     return wait()
 
 
-def engine_of(db: Any) -> Any:
-    """The engine behind a handle on etcd or PostgreSQL."""
-    return (db if isinstance(db, AsyncForeignDB) else db._db)._keys.engine
+def driver_of(db: Any) -> Any:
+    """The driver behind a handle on etcd or PostgreSQL."""
+    return (db if isinstance(db, AsyncForeignDB) else db._db)._keys.driver
 
 
 def url_of(running: Running, keyspace: int = 0) -> str:
@@ -255,7 +255,7 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
         if face == "DictDB":
             place = ForeignTarget("dict", ("here",), b"below/")
             yield Face(
-                stack.enter_context(ConnectedDB(AsyncForeignDB(place, DictEngine(), None), 1))
+                stack.enter_context(ConnectedDB(AsyncForeignDB(place, DictDriver(), None), 1))
             )
             return
         if face in SHARED:

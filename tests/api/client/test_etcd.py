@@ -31,7 +31,7 @@ from marram.foreign.keys import Changes
 from marram.foreign.url import parse_foreign_url
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT
 from marram.lab.prove.relay import Relay
-from tests.api.client.dict_engine import DictEngine
+from tests.api.client.dict_driver import DictDriver
 from tests.api.client.etcd_server import Etcd, Members, etcd, shared, shared_url
 from tests.depth import DEPTH
 from tests.hookless import HOOKLESS
@@ -347,7 +347,7 @@ def test_a_write_that_overload_refused_is_repeated_until_the_timeout():
         db.put(b"k", b"v")
         assert not left
         left.extend([overload] * 100)
-        db._db._keys.engine._channels._timeout_s = 1
+        db._db._keys.driver._channels._timeout_s = 1
         with pytest.raises(marram.ServerError, match="too many requests"):
             db.put(b"k", b"v")
 
@@ -385,16 +385,16 @@ def test_a_quiet_watch_leaves_a_member_that_has_vanished():
 
 def test_a_long_reverse_scan_asks_for_the_whole_range_only_a_few_times(monkeypatch):
     monkeypatch.setattr("marram.foreign.keys.CHUNK_ROWS", 7)
-    engine, keys, sorted_keys = DictEngine(), [b"%03d" % number for number in range(300)], []
-    scan = engine.scan
+    driver, keys, sorted_keys = DictDriver(), [b"%03d" % number for number in range(300)], []
+    scan = driver.scan
 
     async def counted(within, limit, *, reverse=False, at=0):
         if reverse:
             sorted_keys.extend((await scan(within, len(keys), at=at)).rows)
         return await scan(within, limit, reverse=reverse, at=at)
 
-    monkeypatch.setattr(engine, "scan", counted)
-    db = ConnectedDB(AsyncForeignDB(parse_foreign_url("etcd://127.0.0.1/app"), engine, None), 1)
+    monkeypatch.setattr(driver, "scan", counted)
+    db = ConnectedDB(AsyncForeignDB(parse_foreign_url("etcd://127.0.0.1/app"), driver, None), 1)
     db.put_many(dict.fromkeys(keys, b""))
     for chunk, start, limit in ((5, 0, None), (7, 20, None), (9, 3, 200), (70, 0, None)):
         sorted_keys.clear()
@@ -516,7 +516,7 @@ def test_a_user_logs_in_again_when_etcd_has_forgotten_the_token(tmp_path):
         with marram.connect(f"etcd://root:s3cret@{server.address}") as db:
             assert "s3cret" not in repr(db)
             db.put(b"k", b"v")
-            link: Any = db._db._keys.engine._channels
+            link: Any = db._db._keys.driver._channels
             link._login = (("token", "forgotten.1"),)
             db.put(b"k", b"w")
             assert db.get(b"k") == b"w"

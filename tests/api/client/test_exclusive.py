@@ -40,7 +40,7 @@ def test_commit_if_writes_all_and_returns_the_sums_or_returns_what_it_found(db):
     check_commit_if(db)
 
 
-def test_a_foreign_engine_has_commit_if_but_no_exclusive_transactions(tmp_path):
+def test_a_foreign_store_has_commit_if_but_no_exclusive_transactions(tmp_path):
     with opened("DictDB", tmp_path) as db:
         check_commit_if(db)
         with pytest.raises(marram.Unsupported, match="use run"):

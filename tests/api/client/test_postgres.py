@@ -20,13 +20,13 @@ import pytest
 
 import marram
 from marram.cli import app
-from marram.foreign import postgres as engine
+from marram.foreign import postgres as driver
 from marram.foreign import postgres_connection, postgres_group, postgres_sql
 from marram.foreign.postgres_connection import Connection
 from marram.foreign.postgres_url import parse_postgres_url
 from marram.foundation.coding.event import read_feed_position
 from marram.lab.prove.relay import Relay
-from tests.api.client.faces import engine_of
+from tests.api.client.faces import driver_of
 from tests.api.client.postgres_server import new_schema, postgres, shared
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S
@@ -72,14 +72,14 @@ def blocked(sql: Any) -> list[int]:
 def test_iterating_over_the_keys_fetches_no_values(db, monkeypatch):
     keys, fetched = [b"%03d" % number for number in range(20)], []
     db.put_many(dict.fromkeys(keys, b"value"))
-    read_rows = engine._with_head
+    read_rows = driver._with_head
 
     def noting(result, at):
         head, rows = read_rows(result, at)
         fetched.extend(row[1] for row in rows)
         return head, rows
 
-    monkeypatch.setattr(engine, "_with_head", noting)
+    monkeypatch.setattr(driver, "_with_head", noting)
     monkeypatch.setattr(type(db), "_chunk_rows", 3)
     later = iter(db)
     assert next(later) == keys[0]
@@ -129,8 +129,8 @@ def test_the_limits_are_its_own_and_not_etcds(db):
 
 @pytest.mark.parametrize("recent", [0, 256])
 def test_every_snapshot_and_the_feed_agree_with_a_dict(db, monkeypatch, recent):
-    monkeypatch.setattr(engine, "_RECENT_COMMITS", recent)
-    engine_of(db)._pool.is_distributed = not recent
+    monkeypatch.setattr(driver, "_RECENT_COMMITS", recent)
+    driver_of(db)._pool.is_distributed = not recent
     rng, keys = random.Random(recent), [b"%02d" % number for number in range(12)]
     begin, model, past = db.position, {}, []
     for step in range(30):
@@ -158,7 +158,7 @@ def test_every_snapshot_and_the_feed_agree_with_a_dict(db, monkeypatch, recent):
 
 
 def test_writers_remove_expired_keys_and_old_history(db, sql, monkeypatch):
-    monkeypatch.setattr(engine, "_UPKEEP_ROWS", 3)
+    monkeypatch.setattr(driver, "_UPKEEP_ROWS", 3)
     begin, snapshot = db.position, db.snapshot()
     db.put_many({b"%d" % number: b"" for number in range(10)}, ttl=0.001)
     sql.execute("UPDATE marram_head SET history_s = 0")
@@ -177,7 +177,7 @@ def test_the_sequence_goes_on_after_all_history_is_too_old(db, sql):
     db.put(b"k", b"1")
     before = db.position
     sql.execute("UPDATE marram_head SET history_s = 0")
-    engine_of(db)._upkeep_at_ns = 0
+    driver_of(db)._upkeep_at_ns = 0
     assert not db.delete(b"missing")  # does the upkeep, and changes nothing
     assert db.position == before
     assert sql.execute("SELECT sequence FROM marram_history").fetchall() == [(before.sequence,)]
@@ -302,7 +302,7 @@ def test_a_child_process_and_an_unpickled_handle_connect_by_themselves(db):
 def round_trips(db: Any) -> Iterator[list[Any]]:
     """Yield a list that gets an item for each round trip, with the upkeep turned off."""
     send, sent = Connection._send, []
-    engine_of(db)._upkeep_at_ns = 2**63
+    driver_of(db)._upkeep_at_ns = 2**63
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Connection, "_send", lambda *a, **k: sent.append(a) or send(*a, **k))
         yield sent
@@ -375,7 +375,7 @@ def test_a_jobs_steps_write_what_its_transactions_would(db, queue, sql, monkeypa
         ]
 
     in_sql = changes()
-    monkeypatch.setattr(engine_of(db), "job_steps", None)
+    monkeypatch.setattr(driver_of(db), "job_steps", None)
     assert changes() == in_sql
 
 
@@ -419,7 +419,7 @@ def test_a_claim_that_waited_does_not_take_a_job_that_was_deleted(queue, sql):
 
 
 def test_a_claim_whose_outcome_is_unknown_is_no_attempt(db, queue, monkeypatch):
-    steps = engine_of(db).job_steps
+    steps = driver_of(db).job_steps
 
     async def lost(*given: Any) -> None:
         assert await type(steps).claim(steps, *given)
@@ -438,7 +438,7 @@ def test_a_claim_whose_outcome_is_unknown_is_no_attempt(db, queue, monkeypatch):
 
 
 def queued(db: Any) -> int:
-    return len(engine_of(db)._commits._queue)
+    return len(driver_of(db)._commits._queue)
 
 
 @contextmanager
@@ -491,7 +491,7 @@ def test_adjacent_puts_of_different_keys_are_one_commit(db, sql, many):
 
 
 def test_the_next_group_waits_for_the_callers_of_the_last(db, sql, monkeypatch):
-    gathered, limits = engine_of(db)._commits._gathered, []
+    gathered, limits = driver_of(db)._commits._gathered, []
     wait = gathered.wait
 
     def wait_for_all(limit_s: float) -> bool:
@@ -641,7 +641,7 @@ def test_a_reply_lost_after_the_commit_is_in_doubt_and_counts_nothing_twice(coun
         sql.execute("SET search_path = app")
 
         begin, names = db.position, [b"lost %d" % number for number in range(count)]
-        commits = engine_of(db)._commits
+        commits = driver_of(db)._commits
         db.increment(b"n")  # prepares the statements
 
         async def lossy(connection: Connection, checks: Any, changes: Any) -> Any:

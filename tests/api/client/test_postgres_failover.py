@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 
 import marram
-from tests.api.client.faces import engine_of
+from tests.api.client.faces import driver_of
 from tests.api.client.postgres_server import postgres
 from tests.api.client.test_postgres import eventually
 from tests.server.serving import DEADLINE_S
@@ -178,7 +178,7 @@ def test_an_asynchronous_failover_reports_every_loss_and_keeps_what_survived(mon
         assert list(feed) == []
         for event in restarting:
             event.apply(copy)
-        engine, commit = engine_of(db), engine_of(db).commit
+        driver, commit = driver_of(db), driver_of(db).commit
 
         async def fail_over_first(changes):
             """Between the read and the commit of increment(), the same sequences are used again."""
@@ -194,7 +194,7 @@ def test_an_asynchronous_failover_reports_every_loss_and_keeps_what_survived(mon
                 assert other.position.sequence == lost.sequence
             return await commit(changes)
 
-        monkeypatch.setattr(engine, "commit", fail_over_first)
+        monkeypatch.setattr(driver, "commit", fail_over_first)
         assert db.increment(b"balance", 0) == 5
 
         for call, error in [
@@ -221,7 +221,7 @@ def test_an_asynchronous_failover_reports_every_loss_and_keeps_what_survived(mon
 def test_a_watch_on_a_standby_does_not_keep_opening_connections():
     with replicated(is_synchronous=False) as (_, standby, url), connect(url) as db:
         with connect(f"{standby.url('app')}&target_session_attrs=any") as replica:
-            pool, opened = engine_of(replica)._pool, []
+            pool, opened = driver_of(replica)._pool, []
             pool.connect = lambda connect=pool.connect: opened.append(1) or connect()
             feed = replica.watch(timeout=DEADLINE_S)
             for number in range(5):

@@ -13,7 +13,7 @@ import pytest
 import marram
 from marram.foreign import postgres_sql
 from marram.foreign.postgres_connection import Connection
-from tests.api.client.faces import engine_of
+from tests.api.client.faces import driver_of
 from tests.api.client.postgres_server import new_schema, postgres, shared
 from tests.api.client.test_postgres import db, eventually, schema, sql, url  # noqa: F401
 from tests.ports import free_port
@@ -161,7 +161,7 @@ def test_a_feed_reads_whole_commits_up_to_a_size(db):
 def test_a_step_of_upkeep_is_bounded_in_bytes(db, sql):
     db.put_many({b"%d" % number: bytes(MIB) for number in range(3 * PAGE_VALUES)}, ttl=3600)
     sql.execute("UPDATE marram_keys SET deadline_ms = 1")
-    engine_of(db)._upkeep_at_ns = 0
+    driver_of(db)._upkeep_at_ns = 0
     left = []
     for _ in range(3):
         db.put(b"k", b"")
@@ -178,7 +178,7 @@ def test_upkeep_keeps_up_with_commits_that_are_larger_than_its_steps(
     monkeypatch.setattr("marram.foreign.postgres._UPKEEP_ROWS", 20)
     monkeypatch.setattr("marram.foreign.postgres._UPKEEP_NS", 0)
     sql.execute("UPDATE marram_head SET history_s = 0")
-    engine_of(db)._upkeep_at_ns = 0
+    driver_of(db)._upkeep_at_ns = 0
     for turn in range(6):
         keys = [b"%d/%d" % (turn * expires, number) for number in range(count)]
         db.put_many(dict.fromkeys(keys, bytes(size_bytes)), ttl=3600)
@@ -195,7 +195,7 @@ def test_history_and_marks_from_a_clock_that_was_far_ahead_are_trimmed(role, sql
         for _ in range(3):
             writer.put(b"k", b"")
         sql.execute("UPDATE marram_history SET made_ms = made_ms + 365 * 86400000::bigint")
-        engine_of(writer)._upkeep_at_ns = 0
+        driver_of(writer)._upkeep_at_ns = 0
         writer.put(b"k", b"")
     for table in "marram_history", "marram_marks":
         assert sql.execute(f"SELECT sequence FROM {table} ORDER BY 1").fetchall() == [(4,), (5,)]
@@ -206,7 +206,7 @@ def test_a_writer_that_may_not_trim_the_history_says_so_once(role, sql, schema, 
     with marram.connect(role) as writer:
         writer.put(b"k", b"")
         sql.execute("UPDATE marram_head SET history_s = 0")
-        engine_of(writer)._upkeep_at_ns = 0
+        driver_of(writer)._upkeep_at_ns = 0
         for _ in range(3):
             writer.put(b"k", b"")
     (record,) = caplog.records

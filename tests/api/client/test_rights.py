@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import marram
-from marram.api.recipes import lock
+from marram.api.recipes import aio_lock
 from tests.api.client.faces import documented_rules, url_of_user
 from tests.server.serving import serving
 
@@ -93,7 +93,7 @@ def test_a_write_behind_a_refused_command_is_not_reported_as_refused(
 def test_a_user_needs_only_the_keys_of_its_own_locks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lock, "is_sweep_due", lambda: True)
+    monkeypatch.setattr(aio_lock, "is_sweep_due", lambda: True)
     rules = [*next(iter(documented_rules().values())), "resetkeys", "~marram-locks/{mine}*"]
     with (
         serving(tmp_path, durability="none") as running,

@@ -13,7 +13,7 @@ import pytest
 
 import marram
 from marram.api.client.calls import Slice, Slices
-from marram.api.client.leader import ClusterView, Member, SlotRange
+from marram.api.client.leader import Member, SlotRange, Topology
 from marram.api.client.shards import Merge, Part, Shards, cover_all_slots, slot_of_range
 from marram.api.client.url import Target
 from marram.api.recipes.leases import Lease
@@ -367,9 +367,9 @@ def test_nothing_is_lost_or_stale_while_slots_move(groups: Two) -> None:
 # -- the parts without sockets ---------------------------------------------------------------------
 
 
-def view(by: bytes, *runs: tuple[int, int, bytes]) -> ClusterView:
+def topology(by: bytes, *runs: tuple[int, int, bytes]) -> Topology:
     """What a server says; groups have one member each, at the port of its letter."""
-    return ClusterView(by, [SlotRange(a, b, [Member("h", ord(who), who)]) for a, b, who in runs])
+    return Topology(by, [SlotRange(a, b, [Member("h", ord(who), who)]) for a, b, who in runs])
 
 
 @pytest.mark.parametrize("face", ["RemoteDB", "AsyncRemoteDB"])
@@ -396,30 +396,32 @@ def test_after_a_write_in_doubt_the_next_one_asks_another_member(tmp_path: Path,
 
 def test_a_shards_own_view_of_its_slots_takes_precedence() -> None:
     groups = Shards(Target("h", ord("f")))
-    groups.learn(view(b"f", (0, 16383, b"l")))  # a follower is asked first, or a group without keys
-    groups.learn(view(b"l", (0, 16383, b"l")))
+    groups.learn(
+        topology(b"f", (0, 16383, b"l"))
+    )  # a follower is asked first, or a group without keys
+    groups.learn(topology(b"l", (0, 16383, b"l")))
 
     def shares() -> dict[str, int]:
         slots = groups.slots or [groups.home] * SLOTS
         return {route.target.address: slots.count(route) for route in groups.routes}
 
     assert shares() == {"h:108": SLOTS}
-    groups.learn(view(b"l", (0, 99, b"m"), (100, 16383, b"l")))
+    groups.learn(topology(b"l", (0, 99, b"m"), (100, 16383, b"l")))
     assert shares() == {"h:109": 100, "h:108": SLOTS - 100}
-    groups.learn(view(b"m", (0, 199, b"m"), (200, 16383, b"l")))
+    groups.learn(topology(b"m", (0, 199, b"m"), (200, 16383, b"l")))
     assert shares() == {"h:109": 200, "h:108": SLOTS - 200}
-    groups.learn(view(b"n", (0, 99, b"l"), (100, 199, b"n"), (200, 16383, b"l")))
+    groups.learn(topology(b"n", (0, 99, b"l"), (100, 199, b"n"), (200, 16383, b"l")))
     assert shares() == {"h:109": 100, "h:110": 100, "h:108": SLOTS - 200}
-    groups.learn(view(b"l", (0, 16383, b"l")))
+    groups.learn(topology(b"l", (0, 16383, b"l")))
     assert shares() == {"h:108": SLOTS}
     assert [len(part) for part in groups.split([b"a", b"b"])] == [2]
 
 
 def test_a_url_may_name_nodes_of_several_shards() -> None:
     groups = Shards(Target("h", ord("a"), others=(("h", ord("b")),)))
-    groups.learn(view(b"a", (0, 16383, b"a")), groups.home)
-    groups.learn(view(b"b", (0, 16383, b"a")), groups.home)  # at another address of the URL
-    groups.learn(view(b"b", (0, 99, b"b"), (100, 16383, b"a")), groups.home)
+    groups.learn(topology(b"a", (0, 16383, b"a")), groups.home)
+    groups.learn(topology(b"b", (0, 16383, b"a")), groups.home)  # at another address of the URL
+    groups.learn(topology(b"b", (0, 99, b"b"), (100, 16383, b"a")), groups.home)
     assert groups.slots is not None
     assert groups.slots.count(groups.home) == SLOTS - 100
     assert [route.target.address for route in groups.routes] == ["h:98", "h:97"]
@@ -428,7 +430,7 @@ def test_a_url_may_name_nodes_of_several_shards() -> None:
 def test_a_shard_found_through_a_follower_is_not_counted_twice() -> None:
     groups = Shards(Target("h", 1))
     members = [Member("h", 2, b"leader"), Member("h", 1, b"follower")]
-    groups.learn(ClusterView(b"leader", [SlotRange(0, 16383, members)]))
+    groups.learn(Topology(b"leader", [SlotRange(0, 16383, members)]))
     assert groups.slots is None
     assert groups.routes == [groups.home]
     groups.check_keyspace(1)

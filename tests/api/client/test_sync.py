@@ -20,6 +20,7 @@ import pytest
 import marram
 from marram.api.client import direct
 from marram.api.client.calls import Call, Opened
+from marram.api.client.readers import RemoteReader
 from marram.api.client.refusals import Redirected
 from marram.api.client.router import Router
 from marram.api.client.run_sync import Timeouts
@@ -27,8 +28,7 @@ from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target
-from marram.api.client.views import RemoteView
-from marram.api.handles.aio_views import AsyncSnapshot
+from marram.api.handles.aio_readers import AsyncSnapshot
 from marram.api.recipes.steps import finished, rows, with_snapshot
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS
@@ -317,7 +317,7 @@ def test_a_snapshot_is_lost_when_its_server_steps_down() -> None:
         async def run(self, call: Any) -> Any:
             raise Redirected("MOVED 0 host:7379", "host:7379")
 
-    snapshot = AsyncSnapshot(RemoteView([DeposedSnapshot()]))  # type: ignore[list-item]
+    snapshot = AsyncSnapshot(RemoteReader([DeposedSnapshot()]))  # type: ignore[list-item]
     for read in (snapshot.get(b"k"), rows(snapshot.scan())):
         with pytest.raises(marram.ConnectionLost, match="no longer the leader"):
             finished(read)

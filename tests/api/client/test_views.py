@@ -18,7 +18,7 @@ import pytest
 import marram
 from marram.api.client import calls
 from marram.api.handles.hiding import FORMER_NAMES
-from marram.api.recipes import coded
+from marram.api.recipes import typed_base
 from marram.api.recipes.sampling import Reservoir
 from marram.commands.call import Call
 from tests.api.client.faces import (
@@ -192,7 +192,7 @@ def test_a_view_neither_lists_nor_clears_collections(store, db, monkeypatch):
     db.sorted_set(b"{v}/d").put(b"m", 1)
     db.hash(b"other").put(b"f", b"v")
     collections = [b"{v}/", b"{v}/b", b"{v}/d"]
-    for gaps_max in (coded.GAPS_MAX, 2):
+    for gaps_max in (typed_base.GAPS_MAX, 2):
         for module in ("typed_methods", "aio_typed_methods"):
             monkeypatch.setattr(f"marram.api.recipes.{module}.GAPS_MAX", gaps_max)
         names.put_many({"a": 1, "b\0": 2, "c": 3, "e": 4})

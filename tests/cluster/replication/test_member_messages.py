@@ -8,7 +8,6 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from marram.cluster.replication.codec import Decoder, encode_message
 from marram.cluster.replication.election import (
     HeartbeatReply,
     LeaderHeartbeat,
@@ -16,6 +15,7 @@ from marram.cluster.replication.election import (
     TimeoutNow,
     VoteReply,
 )
+from marram.cluster.replication.encoding import Decoder, encode_message
 from marram.cluster.replication.member_messages import (
     Health,
     Introduction,

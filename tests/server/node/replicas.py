@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from marram.cluster.replication.codec import decode_hello
+from marram.cluster.replication.encoding import decode_hello
 from marram.commands.spec import CommandError
 from marram.foundation.protocol.frames import FrameParser, Op, encode_error
 from marram.server.node.settings import ReplicationSettings, Settings

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from marram.cluster.replication.codec import encode_message
 from marram.cluster.replication.credentials import NO_PROOF
 from marram.cluster.replication.election import Follow, StepDown
+from marram.cluster.replication.encoding import encode_message
 from marram.cluster.replication.member_messages import Reception
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.frames import encode_ok

@@ -1,6 +1,6 @@
 """Several sessions at once against a small model: MULTI, WATCH, SELECT, pub/sub, expiry, crashes.
 
-The model holds plain dicts and recomputes everything; the node has fast paths, shared views,
+The model holds plain dicts and recomputes everything; the node has fast paths, shared readers,
 batches and registries.
 """
 

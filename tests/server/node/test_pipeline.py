@@ -158,7 +158,7 @@ def test_a_refused_command_changes_nothing(world: World, client: Client) -> None
     assert client("GET", "k") == b"v"
 
 
-def broken(view: Any, args: Any) -> Any:
+def broken(reader: Any, args: Any) -> Any:
     raise ZeroDivisionError
 
 
@@ -449,7 +449,7 @@ def test_messages_arrive_while_replies_are_off(world: World) -> None:
 
 
 def test_a_handler_may_write_many_changes_as_one_batch(world: World, client: Client) -> None:
-    def run(view: Any, args: Any) -> Batch:
+    def run(reader: Any, args: Any) -> Batch:
         return Batch(OK, [put(0, b"a", b"1"), put(0, b"b", b"2")])
 
     row = world.node.rows.find(b"SET")

@@ -17,9 +17,9 @@ def run(db: marram.DB, line: str) -> None:
     row = lookup(args[0])
     assert row is not None
     with db.store.lock:
-        view = db.store.view(0)
-        view.begin(db.store.now_ms())
-        db.store.write(row.run(view, args))
+        reader = db.store.reader(0)
+        reader.begin(db.store.now_ms())
+        db.store.write(row.run(reader, args))
 
 
 @pytest.mark.parametrize("engine", ENGINES)

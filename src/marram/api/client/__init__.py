@@ -26,7 +26,7 @@ The handles:
     aio_key_calls.py     its primitives on a single key
     key_calls.py         their generated twin for threads
     elements.py          the calls of hashes, lists, sets and sorted sets
-    views.py             the views of snapshots and transactions; scans
+    readers.py           the readers of snapshots and transactions; scans
     watch.py             the connections of a change feed
     feeds.py             merges the change feeds of several shards
     blocking.py          runs an asynchronous handle's primitives on a thread

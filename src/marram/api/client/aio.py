@@ -1,4 +1,4 @@
-"""connect_async(): a handle on a server, a cluster or a foreign engine, for asyncio.
+"""connect_async(): a handle on a server, a cluster or a foreign store, for asyncio.
 
 Not here: the handle on marram's servers itself (aio_server.py).
 Threading: on the loop that opens the handle.

@@ -19,7 +19,7 @@ from contextvars import copy_context
 from typing import cast
 
 from marram.api.client.connection import Unsent, explain_handshake, handshake, read_handshake
-from marram.api.client.leader import ClusterView
+from marram.api.client.leader import Topology
 from marram.api.client.target import Connector, Target
 from marram.api.client.tls import arguments, reason
 from marram.errors import ConnectionLost, ProtocolError
@@ -46,7 +46,7 @@ class Stream(asyncio.Protocol):
         self.was_used: bool = False
         self.snapshots = 0  # open on this stream; aio_transport.py counts them
         self.address = address
-        self.view: ClusterView | None = None  # from the handshake
+        self.topology: Topology | None = None  # from the handshake
         self.timeout_s = timeout_s
         self._loop = asyncio.get_running_loop()
         self._parser = ReplyParser()
@@ -89,7 +89,7 @@ class Stream(asyncio.Protocol):
             raise ConnectionLost(f"cannot connect to {target.address}: {reason(error)}") from error
         try:
             greeting, count = handshake(target)
-            stream.view = read_handshake(await stream.exchange(greeting, count), leads=leads)
+            stream.topology = read_handshake(await stream.exchange(greeting, count), leads=leads)
         except BaseException as error:
             explain_handshake(error, target)
             stream.close()

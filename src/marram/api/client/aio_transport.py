@@ -186,7 +186,7 @@ class SharedConnection:
         while True:
             stream = await (self._stream_for_lock(lock) if lock else self._stream_for_snapshot())
             was_used = stream.was_used
-            call = with_slots(calls.open_snapshot(lock), is_clustered=stream.view is not None)
+            call = with_slots(calls.open_snapshot(lock), is_clustered=stream.topology is not None)
             opening = asyncio.ensure_future(run_on(stream, call))
             try:
                 part = await asyncio.shield(opening)
@@ -210,7 +210,7 @@ class SharedConnection:
         """See Transport."""
         self.check()
         stream = await Stream.connect(self.target, self.timeout_s)
-        self.shards.learn(stream.view, self.route)
+        self.shards.learn(stream.topology, self.route)
         if self.closed:
             stream.close()
         self.check()
@@ -230,7 +230,7 @@ class SharedConnection:
         stream = await Stream.connect(target, self.timeout_s, leads=False)
         stream.close()
         await stream.wait_closed()
-        self.shards.learn(stream.view)
+        self.shards.learn(stream.topology)
 
     async def close(self) -> None:
         """See Transport."""
@@ -260,7 +260,7 @@ class SharedConnection:
         if task.cancelled() or task.exception() is not None:
             return
         stream = task.result()
-        self.shards.learn(stream.view, self.route)
+        self.shards.learn(stream.topology, self.route)
         if self.closed:
             stream.close()
         else:

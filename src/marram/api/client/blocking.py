@@ -3,7 +3,7 @@
 The coroutines run on the calling thread, without an event loop (run_sync.py). A handle on etcd or
 PostgreSQL is just this; one on marram's servers has shorter ways for single keys (sync.py).
 
-Threading: a handle from any thread; a view by one thread at a time.
+Threading: a handle from any thread; a reader by one thread at a time.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from marram.api.client.aio_remote import AsyncRemoteDB
 from marram.api.client.remote import Located, RemoteDB
 from marram.api.client.run_sync import block_on, each
 from marram.api.handles.acks import Acks
-from marram.api.handles.aio_views import AsyncView
+from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.aio_watch import AsyncSource
 from marram.api.handles.job_steps import JobKeys, JobSteps
 from marram.api.handles.loading import Portion
 from marram.api.handles.pending import Overlay
+from marram.api.handles.readers import Reader
 from marram.api.handles.scans import Chunks, Scan
-from marram.api.handles.views import View
 from marram.api.handles.writes import ReadsAndWrites, Write
 from marram.commands.call import Call
 from marram.foundation.arguments import Columns, Duration
@@ -117,11 +117,11 @@ class BlockingDB(RemoteDB):
     def _position(self) -> Position:
         return block_on(self._db._position())
 
-    def _open_view(self, at_least: Position | None) -> View:
-        return BlockingView(block_on(self._db._open_view(at_least)))
+    def _open_reader(self, at_least: Position | None) -> Reader:
+        return BlockingReader(block_on(self._db._open_reader(at_least)))
 
-    def _begin(self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]) -> View:
-        return BlockingView(block_on(self._db._begin(acks, lock_s, reads)))
+    def _begin(self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]) -> Reader:
+        return BlockingReader(block_on(self._db._begin(acks, lock_s, reads)))
 
     def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
         block_on(self._db._commit_batch(writes, acks))
@@ -208,35 +208,35 @@ class BlockingDB(RemoteDB):
         return block_on(self._db._send_everywhere(call))
 
 
-class BlockingView(View):
-    """An asynchronous view, for a thread."""
+class BlockingReader(Reader):
+    """An asynchronous reader, for a thread."""
 
-    __slots__ = ("_view",)
+    __slots__ = ("_reader",)
 
-    def __init__(self, view: AsyncView) -> None:
-        self._view = view
+    def __init__(self, reader: AsyncReader) -> None:
+        self._reader = reader
 
     @property
     def position(self) -> Position:
-        return self._view.position
+        return self._reader.position
 
     def get(self, key: bytes) -> bytes | None:
-        return block_on(self._view.get(key))
+        return block_on(self._reader.get(key))
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        return block_on(self._view.get_many(keys))
+        return block_on(self._reader.get_many(keys))
 
     def chunks(self, wanted: Scan) -> Chunks:
-        return each(self._view.chunks(wanted))
+        return each(self._reader.chunks(wanted))
 
     def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> Chunks:
-        return each(self._view.overlaid_chunks(wanted, overlay))
+        return each(self._reader.overlaid_chunks(wanted, overlay))
 
     def commit(self, done: ReadsAndWrites) -> None:
-        block_on(self._view.commit(done))
+        block_on(self._reader.commit(done))
 
     def close(self) -> None:
-        block_on(self._view.close())
+        block_on(self._reader.close())
 
 
 class _BlockingSource:

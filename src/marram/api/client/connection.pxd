@@ -11,7 +11,7 @@ cpdef answer_of(call, list replies)
 @cython.final
 cdef class Connection:
     cdef object __weakref__
-    cdef readonly object target, address, forks, view
+    cdef readonly object target, address, forks, topology
     cdef public object timeout_s, permit, versions, _poll
     cdef readonly object _socket
     cdef object _timeout_s

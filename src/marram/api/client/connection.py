@@ -18,7 +18,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from marram.api.client.calls import Call
-from marram.api.client.leader import LOST, ClusterView, Route, check_leads, read_cluster_view
+from marram.api.client.leader import LOST, Route, Topology, check_leads, read_topology
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.target import DEFAULT_PORT, Target
 from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError, Unsupported
@@ -63,8 +63,8 @@ def handshake(target: Target) -> tuple[bytes, int]:
     return b"".join(map(encode_command, commands)), len(commands)
 
 
-def read_handshake(replies: list[Reply], *, leads: bool) -> ClusterView | None:
-    """Return the server's view of the cluster; None if it is not a cluster node.
+def read_handshake(replies: list[Reply], *, leads: bool) -> Topology | None:
+    """Return the topology that the server knows; None if it is not a cluster node.
 
     leads: raise Redirected if the server is a cluster node, but not its shard's leader.
     Raises the error with which the server refused HELLO or SELECT, and Unsupported if it is not
@@ -79,10 +79,10 @@ def read_handshake(replies: list[Reply], *, leads: bool) -> ClusterView | None:
             "this is not a marram server, but Redis or one like it: use redis-py for it, or copy "
             "its data with `marram import`"
         )
-    view = read_cluster_view(hello, node, slots)
+    topology = read_topology(hello, node, slots)
     if leads:
-        check_leads(hello, view)
-    return view
+        check_leads(hello, topology)
+    return topology
 
 
 def explain_handshake(error: BaseException, target: Target) -> None:
@@ -140,8 +140,8 @@ class Connection:
         "permit",
         "target",
         "timeout_s",
+        "topology",
         "versions",
-        "view",
     )
 
     def __init__(
@@ -170,7 +170,7 @@ class Connection:
         self._is_closing = False  # the server has sent CLOSING_PUSH
         greeting, count = handshake(target)
         try:
-            self.view: ClusterView | None = read_handshake(
+            self.topology: Topology | None = read_handshake(
                 self.exchange(greeting, count), leads=leads
             )
         except BaseException as error:

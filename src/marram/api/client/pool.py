@@ -244,7 +244,7 @@ class Connections:
         Raises Closed.
         """
         self._made[id(made)] = made
-        self.shards.learn(made.view, self.route)
+        self.shards.learn(made.topology, self.route)
         connector = self.route.target.connector
         if connector is not None:
             self.near = connector.near(self.near, self.keyspace)

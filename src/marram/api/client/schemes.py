@@ -18,7 +18,7 @@ def is_postgres(url: str) -> bool:
 
 
 def is_foreign(url: str) -> bool:
-    """Return whether a URL names a foreign engine."""
+    """Return whether a URL names a foreign store."""
     return isinstance(url, str) and (
         is_postgres(url) or url.partition("://")[0] in ("etcd", "etcds")
     )

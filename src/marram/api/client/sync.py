@@ -1,4 +1,4 @@
-"""connect(): a handle on a server, a cluster or a foreign engine, for threads.
+"""connect(): a handle on a server, a cluster or a foreign store, for threads.
 
 Each wraps an asynchronous handle (blocking.py). On marram's servers, the calls on single keys take
 a shorter way, without coroutines (pooled.py).

@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
 from marram.api.client.connection import Connection, Unsent, answer_of, in_doubt, request_of
-from marram.api.client.leader import LOST, ClusterView, Route
+from marram.api.client.leader import LOST, Route, Topology
 from marram.api.client.pool import Connections
 from marram.api.client.shards import Shards, with_slots
 from marram.api.client.target import Target
@@ -71,7 +71,7 @@ class Pool(Connections):
         """See Transport."""
         self.check()
         made = Connection(self.target, self.timeout_s, self.forks)
-        self.shards.learn(made.view, self.route)
+        self.shards.learn(made.topology, self.route)
         dedicated = DedicatedSocket(self, Guard(made))
         self.check()  # close() may have come before it could see this one
         return dedicated
@@ -96,7 +96,7 @@ class Pool(Connections):
         """See Transport."""
         connection = Connection(target, self.timeout_s, leads=False)
         connection.close()
-        self.shards.learn(connection.view)
+        self.shards.learn(connection.topology)
 
     async def close(self) -> None:
         """Close the idle connections now, and the others when they come back; idempotent.
@@ -185,14 +185,14 @@ class DedicatedSocket:
 class LeasedConnection:
     """A connection lent to one caller. It is closed with this object, unless it was returned."""
 
-    __slots__ = ("_connection", "_pool", "view", "was_used")
+    __slots__ = ("_connection", "_pool", "topology", "was_used")
 
     def __init__(self, pool: Pool) -> None:
         """Raises ConnectionLost, Closed."""
         self._pool = pool
         self._connection: Connection | None = None
         self._connection, self.was_used = pool.lend()
-        self.view: ClusterView | None = self._connection.view
+        self.topology: Topology | None = self._connection.topology
 
     async def run(self, call: Call[T]) -> T:
         """See SnapshotConnection. Also raises Forked if it belongs to the parent process."""
@@ -238,7 +238,7 @@ class PoolSnapshot(LeasedConnection):
 
     async def open(self, lock: LockWait | None) -> None:
         """Open the snapshot on the server."""
-        call = with_slots(calls.open_snapshot(lock), is_clustered=self.view is not None)
+        call = with_slots(calls.open_snapshot(lock), is_clustered=self.topology is not None)
         self.opened, self.slots = await self.run(call)
 
     async def end(self, call: Call[None]) -> None:

@@ -3,7 +3,7 @@
 db.py               marram.open() and DB
 key_methods.py      DB's get(), put() and delete(): the hot path, a C type when compiled
 conditional.py      DB's commit_if(); compiled
-snapshot.py         the view of a snapshot, and the scans
+snapshot.py         the reader of a snapshot, and the scans
 transaction.py      the commits of batches and transactions; the write lock
 handlers.py         runs the commands of hashes, lists, sets and sorted sets without a server
 watch.py            the source of events for db.watch()

@@ -26,11 +26,11 @@ from marram.api.aio_handle import AsyncHandle
 from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.embedded.db import BACKUP_ARGUMENTS, DB, open_db
 from marram.api.embedded.preloading import load_for_buckets, load_for_stores
-from marram.api.embedded.snapshot import SnapshotView
-from marram.api.embedded.transaction import ExclusiveView, HeldLock
+from marram.api.embedded.snapshot import SnapshotReader
+from marram.api.embedded.transaction import ExclusiveReader, HeldLock
 from marram.api.embedded.worker import LoopCommitter, Worker, run_in_thread
 from marram.api.handles.acks import Acks
-from marram.api.handles.aio_views import AsyncView
+from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.awaitables import Opening
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.scans import AsyncChunks, Chunks, Pair, Scan
@@ -345,22 +345,22 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
     def _ack_level(self, acks: int | Acks) -> None:
         self._db._ack_level(acks)
 
-    async def _open_view(self, at_least: Position | None) -> _LocalView:
-        return _LocalView(self, await self._read(self._db._open_view, at_least))
+    async def _open_reader(self, at_least: Position | None) -> _LocalReader:
+        return _LocalReader(self, await self._read(self._db._open_reader, at_least))
 
     async def _begin(
         self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]
-    ) -> _LocalView:
+    ) -> _LocalReader:
         if lock_s is None:
-            return _LocalView(self, await self._read(self._db._begin, None, None, ()))
+            return _LocalReader(self, await self._read(self._db._begin, None, None, ()))
         held = HeldLock(self._db)
         await _acquire(held.lock, held.ticket, lock_s)
         try:
-            view = await self._read(lambda: ExclusiveView(self._db, held.acquire(0)))
+            reader = await self._read(lambda: ExclusiveReader(self._db, held.acquire(0)))
         except BaseException:
             held.rollback()
             raise
-        return _LocalView(self, view)
+        return _LocalReader(self, reader)
 
     async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
         await self._write(self._db._commit_batch, writes, None)
@@ -441,42 +441,42 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         return await run_in_thread(self._store.env, "marram-aside", work)
 
 
-class _LocalView(_AsyncWrapper, AsyncView):
-    """The view of a snapshot or transaction. Its position is committed, so no read has to wait."""
+class _LocalReader(_AsyncWrapper, AsyncReader):
+    """The reader of a snapshot or transaction. Its position is committed, so no read waits."""
 
-    __slots__ = ("_view",)
+    __slots__ = ("_reader",)
 
-    def __init__(self, db: AsyncDB, view: SnapshotView) -> None:
+    def __init__(self, db: AsyncDB, reader: SnapshotReader) -> None:
         super().__init__(db._store, db._committer)
-        self._view = view
+        self._reader = reader
 
     @property
     def position(self) -> Position:
-        return self._view.position
+        return self._reader.position
 
     @property
     def limits(self) -> Limits:
-        return self._view.limits
+        return self._reader.limits
 
     async def get(self, key: bytes) -> bytes | None:
-        return self._view.get(key)
+        return self._reader.get(key)
 
     async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        return self._view.get_many(keys)
+        return self._reader.get_many(keys)
 
     def chunks(self, wanted: Scan) -> AsyncChunks:
-        return _LocalChunks(self._store, self._committer, self._view.chunks(wanted))
+        return _LocalChunks(self._store, self._committer, self._reader.chunks(wanted))
 
     async def commit(self, done: ReadsAndWrites) -> None:
-        view = self._view
+        reader = self._reader
         if not done.writes:
             return
-        if not isinstance(view, ExclusiveView):
-            await self._write(view.commit, done)
+        if not isinstance(reader, ExclusiveReader):
+            await self._write(reader.commit, done)
         elif self._store.has_moved:
-            await asyncio.to_thread(view.commit, done)  # it waits for the store's new owner
+            await asyncio.to_thread(reader.commit, done)  # it waits for the store's new owner
         else:
-            await self._read(view.commit, done)
+            await self._read(reader.commit, done)
 
     async def close(self) -> None:
-        self._view.close()
+        self._reader.close()

@@ -33,12 +33,12 @@ from marram.api.embedded.key_methods import (
     signal_safe,
 )
 from marram.api.embedded.preloading import load_for_buckets, load_for_stores
-from marram.api.embedded.snapshot import SnapshotView
+from marram.api.embedded.snapshot import SnapshotReader
 from marram.api.embedded.transaction import (
     DBBatch,
-    ExclusiveView,
+    ExclusiveReader,
     HeldLock,
-    TransactionView,
+    TransactionReader,
     WriteBatch,
     changes_of,
 )
@@ -290,17 +290,17 @@ class DB(KeyMethods, Handle):
         if acks:
             raise no_replicas_error()
 
-    def _open_view(self, at_least: Position | None) -> SnapshotView:
+    def _open_reader(self, at_least: Position | None) -> SnapshotReader:
         if at_least is not None:
             self._check_reached(at_least)
-        return SnapshotView(self._store, self._keyspace, self._wait)
+        return SnapshotReader(self._store, self._keyspace, self._wait)
 
     def _begin(
         self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]
-    ) -> TransactionView:
+    ) -> TransactionReader:
         if lock_s is None:
-            return TransactionView(self)
-        return ExclusiveView(self, HeldLock(self).acquire(lock_s))
+            return TransactionReader(self)
+        return ExclusiveReader(self, HeldLock(self).acquire(lock_s))
 
     def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None:
         max_key, max_value, has_ttl = self._max_key, self._max_value, False
@@ -317,14 +317,14 @@ class DB(KeyMethods, Handle):
             self._write(Batch(None, changes_of(self._store, self._keyspace, writes, {})))
 
     def _chunks(self, wanted: Scan, at_least: Position | None) -> Chunks:
-        view, limit = self._open_view(at_least), wanted.limit
+        reader, limit = self._open_reader(at_least), wanted.limit
         try:
             if limit is None or limit > wanted.chunk:
-                yield from view.chunks(wanted)
+                yield from reader.chunks(wanted)
                 return
-            pairs = view.first(limit, b"", wanted.start, wanted.stop, wanted.reverse)
+            pairs = reader.first(limit, b"", wanted.start, wanted.stop, wanted.reverse)
         finally:
-            view.close()
+            reader.close()
         if pairs:
             yield pairs
 

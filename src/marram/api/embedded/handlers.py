@@ -25,7 +25,7 @@ from marram.foundation.coding.batch import Batch, Change, changes_of
 from marram.foundation.env.api import Env
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.protocol.replies import ErrorReply, NullArray, Pairs, loose
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 from marram.storage.store.store import Store
 
 T = TypeVar("T")
@@ -87,15 +87,15 @@ class Handlers:
             self._depend_on(self._store.write(Batch(None, changes)))
 
     def _reply(self, command: Sequence[bytes]) -> Any:
-        row, view = _ROWS[command[0]], self._store.shared_view(self._keyspace)
-        view.begin(self._store.now_ms())
+        row, reader = _ROWS[command[0]], self._store.shared_reader(self._keyspace)
+        reader.begin(self._store.now_ms())
         try:
-            reply = row.run(view, list(command))
+            reply = row.run(reader, list(command))
         except CommandError as error:
             return ErrorReply(str(error))
         finally:
-            self._depend_on(view.reads_at)
-            self._delete_expired(view)
+            self._depend_on(reader.reads_at)
+            self._delete_expired(reader)
         if isinstance(reply, Batch):
             self.append(changes_of(reply))
             reply = reply.reply
@@ -105,16 +105,16 @@ class Handlers:
             return loose(reply)
         return None if isinstance(reply, NullArray) else reply
 
-    def _delete_expired(self, view: View) -> None:
+    def _delete_expired(self, reader: KeyspaceReader) -> None:
         """Delete the keys that a handler found expired, before its own changes are written.
 
         A key that was seen as expired must stay expired. A store that can't write at present just
         hides the key.
         """
-        found, store = dict.fromkeys(view.expired), self._store
+        found, store = dict.fromkeys(reader.expired), self._store
         if found and not store.read_only:
             with suppress(StoreFull, StoreFailed):
-                self.append(store.expiry.expire_deletes(store.engine.spaces, found, view.now_ms))
+                self.append(store.expiry.expire_deletes(store.engine.spaces, found, reader.now_ms))
 
     def _depend_on(self, position: int) -> None:
         self._position = max(self._position, position)

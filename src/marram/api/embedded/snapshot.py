@@ -1,4 +1,4 @@
-"""SnapshotView: a store in this process at one position; see View in handles/views.py.
+"""SnapshotReader: a store in this process at one position; see Reader in handles/readers.py.
 
 Every answer is as of one position and one time: keys expire by the clock at which the snapshot was
 taken. That position is committed before anything is returned. A snapshot stays readable after the
@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from marram.api.embedded.key_methods import Wait
+from marram.api.handles.readers import Reader
 from marram.api.handles.scans import Chunks, Pair, Scan
-from marram.api.handles.views import View
 from marram.api.handles.writes import Limits
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import checked_count, scan_bounds
@@ -37,7 +37,7 @@ _EXAMINED_MIN = 4
 _RELEASED: Pin = Absent(InvalidArgument("the snapshot is closed"))
 
 
-class SnapshotView(View):
+class SnapshotReader(Reader):
     """A pinned state of one keyspace. It is released when it is closed or garbage collected."""
 
     __slots__ = ("_keyspace", "_now_ms", "_pin", "_sequence", "_store")
@@ -191,7 +191,7 @@ class SnapshotView(View):
 
     def __del__(self) -> None:
         try:  # noqa: SIM105 - suppress() would take a fifth of a short snapshot's time
-            SnapshotView.close(self)
+            SnapshotReader.close(self)
         except AttributeError:  # __init__() has raised before there was a pin
             pass
 

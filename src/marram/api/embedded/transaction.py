@@ -1,4 +1,4 @@
-"""How a store in this process commits batches and transactions; see View in handles/views.py.
+"""How a store in this process commits batches and transactions; see Reader in handles/readers.py.
 
 A transaction is optimistic. It commits only if none of the keys and ranges that it read was written
 since its snapshot, and no value that it read has expired. So the result is as if it had run alone
@@ -22,12 +22,12 @@ from typing import Self
 
 from marram.api.embedded.conditional import changes_for
 from marram.api.embedded.key_methods import KeyMethods, signal_safe
-from marram.api.embedded.snapshot import SnapshotView
+from marram.api.embedded.snapshot import SnapshotReader
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Values
+from marram.api.handles.readers import Batch as AnyBatch
+from marram.api.handles.readers import BatchTarget
 from marram.api.handles.scans import Pair
-from marram.api.handles.views import Batch as AnyBatch
-from marram.api.handles.views import BatchTarget
 from marram.api.handles.writes import KEEP_TTL, Limits, ReadsAndWrites, Write
 from marram.errors import Conflict
 from marram.foundation.coding.batch import DELETE, PUT, Batch, Change, delete, delete_range, put
@@ -96,15 +96,15 @@ class _OnStore:
         self._commit(changes_of(self._store, self._keyspace, writes, {}))
 
 
-class TransactionView(SnapshotView):
-    """The view of an optimistic transaction."""
+class TransactionReader(SnapshotReader):
+    """The reader of an optimistic transaction."""
 
     __slots__ = ("_until_ms", "_wait")
 
     def __init__(self, db: KeyMethods) -> None:
         self._wait = db._wait
         self._until_ms = 0  # the earliest deadline of the values that it read, or 0
-        SnapshotView.__init__(self, db._store, db._keyspace, db._wait)
+        SnapshotReader.__init__(self, db._store, db._keyspace, db._wait)
 
     def get(self, key: bytes) -> bytes | None:
         entry = self._seen(key)
@@ -145,7 +145,7 @@ class TransactionView(SnapshotView):
         return entry
 
     def _pairs(self, rows: Rows) -> list[Pair]:
-        pairs = SnapshotView._pairs(self, rows)
+        pairs = SnapshotReader._pairs(self, rows)
         if pairs is not rows:  # else none of them has a deadline
             for _, entry in rows:
                 if is_string(entry):
@@ -153,15 +153,15 @@ class TransactionView(SnapshotView):
         return pairs
 
 
-class ExclusiveView(TransactionView):
-    """The view of a transaction that has the write lock."""
+class ExclusiveReader(TransactionReader):
+    """The reader of a transaction that has the write lock."""
 
     __slots__ = ("_held",)
 
     def __init__(self, db: KeyMethods, held: HeldLock) -> None:
         self._held = held
         try:
-            TransactionView.__init__(self, db)
+            TransactionReader.__init__(self, db)
         except BaseException:
             held.rollback()
             raise
@@ -171,7 +171,7 @@ class ExclusiveView(TransactionView):
             return
         store = self._store
         changes = changes_of(store, self._keyspace, done.writes, self._kept_ms(done))
-        SnapshotView.close(self)
+        SnapshotReader.close(self)
         if not self._held.commit_here(changes, {}, {}):
             wall_ms = store.env.wall_ms() - store.now_ms()
             until_ms = {key: at and at + wall_ms for _, _, key, _, at, _ in changes}
@@ -179,7 +179,7 @@ class ExclusiveView(TransactionView):
 
     def close(self) -> None:
         try:
-            SnapshotView.close(self)
+            SnapshotReader.close(self)
         finally:
             self._held.rollback()
 

@@ -4,8 +4,8 @@ Each method, once:
 
     aio_operations.py       the methods on keys, and the primitives that a back end implements
     operations.py           its generated twin for threads
-    aio_views.py            the batch, the snapshot and the transaction, over a back end's View
-    views.py                its generated twin for threads
+    aio_readers.py          the batch, the snapshot and the transaction, over a back end's Reader
+    readers.py              its generated twin for threads
     operators.py            db[key], `key in db`, and the rest of the mapping protocol
     aio_operators.py        what asyncio has in their place
 

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks, checked_acks
 from marram.api.handles.aio_operators import AsyncHandleOperators
-from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction, AsyncView
+from marram.api.handles.aio_readers import AsyncBatch, AsyncReader, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.awaitables import Opening
 from marram.api.handles.conditional import Outcome, Values, checked_steps, checked_values
 from marram.api.handles.counting import added, check_step
@@ -389,7 +389,7 @@ class AsyncOperations(AsyncHandleOperators):
         """`async with db.snapshot() as s`: a read-only view of the current state."""
 
         async def opened() -> AsyncSnapshot:
-            return AsyncSnapshot(await self._open_view(at_least))
+            return AsyncSnapshot(await self._open_reader(at_least))
 
         return Opening(opened)
 
@@ -495,14 +495,14 @@ class AsyncOperations(AsyncHandleOperators):
         """What close() closes. It is the same object for all keyspaces."""
 
     @abstractmethod
-    async def _open_view(self, at_least: Position | None) -> AsyncView:
-        """Return the view of a snapshot. Raises Behind."""
+    async def _open_reader(self, at_least: Position | None) -> AsyncReader:
+        """Return the reader of a snapshot. Raises Behind."""
 
     @abstractmethod
     async def _begin(
         self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]
-    ) -> AsyncView:
-        """Return the view of a transaction.
+    ) -> AsyncReader:
+        """Return the reader of a transaction.
 
         lock_s: how long to wait for the write lock; None for a transaction that does not take it.
         reads: keys that the transaction will get. A back end may fetch them at once.

@@ -1,6 +1,6 @@
 """What asyncio has in place of Python's operators (operators.py), and load().
 
-These are the bases of the classes in aio_operations.py and aio_views.py. They hold what differs
+These are the bases of the classes in aio_operations.py and aio_readers.py. They hold what differs
 from the form for threads in more than `async` and `await`.
 
 Threading: as the class that derives from them.

@@ -53,15 +53,15 @@ def add_former_names(cls: type) -> None:
             setattr(cls, former, getattr(cls, name))
 
 
-def _of_view(name: str) -> Callable[..., object]:
-    method_of = attrgetter(f"_view.{name}")
+def _of_reader(name: str) -> Callable[..., object]:
+    method_of = attrgetter(f"_reader.{name}")
     return lambda self, *args, **kwargs: method_of(self)(*args, **kwargs)
 
 
 class OfEmbeddedSnapshots(Hiding):
-    """The members that snapshots had before they had views. Only embedded views have them."""
+    """The members that snapshots had before they had readers. Only embedded readers have them."""
 
     __slots__ = ()
     _hidden = ("entries", "first", "held", "pin")
-    entries, first, held = _of_view("entries"), _of_view("first"), _of_view("held")
-    pin = property(attrgetter("_view.pin"))
+    entries, first, held = _of_reader("entries"), _of_reader("first"), _of_reader("held")
+    pin = property(attrgetter("_reader.pin"))

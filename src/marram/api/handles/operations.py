@@ -26,6 +26,7 @@ from marram.api.handles.conditional import Outcome, Values, checked_steps, check
 from marram.api.handles.counting import added, check_step
 from marram.api.handles.loading import Items
 from marram.api.handles.operators import HandleOperators
+from marram.api.handles.readers import Batch, Reader, Snapshot, Transaction
 from marram.api.handles.scans import (
     CHUNK_ROWS,
     Chunks,
@@ -35,7 +36,6 @@ from marram.api.handles.scans import (
     checked_scan,
     rows,
 )
-from marram.api.handles.views import Batch, Snapshot, Transaction, View
 from marram.api.handles.writes import (
     ANY_SIZE,
     KEEP_TTL,
@@ -382,7 +382,7 @@ class Operations(HandleOperators):
         """`with db.snapshot() as s`: a read-only view of the current state."""
 
         def opened() -> Snapshot:
-            return Snapshot(self._open_view(at_least))
+            return Snapshot(self._open_reader(at_least))
 
         return opened()
 
@@ -488,12 +488,12 @@ class Operations(HandleOperators):
         """What close() closes. It is the same object for all keyspaces."""
 
     @abstractmethod
-    def _open_view(self, at_least: Position | None) -> View:
-        """Return the view of a snapshot. Raises Behind."""
+    def _open_reader(self, at_least: Position | None) -> Reader:
+        """Return the reader of a snapshot. Raises Behind."""
 
     @abstractmethod
-    def _begin(self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]) -> View:
-        """Return the view of a transaction.
+    def _begin(self, acks: Acks | None, lock_s: float | None, reads: Sequence[bytes]) -> Reader:
+        """Return the reader of a transaction.
 
         lock_s: how long to wait for the write lock; None for a transaction that does not take it.
         reads: keys that the transaction will get. A back end may fetch them at once.

@@ -1,6 +1,6 @@
 """Python's mapping protocol for blocking handles, snapshots and transactions, and load().
 
-These are the bases of the classes in operations.py and views.py. They implement db[key],
+These are the bases of the classes in operations.py and readers.py. They implement db[key],
 `key in db` and so on with the object's own methods, and never touch a store themselves.
 
 Not here: what asyncio has in their place (aio_operators.py).

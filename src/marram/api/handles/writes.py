@@ -3,7 +3,7 @@
 The arguments are checked as they are given. A write keeps its time to live as a length of time, and
 the back end turns that into a deadline when it commits. So a time to live counts from the commit.
 
-Not here: the commit (aio_views.py), and the encoding for a store, a server or a foreign engine.
+Not here: the commit (aio_readers.py), and the encoding for a store, a server or a foreign store.
 Threading: each object by one thread or task at a time.
 """
 

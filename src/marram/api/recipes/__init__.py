@@ -12,15 +12,16 @@ Building blocks
 
 Locks, queues and memoization
     lock_keys.py    the keys of locks, and the sweep that deletes those of unused names
-    lock.py         lock(): a fair lock with fencing tokens
+    aio_lock.py     lock(): a fair lock with fencing tokens
     queue_keys.py   the keys of a queue
-    queue.py        queue(): adds jobs and hands them to workers
-    jobs.py         completes or retries a job that was taken
-    blocking.py     Lock, Queue and Job, for threads
+    aio_queue.py    queue(): adds jobs and hands them to workers
+    aio_jobs.py     completes or retries a job that was taken
+    lock.py         Lock, for threads
+    queue.py        Queue and Job, for threads
     memo.py         memoize(): caches the results of functions
 
 Typed views
-    coded.py        what a view contains; encodes arguments and decodes results
+    typed_base.py   what a view contains; encodes arguments and decodes results
     aio_typed.py    typed(): a view with typed keys and values, for asyncio
     typed.py        the same for threads, as a mapping
     aio_typed_methods.py  most methods of both
@@ -37,6 +38,8 @@ Typed views
     plain.py        the codec "plain": Python's data, exactly, without pickle
     plain_bytes.py  its bytes; compiled
     plain_classes.py  the classes that a program adds to it
+
+blocking.py and coded.py only have the names under which earlier releases pickled some classes.
 
 Opening a store imports at most retry.py, steps.py and leases.py. The other modules are imported on
 first use.

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
-from marram.api.handles.aio_views import AsyncTransaction
+from marram.api.handles.aio_readers import AsyncTransaction
 from marram.api.recipes.retry import run
 
 T = TypeVar("T")

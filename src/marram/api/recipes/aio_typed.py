@@ -5,7 +5,7 @@
 
 A method is awaited exactly if the same method of the handle, transaction or batch is.
 
-Not here: most methods of AsyncTypedDB (aio_typed_methods.py), and the encoding (coded.py).
+Not here: most methods of AsyncTypedDB (aio_typed_methods.py), and the encoding (typed_base.py).
 Threading: as the handle.
 """
 
@@ -17,14 +17,14 @@ from operator import itemgetter
 from typing import Any, Generic, Literal, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
-from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.aio_readers import AsyncBatch, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.scans import AsyncRows
 from marram.api.recipes.aio_typed_methods import AsyncTypedMethods
-from marram.api.recipes.coded import (
+from marram.api.recipes.typed_base import (
     Bound,
-    Coded,
     K,
     Pair,
+    TypedBase,
     V,
     Writes,
 )
@@ -74,7 +74,7 @@ class _Part(Writes, Protocol):
     ) -> AsyncRows: ...
 
 
-class _AsyncReads(Coded[K, V]):
+class _AsyncReads(TypedBase[K, V]):
     """The reads that the views of handles, transactions and snapshots share."""
 
     __slots__ = ()

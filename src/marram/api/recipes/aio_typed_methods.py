@@ -10,17 +10,17 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar, cast, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
-from marram.api.recipes.coded import (
+from marram.api.recipes.sampling import Reservoir
+from marram.api.recipes.typed_base import (
     GAPS_MAX,
     Bound,
-    Coded,
     K,
     Pair,
+    TypedBase,
     V,
     gaps,
     unless_server_is_older,
 )
-from marram.api.recipes.sampling import Reservoir
 from marram.api.recipes.typed_watch import AsyncTypedWatch
 from marram.errors import InvalidType, NotFound
 from marram.foundation.arguments import MISSING, Duration, checked_count
@@ -29,7 +29,7 @@ from marram.foundation.coding.position import Position
 D = TypeVar("D")
 
 
-class AsyncTypedMethods(Coded[K, V]):
+class AsyncTypedMethods(TypedBase[K, V]):
     """The base of AsyncTypedDB."""
 
     __slots__ = ()

@@ -1,6 +1,6 @@
 """Codec: a pair of functions that convert a value to bytes and back.
 
-Not here: the built-in codecs (codecs.py, plain.py).
+Not here: the built-in codecs. codecs.py imports plain.py, and both need this class.
 Threading: frozen values.
 """
 

@@ -15,7 +15,7 @@ for a minute more unless there are many.
 Clients sweep now and then as they use new names, so the counters that earlier releases have left
 are deleted, too.
 
-Not here: acquiring and releasing a lock (lock.py).
+Not here: acquiring and releasing a lock (aio_lock.py).
 Threading: as the handle; the coroutines are steps (steps.py).
 """
 

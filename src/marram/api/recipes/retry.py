@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
 
 from marram.api.handles.operations import Operations
-from marram.api.handles.views import Transaction
+from marram.api.handles.readers import Transaction
 from marram.api.recipes.steps import (
     AnyHandle,
     backoff,

@@ -28,11 +28,11 @@ from marram.foundation.coding.position import Position, RecentPosition
 from marram.foundation.env import posix_env
 
 if TYPE_CHECKING:
-    from marram.api.handles import aio_operations, aio_views, operations, views
+    from marram.api.handles import aio_operations, aio_readers, operations, readers
 
     AnyHandle = operations.Operations | aio_operations.AsyncOperations
-    AnySnapshot = views.Snapshot | aio_views.AsyncSnapshot
-    AnyTransaction = views.Transaction | aio_views.AsyncTransaction
+    AnySnapshot = readers.Snapshot | aio_readers.AsyncSnapshot
+    AnyTransaction = readers.Transaction | aio_readers.AsyncTransaction
 else:  # only annotations use them, and a program for threads does not load the classes for asyncio
     AnyHandle = AnySnapshot = AnyTransaction = object
 

@@ -3,7 +3,7 @@
     TypedDB     a view of a handle
     TypedPart   a view of a transaction, snapshot or batch: view.on(transaction)
 
-Not here: most methods of TypedDB (typed_methods.py), and the encoding (coded.py).
+Not here: most methods of TypedDB (typed_methods.py), and the encoding (typed_base.py).
 Threading: as the handle.
 """
 
@@ -16,12 +16,12 @@ from typing import Any, Literal, Protocol, TypeVar, overload
 
 from marram.api.handles.operations import Operations
 from marram.api.handles.pairs import ScannedItems, ScannedValues
+from marram.api.handles.readers import Batch, Snapshot, Transaction
 from marram.api.handles.scans import Chunks
-from marram.api.handles.views import Batch, Snapshot, Transaction
-from marram.api.recipes.coded import (
+from marram.api.recipes.typed_base import (
     Bound,
-    Coded,
     K,
+    TypedBase,
     V,
     Writes,
 )
@@ -50,7 +50,7 @@ class _Part(Writes, Protocol):
     ) -> Chunks: ...
 
 
-class TypedPart(Coded[K, V]):
+class TypedPart(TypedBase[K, V]):
     """A typed view of a transaction, snapshot or batch. It reads and writes where that can."""
 
     __slots__ = ()

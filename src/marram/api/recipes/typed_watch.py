@@ -1,6 +1,6 @@
 """The iterators that watch() of a typed view returns: a handle's watch, with its events decoded.
 
-Not here: what an event becomes (coded.py).
+Not here: what an event becomes (typed_base.py).
 Threading: as the watch inside.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator
 from typing import TYPE_CHECKING, Any, Generic, Self
 
-from marram.api.recipes.coded import K, TypedEvent, V
+from marram.api.recipes.typed_base import K, TypedEvent, V
 from marram.foundation.coding.event import Event
 
 if TYPE_CHECKING:

@@ -280,7 +280,7 @@ class Remote:
 
     def _is_sharded(self) -> bool:
         """Whether the server's shard owns only some of the slots."""
-        if self._connect().view is None:
+        if self._connect().topology is None:
             return False
         return self._run([b"CLUSTER", b"SHARE"]) != str(ALL_SLOTS).encode()
 

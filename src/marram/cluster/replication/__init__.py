@@ -3,7 +3,7 @@
 Log shipping, between a replica and its upstream (docs/protocols/replication.md):
 
     messages.py         the messages of the two ends
-    codec.py            the bytes of all messages, also of those between members
+    encoding.py         the bytes of all messages, also of those between members
     fields.py           the kinds of fields that they are made of
     effects.py          what the two machines ask of their shell
     primary.py          ReplicaFeed: the upstream's end of a link

@@ -3,7 +3,7 @@
 Numbers are little-endian. Reading is strict: it raises ValueError for any bytes that writing would
 not have produced, and for a number above NUMBER_MAX.
 
-Not here: which fields a message has, and the frame around it (codec.py).
+Not here: which fields a message has, and the frame around it (encoding.py).
 Threading: frozen values. A Reader belongs to one call.
 """
 

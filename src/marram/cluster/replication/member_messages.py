@@ -4,7 +4,7 @@ Each member of a shard keeps a connection to every other one, and a connection c
 both directions. Defined here are the messages of the handshake, of health reports, of pub/sub and
 of requests between shards.
 
-Not here: the election's messages (election.py); the bytes (codec.py).
+Not here: the election's messages (election.py); the bytes (encoding.py).
 Threading: frozen values.
 """
 

@@ -12,7 +12,7 @@
     paths.py          `~` in the paths that people write
     installation.py   the command that installs an extra
     limits.py         how many more files the process may open
-    ownership.py      which user new files belong to
+    file_users.py     which user new files belong to
     forks.py          noticing a fork, and resetting what the child has inherited
     green.py          threads and waits under gevent and eventlet
     uninterrupted.py  running a call where signal handlers cannot interrupt it

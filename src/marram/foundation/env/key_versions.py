@@ -38,9 +38,9 @@ from marram.foundation.coding.checksum import crc32_short
 from marram.foundation.env.api import Env
 from marram.foundation.env.current import system
 from marram.foundation.env.file import NO_FD, writes_in_place
+from marram.foundation.env.file_users import open_file
 from marram.foundation.env.kernel import mark_thread_end
 from marram.foundation.env.layout import OWNER_TOUCHES, size_of
-from marram.foundation.env.ownership import open_file
 from marram.foundation.env.shared_values import SharedValues, SharedValueWriter
 from marram.foundation.knobs import knob
 

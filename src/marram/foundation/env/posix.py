@@ -14,7 +14,7 @@ Locks:
   by a path that may lead to another directory by now.
 
 Only regular files can be opened. Files are created with mode 0600, directories with 0700. What root
-creates belongs to the owner of its directory (ownership.py). When a file is created or opened for
+creates belongs to the owner of its directory (file_users.py). When a file is created or opened for
 writing, a symbolic link as the last component of its path is not followed.
 
 Not here: an open file (file.py), child processes (children.py), the monotonic clock (ticks.py),
@@ -52,8 +52,8 @@ from marram.foundation.env.api import (
 )
 from marram.foundation.env.current import system
 from marram.foundation.env.file import NO_FD, PosixFile
+from marram.foundation.env.file_users import explain, make_directory, open_file
 from marram.foundation.env.green import GreenTask, is_patched
-from marram.foundation.env.ownership import explain, make_directory, open_file
 from marram.foundation.env.ticks import BOOT_CLOCK, boot_ns
 from marram.foundation.env.uninterrupted import keep_threads, own_threads
 from marram.foundation.env.uninterrupted import run as run_uninterrupted

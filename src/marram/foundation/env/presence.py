@@ -14,7 +14,7 @@ import fcntl
 import os
 from contextlib import suppress
 
-from marram.foundation.env.ownership import open_file
+from marram.foundation.env.file_users import open_file
 
 _FLAGS = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 

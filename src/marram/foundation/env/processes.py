@@ -28,7 +28,7 @@ from marram.foundation.env import forks
 from marram.foundation.env.children import ISOLATED, is_python, isolated_variables, module_paths
 from marram.foundation.env.current import system
 from marram.foundation.env.file import NO_FD
-from marram.foundation.env.ownership import admit_to_socket, open_file
+from marram.foundation.env.file_users import admit_to_socket, open_file
 from marram.foundation.env.polling import wait_readable
 
 _BACKLOG: Final = 511

@@ -24,7 +24,7 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from marram.api.handle import Handle
-from marram.api.handles.views import Transaction
+from marram.api.handles.readers import Transaction
 from marram.errors import Corruption, Error, OutcomeUnknown
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
@@ -85,11 +85,11 @@ class HandleClient:
             return outcome, steps, f"{type(error).__name__}: {error}"
         return "ok", done, ""
 
-    def _do(self, view: Handle | Transaction, step: Step) -> Step:
+    def _do(self, target: Handle | Transaction, step: Step) -> Step:
         key = step.key.encode()
         if step.value is None:
-            return _seen(step, view.get(key))
-        view.put(key, (view.get(key, b"") if step.verb == "append" else b"") + _encoded(step))
+            return _seen(step, target.get(key))
+        target.put(key, (target.get(key, b"") if step.verb == "append" else b"") + _encoded(step))
         return step
 
     def close(self) -> None:

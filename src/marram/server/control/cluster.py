@@ -168,7 +168,7 @@ def _keys_in(context: Context, slot: int, limit: int) -> list[bytes]:
     found: list[bytes] = []
     start: bytes | None = b""
     while start is not None and len(found) < limit:
-        keys, start = context.view.keys(start, None, _SLICE)
+        keys, start = context.reader.keys(start, None, _SLICE)
         found += [key for key in keys if slot_of(key) == slot]
     return found[:limit]
 
@@ -305,7 +305,7 @@ def _asking(context: Context, args: Args) -> Reply:
 # -- Sentinel --------------------------------------------------------------------------------------
 
 
-def _sentinels_view(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
+def _sentinels_reader(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
     """Return (the leader, the other nodes). Raises CommandError: not in a cluster."""
     cluster = context.node.replication.membership
     if cluster is None:
@@ -349,12 +349,12 @@ def _state(name: bytes, member: GroupMember, kind: str, others: int) -> dict[byt
 
 
 def _masters(context: Context, args: Args) -> Reply:
-    leader, others = _sentinels_view(context)
+    leader, others = _sentinels_reader(context)
     return [] if leader is None else [_state(MASTER_NAME, leader, "master", len(others))]
 
 
 def _master(context: Context, args: Args) -> Reply:
-    leader, others = _sentinels_view(context)
+    leader, others = _sentinels_reader(context)
     if leader is None:
         raise CommandError("ERR No such master with that name")
     return _state(args[2], leader, "master", len(others))
@@ -365,7 +365,7 @@ def _slaves(context: Context, args: Args) -> Reply:
 
     Sentinel clients don't send READONLY to a replica, and without it only the leader answers.
     """
-    leader, others = _sentinels_view(context)
+    leader, others = _sentinels_reader(context)
     if leader is None:
         return []
     return [
@@ -380,18 +380,18 @@ def _slaves(context: Context, args: Args) -> Reply:
 
 
 def _sentinels(context: Context, args: Args) -> Reply:
-    leader, others = _sentinels_view(context)
+    leader, others = _sentinels_reader(context)
     members = others if leader is None else [leader, *others]
     return [_state(_id(m), m, "sentinel", 0) for m in members if not m.is_own]
 
 
 def _address(context: Context, args: Args) -> Reply:
-    leader, _ = _sentinels_view(context)
+    leader, _ = _sentinels_reader(context)
     return None if leader is None else [leader.host.encode(), b"%d" % leader.port]
 
 
 def _ckquorum(context: Context, args: Args) -> Reply:
-    leader, others = _sentinels_view(context)
+    leader, others = _sentinels_reader(context)
     if leader is None:
         raise CommandError("NOQUORUM the shard has no leader")
     return f"OK {len(others) + 1} usable nodes. A leader is elected".encode()

@@ -97,7 +97,7 @@ def _migrate(context: Context, args: Args) -> Answer:
         else:
             raise CommandError(SYNTAX)
     timeout_ms, database, port = integer(args[5]), integer(args[4]), integer(args[2])
-    found = tuple(key for key in dict.fromkeys(keys) if key and context.view.exists(key))
+    found = tuple(key for key in dict.fromkeys(keys) if key and context.reader.exists(key))
     if not found:
         return _NO_KEY
     if context.in_transaction:

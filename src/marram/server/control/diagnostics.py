@@ -169,7 +169,7 @@ def _memory_usage(context: Context, args: Args) -> Reply:
             raise CommandError(SYNTAX)
     elif len(args) != 3:
         raise CommandError(SYNTAX)
-    entry = context.view.peek(args[2])
+    entry = context.reader.peek(args[2])
     return None if entry is None else KEY_BYTES + len(args[2]) + len(entry.value)
 
 
@@ -248,11 +248,15 @@ def _debug_error(context: Context, args: Args) -> Reply:
 
 
 def _debug_object(context: Context, args: Args) -> Reply:
-    entry = context.view.entry(args[2])
+    entry = context.reader.entry(args[2])
     if entry is None:
         raise CommandError(NO_SUCH_KEY)
-    collection = None if entry.type == TYPE_STRING else context.view.collection(args[2], entry.type)
-    shown = "raw" if collection is None else encoding(collection, context.view.thresholds).decode()
+    collection = (
+        None if entry.type == TYPE_STRING else context.reader.collection(args[2], entry.type)
+    )
+    shown = (
+        "raw" if collection is None else encoding(collection, context.reader.thresholds).decode()
+    )
     return Simple(
         f"Value at:0x0 refcount:1 encoding:{shown} serializedlength:{len(entry.value)} "
         "lru:0 lru_seconds_idle:0"

@@ -37,7 +37,7 @@ _AHEAD_BYTES: Final = knob("commands.read_ahead.ahead_bytes", 128 << 10)
 
 def getahead(context: Context, args: Args) -> Reply:
     """GETAHEAD key: the value, as GET."""
-    store, value = context.node.store, context.view.string(args[1])
+    store, value = context.node.store, context.reader.string(args[1])
     if value is not None and store.writer.usage is None and not context.in_transaction:
         _copy_changed(store, context.session.keyspace)
         _copy_around(store, context.session.keyspace, args[1])

@@ -44,9 +44,9 @@ def _time(context: Context, args: Args) -> Reply:
 
 def _dbsize(context: Context, args: Args) -> Answer:
     """DBSIZE. A long count runs in the background, except in a transaction, which can't wait."""
-    counted = Counted(context.view.keyspace, with_expired=True)
+    counted = Counted(context.reader.keyspace, with_expired=True)
     if context.in_transaction or count_at_once(context.node.store, counted) is not None:
-        return context.view.count()
+        return context.reader.count()
     return context.node.upkeep.count(counted)
 
 
@@ -59,7 +59,7 @@ def _lolwut(context: Context, args: Args) -> Reply:
 
 def _randomkey(context: Context, args: Args) -> Reply:
     """RANDOMKEY."""
-    return context.view.random_key(context.random_number())
+    return context.reader.random_key(context.random_number())
 
 
 # -- CONFIG ----------------------------------------------------------------------------------------

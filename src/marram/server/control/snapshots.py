@@ -57,7 +57,7 @@ from marram.server.node.context import Context
 from marram.server.node.session import OpenSnapshot
 from marram.storage.store.clock import wall_time
 from marram.storage.store.read.counting import Counted, keys_among, type_number
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
 CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"
@@ -82,7 +82,7 @@ def _lock(context: Context, args: Args) -> Reply:
     GET saves the lock's holder a round trip, for which all other writers would wait, too.
     """
     keys = args[lock_options(args)[1] :]  # the wait is over by now
-    values = list(map(context.view.string, keys))  # first, because it may raise
+    values = list(map(context.reader.string, keys))  # first, because it may raise
     reply = _opened(context, locks=True)
     return [*reply, values] if keys else reply
 
@@ -154,7 +154,7 @@ def _scan(context: Context, args: Args) -> Reply:
                 value = _shown(snapshot, stored)
                 rows += (key, value)
                 if has_deadlines:
-                    rows.append(wall_time(deadline_of(stored), context.view.ahead_ms))
+                    rows.append(wall_time(deadline_of(stored), context.reader.ahead_ms))
                 left, room = left - 1, room - len(key) - len(value)
                 if not left or room <= 0:
                     break
@@ -261,7 +261,7 @@ def commitat(context: Context, args: Args) -> Reply:
     """
     snapshot = _find(context, args[1])
     read, writes = _commit_parts(args)
-    changes = [_change(snapshot, write, context.view) for write in writes]
+    changes = [_change(snapshot, write, context.reader) for write in writes]
     keys = [args[index] for index in read.keys]
     conflict = context.node.snapshots.changed_since(snapshot, keys, read.ranges)
     context.node.snapshots.close(context.session, integer(args[1]))
@@ -272,7 +272,7 @@ def commitat(context: Context, args: Args) -> Reply:
     return context.position(context.append(changes))
 
 
-def _change(snapshot: OpenSnapshot, write: _Write, view: View) -> Change:
+def _change(snapshot: OpenSnapshot, write: _Write, reader: KeyspaceReader) -> Change:
     keyspace, operands = snapshot.keyspace, write.operands
     if write.word == b"PUT" and operands[2].upper() == b"KEEPTTL":
         stored = snapshot.pin.get(keyspace, operands[0])
@@ -281,7 +281,7 @@ def _change(snapshot: OpenSnapshot, write: _Write, view: View) -> Change:
         snapshot.until_ms = lasts_until(snapshot.until_ms, stored)
         return put(keyspace, operands[0], operands[1], deadline_of(stored))
     if write.word == b"PUT":
-        deadline_ms = batch_deadline(operands[2], view, "commitat")
+        deadline_ms = batch_deadline(operands[2], reader, "commitat")
         return put(keyspace, operands[0], operands[1], deadline_ms)
     if write.word == b"DEL":
         return delete(keyspace, operands[0])

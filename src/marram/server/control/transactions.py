@@ -41,7 +41,7 @@ def _count_beforehand(context: Context) -> None:
         if queued.name == "select" and args[1] in _KEYSPACES:
             keyspace = _KEYSPACES[args[1]]
         elif queued.name == "dbsize":
-            context.node.large_values.count_beforehand(context.view, keyspace)
+            context.node.large_values.count_beforehand(context.reader, keyspace)
 
 
 def _discard(context: Context, args: Args) -> Reply:

@@ -156,7 +156,7 @@ class RespConnection(Connection):
         expected = 0 if count > 1 else count  # the keys of requests before this are prefetched
         while at < count and at < _TURN_REQUESTS and not self.stalled:
             if at == expected:
-                expected = session.view.expect(requests, at)
+                expected = session.reader.expect(requests, at)
             reply: Any = node.execute(session, requests[at])
             at += 1
             position = node.reply_position

@@ -1,7 +1,7 @@
 """Context: the first argument of a control handler, run(context, args).
 
-A data handler sees only a View. A control handler (server/control/) also needs the session that
-sent the command, and the parts of the node: it reaches them as `context.session` and
+A data handler sees only a KeyspaceReader. A control handler (server/control/) also needs the
+session that sent the command, and the parts of the node: it reaches them as `context.session` and
 `context.node.users`, for example. The methods here are shorthands that act for that session.
 
 Threading: the node's thread.
@@ -17,7 +17,7 @@ from marram.foundation.protocol.replies import Push
 from marram.server.node.deferred import Answer
 from marram.server.node.node import Node
 from marram.server.node.session import Session
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 
 class Context:
@@ -33,9 +33,9 @@ class Context:
         return self.node.session
 
     @property
-    def view(self) -> View:
+    def reader(self) -> KeyspaceReader:
         """The session's keyspace at `now_ms`. The reply waits for what is read through it."""
-        return self.node.session.view
+        return self.node.session.reader
 
     @property
     def now_ms(self) -> int:

@@ -1,8 +1,8 @@
 """Does the long work on large collections in the background, so that other clients are served.
 
-A handler that meets such work raises Postponed (storage/store/read/view.py). Its client then waits,
-a thread does the work a slice at a time, and the command runs again from the start, with all
-checks.
+A handler that meets such work raises Postponed (storage/store/read/keyspace_reader.py). Its client
+then waits, a thread does the work a slice at a time, and the command runs again from the start,
+with all checks.
 
 * A collection that is only stored is read and decoded once, however many commands wait for it.
 * DUMP, RENAME, MOVE and COPY get their reply or batch made from a snapshot. A batch is used only if
@@ -36,7 +36,7 @@ from marram.server.node.session import Session
 from marram.server.node.state import NodeState
 from marram.server.node.work import Work
 from marram.storage.store.read.counting import Counted, count, count_at_once
-from marram.storage.store.read.view import Postponed, View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader, Postponed
 
 
 class AtOnce:
@@ -128,7 +128,7 @@ class LargeValues:
         row.calls -= 1  # it is counted when it runs again
         return command.deferred
 
-    def count_beforehand(self, view: View, keyspace: int) -> None:
+    def count_beforehand(self, reader: KeyspaceReader, keyspace: int) -> None:
         """Raise Postponed if DBSIZE would take long, for a caller that can't wait later on."""
         store, counted = self._node.store, Counted(keyspace, with_expired=True)
 
@@ -136,7 +136,7 @@ class LargeValues:
             count(store, counted)  # the engine keeps the result, except while slots move
 
         if store.served is None and count_at_once(store, counted) is None:
-            view.postpone("count", keyspace, work)
+            reader.postpone("count", keyspace, work)
 
     def holds(self, session: Session, row: Row, args: list[bytes]) -> bool:
         """Whether a command has to wait, because it may change a key that is `moving`."""

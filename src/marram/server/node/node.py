@@ -182,8 +182,8 @@ class Node(Pipeline):
     def _check_clocks(self) -> None:
         """Notice a step of the wall clock, because commands give their times by that clock."""
         self.store.watch_clocks()
-        for view in self._views:
-            view.ahead_ms = self._clock.ahead_ms
+        for reader in self._readers:
+            reader.ahead_ms = self._clock.ahead_ms
 
     def close(self) -> None:
         """Refuse new commands. Deferred replies are still completed."""
@@ -219,8 +219,8 @@ class Node(Pipeline):
         self.slowlog.resize(settings.slowlog_entries)
         self.users.resize_log(settings.acl_log_entries)
         self.tracking.trim()
-        for view in self._views:
-            view.thresholds = settings.thresholds
+        for reader in self._readers:
+            reader.thresholds = settings.thresholds
         self.latency.threshold_ms = settings.latency_ms
         self.notices.choose(settings.notify)
         self.observers.listen()

@@ -111,7 +111,7 @@ class Pipeline(Runner):
             local_address,
             push,
             close,
-            self._views[0],
+            self._readers[0],
             self.now_ms,
             self.users.default,
         )

@@ -4,7 +4,7 @@ from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
 from marram.server.node.state cimport Execution, NodeState
 from marram.storage.store.clock cimport ask
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 from marram.storage.store.write.writer cimport Writer
 
 
@@ -31,16 +31,16 @@ cdef class Runner(NodeState):
     cdef bint _time_all
     cdef long long _long_us
 
-    @cython.locals(view=View, started_ns="long long")
+    @cython.locals(reader=KeyspaceReader, started_ns="long long")
     cpdef run(self, Session session, Row row, list args)
 
-    cdef _write_result(self, View view, Row row, list args, Batch batch)
-    cdef _failed(self, Row row, View view, error)
+    cdef _write_result(self, KeyspaceReader reader, Row row, list args, Batch batch)
+    cdef _failed(self, Row row, KeyspaceReader reader, error)
 
     @cython.locals(elapsed_us="long long")
     cdef _measure(self, Session session, Row row, list args, long long started_ns)
 
-    cdef _write(self, View view, Batch batch)
-    cdef _delete_expired(self, View view)
-    cdef list _take_expired(self, View view)
+    cdef _write(self, KeyspaceReader reader, Batch batch)
+    cdef _delete_expired(self, KeyspaceReader reader)
+    cdef list _take_expired(self, KeyspaceReader reader)
     cdef _check_sizes(self, list changes)

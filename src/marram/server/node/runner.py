@@ -41,7 +41,7 @@ from marram.server.node.session import Session
 from marram.server.node.settings import Settings
 from marram.server.node.state import NodeState
 from marram.storage.store.clock import ask
-from marram.storage.store.read.view import Postponed, View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader, Postponed
 from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")
@@ -77,8 +77,8 @@ class Runner(NodeState):
     def show_slots(self, served: bytes | None, on_clear: Callable[[Batch], Batch] | None) -> None:
         """Serve only these slots. on_clear: rewrites each batch that deletes a key range."""
         self._served, self._on_clear = served, on_clear
-        for view in self._views:
-            view.served = self.store.served
+        for reader in self._readers:
+            reader.served = self.store.served
 
     # -- running -----------------------------------------------------------------------------------
 
@@ -99,11 +99,11 @@ class Runner(NodeState):
         if self.needs_checks and row.is_script and self.monitors.sessions:
             self.monitors.show(session, args, self._clock.wall_ms())  # before what it calls
         started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
-        view = session.view
-        view.now_ms = self.now_ms  # HOT: view.begin(), whose call is 1 % of a GET
-        view.reads_at = 0
-        if view.expired:
-            view.expired = []
+        reader = session.reader
+        reader.now_ms = self.now_ms  # HOT: reader.begin(), whose call is 1 % of a GET
+        reader.reads_at = 0
+        if reader.expired:
+            reader.expired = []
         reply: Answer
         try:
             if (row.control and not row.is_script) or (self.needs_checks and self.notices.classes):
@@ -111,15 +111,15 @@ class Runner(NodeState):
             if row.control:
                 reply = row.run(self._context, args)
             else:
-                made = row.run(view, args)
+                made = row.run(reader, args)
                 if isinstance(made, Batch):
-                    made = self._write_result(view, row, args, made)
+                    made = self._write_result(reader, row, args, made)
                 reply = made
                 if row.lookup and (reply is None or row.many_keys):
                     row.count_misses(reply)
-            if view.expired:
-                self._delete_expired(view)
-            self.reply_position = max(self.reply_position, view.reads_at)
+            if reader.expired:
+                self._delete_expired(reader)
+            self.reply_position = max(self.reply_position, reader.reads_at)
         except Exception as error:  # whatever it is, the client gets a reply and the node goes on
             reply = self._raised(session, row, args, error)
         if row.control:  # the commands of EXEC or of a script have overwritten it
@@ -134,16 +134,18 @@ class Runner(NodeState):
             self.monitors.show(session, args, self._clock.wall_ms())
         return reply
 
-    def _write_result(self, view: View, row: Row, args: list[bytes], batch: Batch) -> Reply:
+    def _write_result(
+        self, reader: KeyspaceReader, row: Row, args: list[bytes], batch: Batch
+    ) -> Reply:
         """Write the batch that a data handler has returned, and return its reply."""
         if not row.writes:
-            self._write_if_possible(view, batch)
+            self._write_if_possible(reader, batch)
         elif type(batch) is not Batch or batch.changes:
-            self._write(view, batch)
+            self._write(reader, batch)
         elif row.command.touch is not None and (
             self._watched or self.tracking.by_session or self.notices.classes
         ):
-            self._write(view, Batch(None, [row.command.touch(view, args)]))
+            self._write(reader, Batch(None, [row.command.touch(reader, args)]))
         reply: Reply = batch.reply
         return reply
 
@@ -152,37 +154,37 @@ class Runner(NodeState):
         if isinstance(error, Postponed):
             return self._postpone(session, row, args, error)
         if not isinstance(error, MustWait):
-            return self._failed(row, session.view, error)
+            return self._failed(row, session.reader, error)
         self.notices.command = row, args
         reply: Answer = self.waiting.wait_for(*error.args)
-        self.depend_on(session.view.reads_at)
+        self.depend_on(session.reader.reads_at)
         return reply
 
     def _postpone(self, session: Session, row: Row, args: list[bytes], found: Postponed) -> Answer:
         """Go on with a command that needs long work on a large collection (large_values.py)."""
-        view = session.view
+        reader = session.reader
         try:
             reply = self.large_values.postpone(session, row, args, found)
             if isinstance(reply, AtOnce):
                 with self.store.lock:  # under which nothing is postponed
-                    view.begin(self.now_ms)
-                    reply = row.run(self._context if row.control else view, args)
+                    reader.begin(self.now_ms)
+                    reply = row.run(self._context if row.control else reader, args)
             if isinstance(reply, Batch):
-                reply = self._write_result(view, row, args, reply)
+                reply = self._write_result(reader, row, args, reply)
             if row.lookup:
                 row.count_misses(reply)
-            if view.expired:
-                self._delete_expired(view)
+            if reader.expired:
+                self._delete_expired(reader)
         except Exception as error:
             return self._raised(session, row, args, error)
-        self.depend_on(view.reads_at)
+        self.depend_on(reader.reads_at)
         return reply
 
-    def _failed(self, row: Row, view: View, error: Exception) -> ErrorReply:
+    def _failed(self, row: Row, reader: KeyspaceReader, error: Exception) -> ErrorReply:
         """Return the error reply for a handler that raised. It may reveal what the handler read."""
         row.failed += 1
-        view.expired = []
-        self.depend_on(view.reads_at)
+        reader.expired = []
+        self.depend_on(reader.reads_at)
         return self._error(self.refusal(error))
 
     def _block(
@@ -215,26 +217,26 @@ class Runner(NodeState):
 
     # -- writing -----------------------------------------------------------------------------------
 
-    def _write(self, view: View, batch: Batch) -> None:
+    def _write(self, reader: KeyspaceReader, batch: Batch) -> None:
         """Write a command's batch, preceded by the deletions of the expired keys that it found."""
         if self._on_clear is not None and clears(batch):
             batch = self._on_clear(batch)
-        if not (self.needs_checks or self._watched or self._check_values or view.expired):
+        if not (self.needs_checks or self._watched or self._check_values or reader.expired):
             self.reply_position = max(self.reply_position, self._writer.write(batch))
             return  # HOT: no other client has to be notified
         notices = self.notices.of(batch) if self.needs_checks and self.notices.classes else ()
         touched: Iterable[Session] = ()
         if self.needs_checks and self.waiting.by_key:
             self.waiting.note(changes_of(batch))
-        if self._watched or self._check_values or view.expired:
+        if self._watched or self._check_values or reader.expired:
             changes = changes_of(batch)
             if self._check_values:
                 self._check_sizes(changes)
             if self._watched:
                 watches, spaces = self.watches, self.store.engine.spaces
                 touched = watches.touched_by(changes, spaces, self.now_ms)
-            if view.expired:
-                batch = Batch(None, [*self._take_expired(view), *changes])
+            if reader.expired:
+                batch = Batch(None, [*self._take_expired(reader), *changes])
         position = self._writer.write(batch)
         self.depend_on(position)
         if notices:
@@ -250,30 +252,30 @@ class Runner(NodeState):
 
     def append(self, session: Session, changes: list[Change]) -> int:
         """Write a batch for a control handler. Return its position."""
-        self._write(session.view, Batch(None, changes))
+        self._write(session.reader, Batch(None, changes))
         return self.reply_position
 
-    def _write_if_possible(self, view: View, batch: Batch) -> None:
+    def _write_if_possible(self, reader: KeyspaceReader, batch: Batch) -> None:
         """Write the batch of a read command, if possible. The reply is correct without it."""
         if self.allows_own_writes():
             try:
-                self._write(view, batch)
+                self._write(reader, batch)
             except StoreFull as error:
                 _logger.debug("the batch of a read command was not written: %s", error)
 
-    def _delete_expired(self, view: View) -> None:
+    def _delete_expired(self, reader: KeyspaceReader) -> None:
         """Delete the expired keys that a command found. If that fails, reads still hide them."""
         if not self.allows_own_writes():
-            view.expired = []
+            reader.expired = []
             return
         try:
-            self.depend_on(self._writer.write(Batch(None, self._take_expired(view))))
+            self.depend_on(self._writer.write(Batch(None, self._take_expired(reader))))
         except StoreFull as error:
             _logger.debug("expired keys cannot be deleted yet: %s", error)
 
-    def _take_expired(self, view: View) -> list[Change]:
-        found, view.expired = dict.fromkeys(view.expired), []
-        return self.store.expiry.expire_deletes(self.store.engine.spaces, found, view.now_ms)
+    def _take_expired(self, reader: KeyspaceReader) -> list[Change]:
+        found, reader.expired = dict.fromkeys(reader.expired), []
+        return self.store.expiry.expire_deletes(self.store.engine.spaces, found, reader.now_ms)
 
     def _check_sizes(self, changes: list[Change]) -> None:
         limit = self.store.options.max_value_bytes

@@ -1,5 +1,5 @@
 from marram.server.node.rows cimport Row
-from marram.storage.store.read.view cimport View
+from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
 
 
 cdef class Session:
@@ -39,7 +39,7 @@ cdef class Session:
     cdef public Py_ssize_t queue_bytes
     cdef public bint queue_refused
     cdef public Py_ssize_t keyspace
-    cdef public View view
+    cdef public KeyspaceReader reader
     cdef public bytes name
     cdef readonly int protocol
     cdef readonly bint is_reply_off

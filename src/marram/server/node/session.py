@@ -35,7 +35,7 @@ from marram.server.node.access.rights import User
 from marram.server.node.deferred import Deferred
 from marram.server.node.rows import Row
 from marram.storage.engines.contract import Pin
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 Push = Callable[[Reply, int], None]
 """push(message, position): send it, in order with the replies, once `position` is committed."""
@@ -135,13 +135,13 @@ class Session:
         "queue",
         "queue_bytes",
         "queue_refused",
+        "reader",
         "request",
         "shard_channels",
         "snapshots",
         "sync_options",
         "touched",
         "user",
-        "view",
         "watched",
         "watched_until_ms",
     )
@@ -153,7 +153,7 @@ class Session:
         local_address: str,
         push: Push,
         close: Callable[[], None],
-        view: View,
+        reader: KeyspaceReader,
         now_ms: int,
         user: User,
     ) -> None:
@@ -194,7 +194,7 @@ class Session:
         self.queue_bytes: int = 0
         self.queue_refused: bool = False  # a command was refused in MULTI, so EXEC will fail
         self.keyspace: int = 0
-        self.view: View = view
+        self.reader: KeyspaceReader = reader
         self.name: bytes = b""
         self.protocol: int = 2  # RESP2 or RESP3
         self.is_reply_off: bool = False
@@ -384,9 +384,9 @@ class Session:
         return letters or "N"
 
 
-def own_session(address: str, view: View, user: User) -> Session:
+def own_session(address: str, reader: KeyspaceReader, user: User) -> Session:
     """Return a session of the node's own, such as that of scripts. It has no client, and id 0."""
-    return Session(0, address, "", _discard, _do_nothing, view, 0, user)
+    return Session(0, address, "", _discard, _do_nothing, reader, 0, user)
 
 
 def _discard(message: Reply, position: int) -> None:

@@ -27,7 +27,7 @@ cdef class NodeState:
     cdef readonly object role
     cdef public Execution execution
     cdef public Session script_caller
-    cdef list _views
+    cdef list _readers
     cdef Py_ssize_t _max_key_bytes
     cdef StoreClock _clock
 

@@ -122,8 +122,8 @@ class NodeState:
         self.env: Env = env
         self.loop: Loop = loop
         self.rows: Rows = rows
-        self._views = [store.view(keyspace) for keyspace in range(KEYSPACES)]
-        self.session = own_session("", self._views[0], User(""))  # until the first command
+        self._readers = [store.reader(keyspace) for keyspace in range(KEYSPACES)]
+        self.session = own_session("", self._readers[0], User(""))  # until the first command
         self.execution = self.script_caller = None
         self.reply_position = 0
         self.now_ms = store.now_ms()
@@ -141,8 +141,8 @@ class NodeState:
     def select(self, session: Session, keyspace: int) -> None:
         """Change the keyspace a session works in."""
         session.keyspace = keyspace
-        session.view = self._views[keyspace]
-        session.view.begin(self.now_ms)
+        session.reader = self._readers[keyspace]
+        session.reader.begin(self.now_ms)
 
     def allows_own_writes(self) -> bool:
         """Whether the node may write on its own initiative, for example to delete expired keys."""

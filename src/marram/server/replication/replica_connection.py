@@ -18,7 +18,7 @@ from functools import cached_property, partial
 from typing import Any, Final, Protocol, TypeVar
 
 from marram.cluster.replication import effects as fx
-from marram.cluster.replication.codec import Decoder, encode, encode_message, refusal_line
+from marram.cluster.replication.encoding import Decoder, encode, encode_message, refusal_line
 from marram.cluster.replication.lag import Lag
 from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Message, Refusal
 from marram.cluster.replication.primary import Phase, ReplicaFeed, UpstreamStatus, encode_rows

@@ -35,7 +35,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from marram.cluster.replication.acks import AckRules, Level
-from marram.cluster.replication.codec import decode_hello, refusal_line
+from marram.cluster.replication.encoding import decode_hello, refusal_line
 from marram.cluster.replication.lag import Timeline
 from marram.cluster.replication.messages import Code, Refusal
 from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed, UpstreamStatus

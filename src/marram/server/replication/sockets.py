@@ -18,7 +18,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from marram.cluster.replication.codec import decode_hello
+from marram.cluster.replication.encoding import decode_hello
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeVar
 
 from marram.cluster.replication import effects as fx
-from marram.cluster.replication.codec import (
+from marram.cluster.replication.encoding import (
     Decoder,
     encode,
     encode_hello,

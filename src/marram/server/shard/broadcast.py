@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from marram.cluster.replication.codec import encode_message
+from marram.cluster.replication.encoding import encode_message
 from marram.cluster.replication.member_messages import Published
 from marram.server.replication.state import ReplicationState
 from marram.server.shard.mesh import Mesh

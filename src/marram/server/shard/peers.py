@@ -15,8 +15,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, Protocol
 
-from marram.cluster.replication.codec import Decoder, decode_hello, encode_hello, encode_message
 from marram.cluster.replication.credentials import Handshake
+from marram.cluster.replication.encoding import Decoder, decode_hello, encode_hello, encode_message
 from marram.cluster.replication.member_messages import (
     MEMBERS_VERSION,
     NO_SHARD,

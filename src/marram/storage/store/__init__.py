@@ -3,7 +3,7 @@
 store.py        Store: opens the directory and puts the parts together; start reading here
 access.py       its compiled half: positions, reads, snapshots and writes
 write/          the write path and group commit
-read/           views, counts and the change feed
+read/           readers, counts and the change feed
 clock.py        the clock that deadlines are measured by
 removal/        expiry and eviction
 checkpoint/     checkpoints, log files, and room on the disk

@@ -29,7 +29,7 @@ from marram.storage.log.tail import Frame
 from marram.storage.store.checkpoint.checkpointer import Checkpointer
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.history.history import Mark, mark_of
-from marram.storage.store.read.view import View
+from marram.storage.store.read.keyspace_reader import KeyspaceReader
 from marram.storage.store.removal.eviction import Eviction, Rules
 from marram.storage.store.removal.expiry import Expiry
 from marram.storage.store.removal.random_numbers import Random
@@ -60,7 +60,7 @@ class StoreAccess:
         self.now_ms: Callable[[], int] = clock.now_ms
         self.write: Callable[[Batch], int] = writer.write
         self.check_open: Callable[[], None] = self.group_commit.check_open
-        self._shared_views: dict[int, View] = {}  # by keyspace; guarded by the lock
+        self._shared_readers: dict[int, KeyspaceReader] = {}  # by keyspace; guarded by the lock
 
     @property
     def engine(self) -> Engine:
@@ -142,20 +142,20 @@ class StoreAccess:
 
     # -- reading ---------------------------------------------------------------------------------
 
-    def view(self, keyspace: int) -> View:
-        """Return a view of a keyspace's newest state. Call its begin() for every command."""
+    def reader(self, keyspace: int) -> KeyspaceReader:
+        """Return a reader of a keyspace's newest state. Call its begin() for every command."""
         random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
-        return View(self.engine, self.writer, keyspace, random)
+        return KeyspaceReader(self.engine, self.writer, keyspace, random)
 
-    def shared_view(self, keyspace: int) -> View:
-        """Return the view() that all callers share. Use it only until the lock is released.
+    def shared_reader(self, keyspace: int) -> KeyspaceReader:
+        """Return the reader() that all callers share. Use it only until the lock is released.
 
-        A view of its own would keep the map in memory for as long as a handle lives.
+        A reader of its own would keep the map in memory for as long as a handle lives.
         """
-        view = self._shared_views.get(keyspace)
-        if view is None:
-            view = self._shared_views[keyspace] = self.view(keyspace)
-        return view
+        reader = self._shared_readers.get(keyspace)
+        if reader is None:
+            reader = self._shared_readers[keyspace] = self.reader(keyspace)
+        return reader
 
     @shielded_if_plain
     def snapshot(self) -> Pin:

@@ -3,7 +3,7 @@
 Store opens a directory, puts the parts together, makes checkpoints, and closes. Everything above
 it, the embedded DB and the server's node, reads and changes data through it alone.
 
-After close(), every read and write raises Closed, also through a view or a snapshot. A store that
+After close(), every read and write raises Closed, also through a reader or a snapshot. A store that
 is garbage-collected while open is closed, with a ResourceWarning.
 
 hand_over() closes a store that other threads are using, so that another process can open it. They
@@ -399,7 +399,7 @@ class Store(StoreAccess):
             self.writer.release_dropped()
             self.group_commit.closed = Moved()
             self.writer.engine = ClosedEngine(Moved())
-            self._shared_views.clear()
+            self._shared_readers.clear()
             self.group_commit.wait_queue.notify_listeners()
         try:
             self._end_writing(engine)
@@ -422,7 +422,7 @@ class Store(StoreAccess):
         self.recovered.engine = self.checkpointer.engine = self.generations.engine = self.engine
         self.logs.engine = self.logs.disk.engine = self.engine
         self.writer.dropped.clear()
-        self._shared_views.clear()
+        self._shared_readers.clear()
 
     def _end_writing(self, engine: Engine) -> None:
         """Stop all that writes to the directory, and leave it as a clean close does if possible."""

@@ -22,7 +22,7 @@ from typing import Any
 
 import marram
 from marram.api.embedded.db import DB
-from marram.api.handles.views import Snapshot
+from marram.api.handles.readers import Snapshot
 from marram.foundation.coding.batch import (
     DELETE_RANGE,
     PUT,
@@ -160,9 +160,9 @@ class Runner:
                 store.write(_batch_of(part))
                 changes += part
                 for space, key in reads:
-                    view = store.view(space)
-                    view.begin(now_ms)
-                    self._answer(view.string(key), state.get(space, key, now_ms))
+                    reader = store.reader(space)
+                    reader.begin(now_ms)
+                    self._answer(reader.string(key), state.get(space, key, now_ms))
         finally:
             position = store.writer.end_unit()
         store.wait(position)
@@ -318,19 +318,19 @@ class Runner:
         left = (deadline - self._now()) / 1000 if deadline else None
         self._answer(found, None if held is None else (left,))
 
-    def view(self, space: int, key: bytes, bounds: Bounds, draw: int) -> None:
+    def reader(self, space: int, key: bytes, bounds: Bounds, draw: int) -> None:
         """What the server's commands read."""
-        view, now_ms = self.db.store.view(space), self._now()
-        view.begin(now_ms)
+        reader, now_ms = self.db.store.reader(space), self._now()
+        reader.begin(now_ms)
         held = self._held(space, key)
-        self._answer(view.string(key), None if held is None else held[0])
-        entry = view.entry(key)
+        self._answer(reader.string(key), None if held is None else held[0])
+        entry = reader.entry(key)
         self._answer(None if entry is None else (entry.value, entry.deadline_ms), held)
         # Keys past their deadline count until somebody deletes them.
         live = self.journal.now.count(space, now_ms)
-        assert view.count() >= live, f"{view.count()} keys held, {live} exist"
+        assert reader.count() >= live, f"{reader.count()} keys held, {live} exist"
         self._answer(
-            list(islice(_walk(view, bounds), _ROWS_MAX)),
+            list(islice(_walk(reader, bounds), _ROWS_MAX)),
             [
                 pair[0]
                 for pair in self.journal.now.scan(
@@ -338,7 +338,7 @@ class Runner:
                 )
             ],
         )
-        picked = view.random_key(draw)
+        picked = reader.random_key(draw)
         assert (picked is None) == (live == 0), f"picked {picked!r}, {live} exist"
         assert picked is None or self._held(space, picked) is not None, f"{picked!r} is gone"
 
@@ -618,11 +618,11 @@ def _scan(source: Any, bounds: Bounds) -> list[Pair]:
     return list(islice(rows, _ROWS_MAX))
 
 
-def _walk(view: Any, bounds: Bounds) -> Iterator[bytes]:
+def _walk(reader: Any, bounds: Bounds) -> Iterator[bytes]:
     """The keys of a range as SCAN and KEYS find them, seven at a time."""
     start, stop = bounds.start or b"", bounds.stop
     while True:
-        keys, onward = view.keys(start, stop, 7, reverse=bounds.reverse)
+        keys, onward = reader.keys(start, stop, 7, reverse=bounds.reverse)
         yield from keys
         if onward is None:
             return

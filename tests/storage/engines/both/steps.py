@@ -261,7 +261,7 @@ _MIXTURE: dict[str, tuple[float, Callable[[Draw], tuple[Any, ...]]]] = {
     "get": (60, lambda d: (d.space(), d.key())),
     "get_many": (15, lambda d: (d.space(), d.keys(12))),
     "scan": (45, lambda d: (d.space(), d.bounds())),
-    "view": (15, lambda d: (d.space(), d.key(), d.bounds(), d.rng.getrandbits(16))),
+    "reader": (15, lambda d: (d.space(), d.key(), d.bounds(), d.rng.getrandbits(16))),
     "count": (20, lambda d: (d.space(),)),
     "check": (5, lambda d: ()),
     "open_snapshot": (14, lambda d: (d.rng.randrange(6), d.space())),

@@ -61,7 +61,7 @@ def test_a_keyspace_with_keys_is_never_taken_for_empty(tmp_path: Path, engine: s
             for number in (0, 1, 2, 15):
                 present = {key for key, _ in db.keyspace(number).scan()}
                 assert not present or listed[str(number)]["data_bytes"] > 0
-                assert db.store.view(number).random_key(first) in (present or {None})
+                assert db.store.reader(number).random_key(first) in (present or {None})
 
 
 def test_eviction_reaches_a_keyspace_that_shares_its_tables(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ import pytest
 
 import marram
 from marram.api.embedded.db import DB
-from marram.api.handles.views import Snapshot
+from marram.api.handles.readers import Snapshot
 from marram.foundation.coding.batch import Change, delete, delete_range, put
 from marram.foundation.env.posix import posix_env
 from marram.storage.tools.verify import verify_directory

@@ -210,14 +210,14 @@ def test_a_snapshot_closed_by_another_thread_gives_an_error_and_no_answer() -> N
 
 
 def test_a_random_key_is_none_where_the_last_one_was_just_compacted_away() -> None:
-    # Once: View.random_key() on the server's loop, without the lock: between len(space) and
-    # key_at() a compaction takes the expired key away; key_at() raises IndexError.
+    # Once: KeyspaceReader.random_key() on the server's loop, without the lock: between len(space)
+    # and key_at() a compaction takes the expired key away; key_at() raises IndexError.
     env = MemoryEnv()
     db = open_lsm(env)
     db.put(b"k", b"1", ttl=1)
     db.checkpoint()
-    view = db.store.view(0)
-    view.begin(env.wall_ms() + 2000)
+    reader = db.store.reader(0)
+    reader.begin(env.wall_ms() + 2000)
     env.advance(2000)
     draw = 0
 
@@ -228,4 +228,4 @@ def test_a_random_key_is_none_where_the_last_one_was_just_compacted_away() -> No
             db.compact()
             return int(self) + other
 
-    assert view.random_key(Draw(draw)) is None
+    assert reader.random_key(Draw(draw)) is None

@@ -176,12 +176,12 @@ class BlockedCommands:
 
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
         """Retry one blocked command. Return whether the key existed, so that others may try too."""
-        node, awaited, view = self._node, waiter.awaited, waiter.session.view
+        node, awaited, reader = self._node, waiter.awaited, waiter.session.reader
         node.session, node.reply_position = waiter.session, 0
         self._notices.command = waiter.command
-        view.begin(node.now_ms)
+        reader.begin(node.now_ms)
         with node.store.lock:  # so that nothing is postponed (large_values.py)
-            stored = view.stored(key)
+            stored = reader.stored(key)
         if stored is not None and entry_of(stored).type == awaited.type:
             if not waiter.session.is_connected():
                 return True  # the loop will report the disconnect, which ends the wait
@@ -195,12 +195,12 @@ class BlockedCommands:
         if not _is_nothing(reply):
             self._forget(waiter)
             self._tracking.note_read(waiter.session, *waiter.command)
-            node.depend_on(view.reads_at)
+            node.depend_on(reader.reads_at)
             node.settle(waiter.deferred, reply, node.reply_position)
         return stored is not None
 
     def _try(self, session: Session, awaited: Awaited, keys: Args) -> Reply:
-        found = awaited.attempt(session.view, keys)
+        found = awaited.attempt(session.reader, keys)
         if isinstance(found, Batch):
             self._append(session, changes_of(found))
             found = found.reply

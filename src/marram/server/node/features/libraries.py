@@ -58,7 +58,7 @@ class Libraries:
     def __init__(self, node: Runner, scripts: Scripts) -> None:
         self._node = node
         self._scripts = scripts
-        self._view = node.store.view(OWN_KEYSPACE)
+        self._reader = node.store.reader(OWN_KEYSPACE)
         self._seen = b""  # the stored row that the next two fields were built from
         self._by_name: dict[bytes, Library] = {}
         self._functions: dict[bytes, Function] = {}  # by their names in lower case
@@ -170,9 +170,9 @@ class Libraries:
 
     def _row(self) -> bytes:
         """Read the libraries' row from the store, and make the reply wait for it."""
-        self._view.begin(self._node.now_ms)
-        row = self._view.string(_ROW)
-        self._node.depend_on(self._view.reads_at)
+        self._reader.begin(self._node.now_ms)
+        row = self._reader.string(_ROW)
+        self._node.depend_on(self._reader.reads_at)
         return row or b""
 
     def _refresh(self) -> dict[bytes, Library]:

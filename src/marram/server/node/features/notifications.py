@@ -147,10 +147,10 @@ class Notices:
         self.command = row, args
         if _MISSES not in self.classes:
             return
-        view = self._node.session.view
+        reader = self._node.session.reader
         keys = [args[at] for at in _keymiss_indexes(row.command, args)]
-        missing = [("keymiss", view.keyspace, key) for key in keys if not view.exists(key)]
-        self.publish_events(missing, view.reads_at)
+        missing = [("keymiss", reader.keyspace, key) for key in keys if not reader.exists(key)]
+        self.publish_events(missing, reader.reads_at)
 
     def _events_of(
         self, events: Events, change: Change, *, is_first: bool

@@ -120,7 +120,7 @@ class Scripts(Host):
         self._scripts: dict[bytes, Script] = {}  # by SHA1
         self._from_eval: dict[bytes, None] = {}  # those that only EVAL sent, the newest last
         self._lua: Lua | None = None
-        self._session = own_session("lua", node.store.view(0), node.users.default)
+        self._session = own_session("lua", node.store.reader(0), node.users.default)
         self._spellings: dict[bytes, Row] = node.rows.spellings
         self._monotonic_ns = node.env.monotonic_ns
         self._is_unrestricted = False  # the caller needs no ACL checks
@@ -225,7 +225,7 @@ class Scripts(Host):
         # HOT: every script. What is rarely needed is computed only when it is.
         node, own, transactions = self._node, self._session, self._transactions
         caller = node.script_caller = node.session
-        own.keyspace, own.view = caller.keyspace, caller.view
+        own.keyspace, own.reader = caller.keyspace, caller.reader
         if own.user is not caller.user:
             own.set_user(caller.user)
         self._is_unrestricted = not caller.needs_checks or caller.user.is_free
@@ -307,7 +307,7 @@ class Scripts(Host):
         if script is None:
             if b"dbsize" in text.lower():  # a reopened store has no count yet, and no cached script
                 caller = self._node.session
-                self._node.large_values.count_beforehand(caller.view, caller.keyspace)
+                self._node.large_values.count_beforehand(caller.reader, caller.keyspace)
             code, flags = _without_shebang(text)
             script = Script(code, Running(name, flags))
             self._compile(script)

@@ -1,6 +1,6 @@
 """Reading a store: its newest state, its counts, and its changes.
 
-view.py      what command handlers read
-counting.py  counts keys, without keeping writers waiting
-feed.py      the change feed
+keyspace_reader.py  what command handlers read
+counting.py         counts keys, without keeping writers waiting
+feed.py             the change feed
 """

@@ -15,7 +15,7 @@ import pytest
 
 import marram
 from marram.foundation.env import posix_env, processes
-from marram.foundation.env.ownership import admit_to_socket
+from marram.foundation.env.file_users import admit_to_socket
 from marram.server.app import Server
 from marram.shared.connect import OwnerConnector
 from tests.api.client.faces import open_shared

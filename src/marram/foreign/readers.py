@@ -1,4 +1,4 @@
-"""The views of snapshots and transactions over a foreign engine.
+"""The readers of snapshots and transactions over a foreign store.
 
 A transaction records the revision of each key that it reads. It commits only if all of these keys
 are unchanged, the missing ones are still missing, and nothing was put into a range that it scanned.
@@ -12,18 +12,18 @@ from collections.abc import Mapping
 from typing import Self
 
 from marram.api.client.calls import Slices
-from marram.api.handles.aio_views import AsyncOverlaid, AsyncView
+from marram.api.handles.aio_readers import AsyncOverlaid, AsyncReader
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import AsyncChunks, Fetched, Pair, Scan
 from marram.api.handles.writes import ReadsAndWrites
 from marram.errors import Conflict, LogGone
-from marram.foreign.engine import Row
+from marram.foreign.driver import Row
 from marram.foreign.keys import Keys, Pages, ReadAt, value_of
 from marram.foundation.coding.position import Position
 
 
-class ForeignView(AsyncView):
-    """A view that lasts as long as the engine keeps its state. Then reads raise LogGone."""
+class ForeignReader(AsyncReader):
+    """A reader that lasts as long as the store keeps its state. Then reads raise LogGone."""
 
     __slots__ = ("_fetched", "_keys", "_position", "_read_at")
 
@@ -48,15 +48,15 @@ class ForeignView(AsyncView):
         return Fetched(Pages(self._keys, Slices(*wanted[:6]), self._read_at))
 
     async def close(self) -> None:
-        self._read_at.is_closed = True  # the engine has nothing to release
+        self._read_at.is_closed = True  # the driver has nothing to release
 
     async def _row(self, key: bytes) -> Row | None:
-        at = self._read_at.at  # raises once the view is closed
+        at = self._read_at.at  # raises once the reader is closed
         return self._fetched[key] if key in self._fetched else await self._keys.row(key, at)
 
 
-class ForeignTransactionView(ForeignView):
-    """A view that records the revisions of what it shows, and checks them in its commit."""
+class ForeignTransactionReader(ForeignReader):
+    """A reader that records the revisions of what it shows, and checks them in its commit."""
 
     __slots__ = ("_shown",)
 
@@ -70,7 +70,7 @@ class ForeignTransactionView(ForeignView):
         return value_of(row)
 
     def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> AsyncChunks:
-        at_once = self._keys.engine.limits.checked_keys  # each row becomes a check in the commit
+        at_once = self._keys.driver.limits.checked_keys  # each row becomes a check in the commit
         wanted = wanted._replace(chunk=min(wanted.chunk, at_once))
         stored = Slices(*wanted[:6]).without_limit()
         pages = Pages(self._keys, stored, self._read_at, notes_changes=True)

@@ -1,9 +1,9 @@
-# Generated from aio_views.py by tools/generate.py. Don't edit.
-"""The batch, the snapshot and the transaction of every handle, for threads.
+"""The batch, the snapshot and the transaction of every handle, for asyncio.
 
-A back end supplies an View: the store at one position. A snapshot reads from a view. A
-transaction also records what it reads and writes, and gives that to the view to commit. The views
-are in embedded/snapshot.py and embedded/transaction.py, client/views.py and foreign/views.py.
+A back end supplies an AsyncReader: the store at one position. A snapshot reads from a reader. A
+transaction also records what it reads and writes, and gives that to the reader to commit. The
+readers are in embedded/snapshot.py and embedded/transaction.py, client/readers.py and
+foreign/readers.py.
 
 Not here: the checks and the records of the writes (writes.py).
 Threading: each object by one task or thread at a time.
@@ -18,21 +18,21 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.operators import (
-    HandleOperators,
-    SnapshotOperators,
-    TransactionOperators,
+from marram.api.handles.aio_operators import (
+    AsyncHandleOperators,
+    AsyncSnapshotOperators,
+    AsyncTransactionOperators,
 )
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import (
     CHUNK_ROWS,
-    Chunks,
+    AsyncChunks,
+    AsyncRows,
     Pair,
-    Rows,
     Scan,
+    async_closable_rows,
+    async_rows,
     checked_scan,
-    closable_rows,
-    rows,
 )
 from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, ReadsAndWrites, Write
 from marram.errors import Conflict, InvalidType, Moved
@@ -43,10 +43,10 @@ from marram.foundation.knobs import knob
 T = TypeVar("T")
 
 # The smallest chunk of a transaction's scan with a limit: its deletions hide some rows.
-_STORED_ROWS_MIN: Final = knob("handles.views.stored_rows_min", 32)
+_STORED_ROWS_MIN: Final = knob("handles.readers.stored_rows_min", 32)
 
 
-class View(ABC):
+class AsyncReader(ABC):
     """The store at one position. Its arguments are checked. After close(), reads raise."""
 
     __slots__ = ()
@@ -65,38 +65,38 @@ class View(ABC):
         """The position that reads see."""
 
     @abstractmethod
-    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+    async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Return the values of `keys`, with None for missing ones. Raises WrongType."""
 
-    def get(self, key: bytes) -> bytes | None:
+    async def get(self, key: bytes) -> bytes | None:
         """As get_many(), for one key."""
-        return (self.get_many([key]))[0]
+        return (await self.get_many([key]))[0]
 
     @abstractmethod
-    def chunks(self, wanted: Scan) -> Chunks:
+    def chunks(self, wanted: Scan) -> AsyncChunks:
         """Return the rows of a scan."""
 
-    def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> Chunks:
+    def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> AsyncChunks:
         """Return the rows of a scan, with a transaction's writes in their places."""
         limit, chunk = wanted.limit, wanted.chunk
         if limit is not None:
             chunk = min(chunk, max(limit, _STORED_ROWS_MIN))
-        return Overlaid(self.chunks(wanted._replace(limit=None, chunk=chunk)), overlay, wanted)
+        return AsyncOverlaid(self.chunks(wanted._replace(limit=None, chunk=chunk)), overlay, wanted)
 
-    def commit(self, done: ReadsAndWrites) -> None:
+    async def commit(self, done: ReadsAndWrites) -> None:
         """Commit the writes, unless something that was read has changed. Raises Conflict.
 
-        Only a view that was opened for a transaction has this. The caller closes it afterwards.
+        Only a reader that was opened for a transaction has this. The caller closes it afterwards.
         """
         raise AssertionError("a snapshot commits nothing")
 
     @abstractmethod
-    def close(self) -> None:
-        """Release the view, and the write lock if it has that; idempotent."""
+    async def close(self) -> None:
+        """Release the reader, and the write lock if it has that; idempotent."""
 
 
-class BatchTarget(Protocol):
-    """What a batch needs of its handle; see operations.py."""
+class AsyncBatchTarget(Protocol):
+    """What a batch needs of its handle; see aio_operations.py."""
 
     @property
     def _is_async(self) -> bool: ...
@@ -106,41 +106,41 @@ class BatchTarget(Protocol):
 
     def _check_open(self) -> None: ...
 
-    def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None: ...
+    async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None: ...
 
 
-class Batch(BatchWrites):
-    """Collects changes, and commits them atomically when its `with` block ends normally."""
+class AsyncBatch(BatchWrites):
+    """Collects changes, and commits them atomically when its `async with` block ends normally."""
 
     __slots__ = ("_acks", "_db")
 
-    def __init__(self, db: BatchTarget, acks: Acks | None = None) -> None:
+    def __init__(self, db: AsyncBatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
-        if db._is_async is not HandleOperators._is_async:
-            raise InvalidType("Batch needs a handle for threads; use db.batch()")
+        if db._is_async is not AsyncHandleOperators._is_async:
+            raise InvalidType("AsyncBatch needs a handle for asyncio; use db.batch()")
         BatchWrites.__init__(self, db._limits)
         self._db = db
         self._acks = acks
 
-    def __enter__(self) -> Self:
+    async def __aenter__(self) -> Self:
         self._db._check_open()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.end(commits=kind is None)
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self.end(commits=kind is None)
 
-    def end(self, *, commits: bool) -> None:
+    async def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
         writes, self._writes = self._writes, None
         if commits and writes:
-            self._db._commit_batch(writes, self._acks)
+            await self._db._commit_batch(writes, self._acks)
 
 
-class _Reads(ABC):
+class _AsyncReads(ABC):
     """The reads that snapshots and transactions share."""
 
-    __slots__ = ("_view",)
-    _view: View
+    __slots__ = ("_reader",)
+    _reader: AsyncReader
 
     @property
     def position(self) -> Position:
@@ -148,17 +148,17 @@ class _Reads(ABC):
 
         Raises CrossSlot in a cluster of several shards, until a key has selected one of them.
         """
-        return self._view.position
+        return self._reader.position
 
     @overload
-    def get(self, key: bytes) -> bytes | None: ...
+    async def get(self, key: bytes) -> bytes | None: ...
 
     @overload
-    def get(self, key: bytes, default: T) -> bytes | T: ...
+    async def get(self, key: bytes, default: T) -> bytes | T: ...
 
-    def get(self, key: bytes, default: object = None) -> object:
+    async def get(self, key: bytes, default: object = None) -> object:
         """Return the value of `key` at this position, or `default` if the key is missing."""
-        value = self._value(to_bytes(key, "key"))
+        value = await self._value(to_bytes(key, "key"))
         return default if value is None else value
 
     def scan(
@@ -168,7 +168,7 @@ class _Reads(ABC):
         stop: bytes | None = None,
         reverse: bool = False,
         limit: int | None = None,
-    ) -> Rows:
+    ) -> AsyncRows:
         """Iterate over the pairs with start <= key < stop and the prefix, in key order."""
         return self._rows(self.scan_chunks(prefix, start, stop, reverse, limit))
 
@@ -180,25 +180,25 @@ class _Reads(ABC):
         reverse: bool = False,
         limit: int | None = None,
         chunk: int | None = None,
-    ) -> Chunks:
+    ) -> AsyncChunks:
         """Like scan(), but yield lists of at most `chunk` pairs."""
-        chunk = self._view.chunk_rows if chunk is None else chunk
+        chunk = self._reader.chunk_rows if chunk is None else chunk
         return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk))
 
-    def __enter__(self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
 
-    def _rows(self, chunks: Chunks) -> Rows:
-        return rows(chunks)
+    def _rows(self, chunks: AsyncChunks) -> AsyncRows:
+        return async_rows(chunks)
 
     @abstractmethod
-    def _value(self, key: bytes) -> bytes | None: ...
+    async def _value(self, key: bytes) -> bytes | None: ...
 
     @abstractmethod
-    def _chunks(self, wanted: Scan) -> Chunks: ...
+    def _chunks(self, wanted: Scan) -> AsyncChunks: ...
 
 
-class Snapshot(_Reads, SnapshotOperators):
+class AsyncSnapshot(_AsyncReads, AsyncSnapshotOperators):
     """A read-only view of the store at one position. Close it, so that old versions can be dropped.
 
     In a cluster of several shards it shows one shard: that of the first key that is read. Keys of
@@ -207,31 +207,31 @@ class Snapshot(_Reads, SnapshotOperators):
 
     __slots__ = ("is_closed",)
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, reader: AsyncReader) -> None:
         """Use snapshot() of a handle."""
-        self._view = view
+        self._reader = reader
         self.is_closed: bool = False
 
-    def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+    async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
         """Return the values of `keys`, with None for missing ones. Raises WrongType."""
-        return self._view.get_many([to_bytes(key, "key") for key in keys])
+        return await self._reader.get_many([to_bytes(key, "key") for key in keys])
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Release the snapshot; idempotent."""
         self.is_closed = True
-        self._view.close()
+        await self._reader.close()
 
-    def __exit__(self, *exc: object) -> None:
-        self.close()
+    async def __aexit__(self, *exc: object) -> None:
+        await self.close()
 
-    def _value(self, key: bytes) -> bytes | None:
-        return self._view.get(key)
+    async def _value(self, key: bytes) -> bytes | None:
+        return await self._reader.get(key)
 
-    def _chunks(self, wanted: Scan) -> Chunks:
-        return self._view.chunks(wanted)
+    def _chunks(self, wanted: Scan) -> AsyncChunks:
+        return self._reader.chunks(wanted)
 
 
-class Transaction(_Reads, TransactionOperators):
+class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
     """An optimistic transaction: it commits only if nothing that it read has changed since.
 
     Reads see one snapshot, and the transaction's own writes. A scanned range counts as read: if
@@ -241,11 +241,11 @@ class Transaction(_Reads, TransactionOperators):
 
     __slots__ = ("_db", "_done", "_has_ended", "_shows_writes")
 
-    def __init__(self, db: BatchTarget, view: View) -> None:
+    def __init__(self, db: AsyncBatchTarget, reader: AsyncReader) -> None:
         """Use transaction() of a handle."""
         self._db = db  # also keeps a shared store open, which closes with its last handle
-        self._view = view
-        self._done = ReadsAndWrites(view.limits)
+        self._reader = reader
+        self._done = ReadsAndWrites(reader.limits)
         self._has_ended = False
         self._shows_writes = True  # also after the commit, but not once they are discarded
 
@@ -264,7 +264,7 @@ class Transaction(_Reads, TransactionOperators):
         self._check_writable()
         self._done.delete(key)
 
-    def commit(self) -> None:
+    async def commit(self) -> None:
         """Commit now. A `with` block does this when it ends normally.
 
         Raises Conflict or CrossSlot; nothing is written then.
@@ -273,29 +273,29 @@ class Transaction(_Reads, TransactionOperators):
             return
         try:
             self._has_ended, self._shows_writes = True, False
-            self._view.commit(self._done)
+            await self._reader.commit(self._done)
             self._shows_writes = True
         except Conflict:
             with suppress(Moved):
                 self._db._check_open()  # if the handle was closed, running it again would not help
             raise
         finally:
-            self._view.close()
+            await self._reader.close()
 
-    def rollback(self) -> None:
+    async def rollback(self) -> None:
         """Discard the writes. A `with` block does this when it ends with an exception."""
         if not self._has_ended:
             self._has_ended, self._shows_writes = True, False
-        self._view.close()
+        await self._reader.close()
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
-            self.commit()
+            await self.commit()
         else:
-            self.rollback()
+            await self.rollback()
 
-    def _rows(self, chunks: Chunks) -> Rows:
-        return closable_rows(chunks)
+    def _rows(self, chunks: AsyncChunks) -> AsyncRows:
+        return async_closable_rows(chunks)
 
     def _check_writable(self) -> None:
         if self._has_ended:
@@ -305,42 +305,44 @@ class Transaction(_Reads, TransactionOperators):
         except Moved:  # the commit decides what that means
             pass
 
-    def _value(self, key: bytes) -> bytes | None:
+    async def _value(self, key: bytes) -> bytes | None:
         done = self._done
         if self._shows_writes and key in done.written.newest:
             return done.written.newest[key]
         done.keys[key] = None
-        return self._view.get(key)
+        return await self._reader.get(key)
 
-    def _chunks(self, wanted: Scan) -> Chunks:
-        return self._view.overlaid_chunks(wanted, self._done.read_range(wanted.start, wanted.stop))
+    def _chunks(self, wanted: Scan) -> AsyncChunks:
+        return self._reader.overlaid_chunks(
+            wanted, self._done.read_range(wanted.start, wanted.stop)
+        )
 
 
-class Overlaid:
+class AsyncOverlaid:
     """The chunks of a scan as a transaction sees them."""
 
     __slots__ = ("_high", "_left", "_low", "_merged", "_overlay", "_stored", "_wanted")
 
-    def __init__(self, stored: Chunks, overlay: Overlay, wanted: Scan) -> None:
+    def __init__(self, stored: AsyncChunks, overlay: Overlay, wanted: Scan) -> None:
         """stored: the store's rows in the range of `wanted`, without its limit."""
-        self._stored: Chunks | None = stored  # None after its last chunk
+        self._stored: AsyncChunks | None = stored  # None after its last chunk
         self._overlay = overlay
         self._wanted = wanted
         self._left = wanted.limit
         self._merged: Iterator[Pair] = iter(())
         self._low, self._high = wanted.start, wanted.stop  # what comes after `_merged`
 
-    def __iter__(self) -> Self:
+    def __aiter__(self) -> Self:
         return self
 
-    def __next__(self) -> list[Pair]:
+    async def __anext__(self) -> list[Pair]:
         left, chunk = self._left, self._wanted.chunk
         while not (
             found := list(islice(self._merged, chunk if left is None else min(chunk, left)))
         ):
             if self._stored is None or left == 0:
-                raise StopIteration
-            self._merge(next(self._stored, None))
+                raise StopAsyncIteration
+            self._merge(await anext(self._stored, None))
         if left is not None:
             self._left = left - len(found)
         return found

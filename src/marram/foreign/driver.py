@@ -1,23 +1,23 @@
-r"""The seam: the protocol that an engine implements, so that marram's API can run on it.
+r"""The seam: the protocol that a driver implements, so that marram's API can run on it.
 
-An engine is a class with the methods of Engine, constructed from a ForeignTarget (url.py) and a
+A driver is a class with the methods of Driver, constructed from a ForeignTarget (url.py) and a
 timeout. It has to offer a total order of commits (a Position), reads at a past position, and one
 kind of commit: changes that are applied atomically if their preconditions hold. Times to live also
-need leases, and watch() needs a feed. An engine lists what it does not support in `lacks`, and the
+need leases, and watch() needs a feed. A driver lists what it does not support in `lacks`, and the
 API refuses that.
 
 * Every answer is as of the position that comes with it, and includes every write that was
   acknowledged before the call.
-* A commit is applied completely or not at all, and at most once. If the engine can't tell whether
+* A commit is applied completely or not at all, and at most once. If the driver can't tell whether
   it was applied, it raises OutcomeUnknown.
-* An engine may lose commits in a failover, and use their sequences again in a later epoch. It then
+* A store may lose commits in a failover, and use their sequences again in a later epoch. It then
   refuses their positions: a read or a feed raises LogGone, and a commit Conflict.
 * A method waits only through client/run_sync.py, so that one class serves threads and event loops.
 
-Rule engine-ranges-not-empty: a range that is passed to an engine has room for a key. Its stop is
+Rule driver-ranges-not-empty: a range that is passed to a driver has room for a key. Its stop is
 greater than its start, and greater than b"\0", the smallest possible key.
 
-Threading: an engine is used from any thread, and from any event loop.
+Threading: a driver is used from any thread, and from any event loop.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ Put = tuple[bytes, bytes, int]
 
 
 class Limits(NamedTuple):
-    """The sizes in which the API hands work to an engine.
+    """The sizes in which the API hands work to a driver.
 
     portion: the size of a commit of load(). checked_keys: how many keys the API reads at once if
     each becomes a precondition. scans_backwards: whether a page in reverse is as cheap as forwards.
@@ -128,7 +128,7 @@ class Feed(Protocol):
         """Return the changes of the next commits, each complete; [] if none came in time.
 
         It does not time out while a change that was acknowledged before is still to come.
-        Raises as Engine.read(), including LogGone.
+        Raises as Driver.read(), including LogGone.
         """
         ...
 
@@ -137,14 +137,14 @@ class Feed(Protocol):
         ...
 
 
-class Engine(Protocol):
-    """The operations of an engine. Keys are never empty, but a range may start at b"".
+class Driver(Protocol):
+    """The operations of a driver. Keys are never empty, but a range may start at b"".
 
     Sequences start at 1, which is also the sequence of an empty store. The argument `at` selects
-    the state at a position that the engine has returned; None selects the newest.
+    the state at a position that the driver has returned; None selects the newest.
 
     Every method may raise ConnectionLost, Closed, and ServerError for a refusal that has no class
-    of its own. An engine overrides the methods that have a body if it can do less work for them.
+    of its own. A driver overrides the methods that have a body if it can do less work for them.
     """
 
     name: str
@@ -222,7 +222,7 @@ class Engine(Protocol):
         await self.commit(Commit(puts))
 
     async def grant(self, ttl_ms: int) -> int:
-        """Create a lease that ends after this time, or as soon after it as the engine can."""
+        """Create a lease that ends after this time, or as soon after it as the driver can."""
         ...
 
     async def left_s(self, lease: int) -> float | None:
@@ -237,11 +237,11 @@ class Engine(Protocol):
         ...
 
     async def stats(self) -> dict[str, Any]:
-        """Return statistics of the engine; the names include units."""
+        """Return statistics of the driver; the names include units."""
         ...
 
     def check_open(self) -> None:
-        """Raise Closed or Forked if the engine can't be used."""
+        """Raise Closed or Forked if the driver can't be used."""
         ...
 
     def close(self) -> None:

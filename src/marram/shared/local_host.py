@@ -67,10 +67,10 @@ _TRANSACTION_S: Final = 0.1  # how long an exclusive transaction gets to end bef
 _JOIN_S: Final = 5.0
 _STARTING: Final = "it is starting a background owner"
 # Such a log is replayed in about 3 ms.
-_SHORT_LOG_BYTES: Final = knob("shared.local_owner.short_log_bytes", 256 << 10)
+_SHORT_LOG_BYTES: Final = knob("shared.local_host.short_log_bytes", 256 << 10)
 _DATA_PER_LOG: Final = 32  # a log this much smaller than the data adds a tenth to the opening
 # A larger checkpoint would keep the visitor waiting for too long.
-_CHECKPOINT_MAX_BYTES: Final = knob("shared.local_owner.checkpoint_max_bytes", 1 << 30)
+_CHECKPOINT_MAX_BYTES: Final = knob("shared.local_host.checkpoint_max_bytes", 1 << 30)
 
 
 def needs_checkpoint(store: Store) -> bool:
@@ -131,7 +131,7 @@ class _Job:
             self._task.join(_JOIN_S)
 
 
-class LocalOwner:
+class LocalHost:
     """Keeps a shared directory's store in this process. It is Watched (watcher.py).
 
     store: None from the moment at which it is handed over, given up or closed.

@@ -13,7 +13,7 @@ from marram.storage.engines.memory.space cimport Space
 cdef int _HASH
 
 
-cdef class View:
+cdef class KeyspaceReader:
     cdef object _engine
     cdef Writer _writer
     cdef LogPositions _positions
@@ -51,12 +51,12 @@ cdef class View:
     cdef Hash _remaining(self, bytes key, Hash stored)
     @cython.locals(space=Space, deadline_ms="long long")
     cpdef bint exists(self, key)
-    cpdef View at(self, Py_ssize_t keyspace)
+    cpdef KeyspaceReader at(self, Py_ssize_t keyspace)
     @cython.locals(position="long long")
     cdef _note(self, key)
     cdef _note_all(self)
     cpdef Py_ssize_t random_below(self, Py_ssize_t count) except -1
 
 
-cdef class _Sibling(View):
-    cdef View _origin
+cdef class _Sibling(KeyspaceReader):
+    cdef KeyspaceReader _origin

@@ -1,4 +1,4 @@
-"""The views of snapshots and transactions on servers, and scans over all shards.
+"""The readers of snapshots and transactions on servers, and scans over all shards.
 
 In a cluster, a snapshot or transaction starts with a snapshot of every shard, and keeps the one
 that owns the first key it is asked for. A scan on the handle reads all shards and merges them. A
@@ -11,7 +11,7 @@ instead, because it could no longer commit.
 The snapshot of an exclusive transaction holds the server's write lock. So the newest values are
 those of the snapshot, and it reads them through the client-side cache.
 
-Not here: the snapshot and the transaction that use a view (handles/aio_views.py).
+Not here: the snapshot and the transaction that use a reader (handles/aio_readers.py).
 Threading: each object by one task or thread at a time.
 """
 
@@ -36,7 +36,7 @@ from marram.api.client.shards import (
     slot_of_range,
 )
 from marram.api.handles.acks import Acks
-from marram.api.handles.aio_views import AsyncView
+from marram.api.handles.aio_readers import AsyncReader
 from marram.api.handles.scans import AsyncChunks, Fetched, Scan
 from marram.api.handles.writes import Range, ReadsAndWrites
 from marram.errors import Conflict, ConnectionLost, ReadOnly, ServerError
@@ -174,10 +174,10 @@ class ScannedChunks:
 class _SnapshotChunks:
     """The chunks of a scan at a snapshot."""
 
-    __slots__ = ("_slices", "_slot", "_view")
+    __slots__ = ("_reader", "_slices", "_slot")
 
-    def __init__(self, view: RemoteView, wanted: Scan) -> None:
-        self._view = view
+    def __init__(self, reader: RemoteReader, wanted: Scan) -> None:
+        self._reader = reader
         self._slices = Slices(*wanted[:6])
         self._slot = slot_of_range(wanted.prefix, wanted.start, wanted.stop)
 
@@ -186,8 +186,8 @@ class _SnapshotChunks:
         slices = self._slices
         if slices.done:
             return None
-        snapshot = await self._view.connection_for([self._slot])
-        return slices.taken(await self._view.read(snapshot.run(slices.call(snapshot.opened))))
+        snapshot = await self._reader.connection_for([self._slot])
+        return slices.taken(await self._reader.read(snapshot.run(slices.call(snapshot.opened))))
 
 
 async def _of_snapshot(reading: Awaitable[T]) -> T:
@@ -206,7 +206,7 @@ async def _of_transaction(reading: Awaitable[T]) -> T:
         raise Conflict(f"the transaction's snapshot was lost: {error}") from error
 
 
-class RemoteView(AsyncView):
+class RemoteReader(AsyncReader):
     """A snapshot that is kept on the servers."""
 
     __slots__ = ("_snapshots",)
@@ -240,7 +240,7 @@ class RemoteView(AsyncView):
             await snapshot.close()
 
     def read(self, reading: Awaitable[T]) -> Awaitable[T]:
-        """Await a read, and raise the view's error if the snapshot is lost."""
+        """Await a read, and raise the reader's error if the snapshot is lost."""
         return _of_snapshot(reading)
 
     async def connection_for(self, slots: Iterable[int | None]) -> SnapshotConnection:
@@ -259,7 +259,7 @@ class RemoteView(AsyncView):
         return self._snapshots[0]
 
 
-class RemoteTransactionView(RemoteView):
+class RemoteTransactionReader(RemoteReader):
     """A snapshot on the servers that commits with one command."""
 
     __slots__ = ("_acks", "_is_exclusive", "_near")

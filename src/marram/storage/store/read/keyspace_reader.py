@@ -1,6 +1,6 @@
-"""View: what a command handler reads. It is the newest state of one keyspace, at one time.
+"""KeyspaceReader: what a command handler reads. It is the newest state of a keyspace, at one time.
 
-A view hides keys and hash fields whose deadlines are at or before `now_ms`. And it records two
+A reader hides keys and hash fields whose deadlines are at or before `now_ms`. And it records two
 things for its caller:
 
     reads_at  the position that the reply must wait for, because the command read an uncommitted
@@ -45,7 +45,7 @@ from marram.storage.store.write.writer import Writer
 
 _HASH = HASH  # a C constant when compiled: no look-up by name
 # Limit of the cache of decoded collections, by their encoded size.
-_LIVE_BYTES: Final = knob("store.view.live_bytes", 16 << 20)
+_LIVE_BYTES: Final = knob("store.keyspace_reader.live_bytes", 16 << 20)
 
 T = TypeVar("T")
 
@@ -67,7 +67,7 @@ class Postponed(Exception):
         self.job, self.keyspace, self.key, self.work, self.entry = job, keyspace, key, work, entry
 
 
-class View:
+class KeyspaceReader:
     """One keyspace, for the duration of a command.
 
     now_ms: the store's time, which deadlines are measured by.
@@ -256,7 +256,8 @@ class View:
     def reply_from(self, key: bytes, entry: Entry, work: Callable[[Pause | None], T]) -> T:
         """Return work(pause): a command's reply or batch, for which it reads all of a key's value.
 
-        Raises Postponed if that is large. So `work` may run on another thread, and not use a view.
+        Raises Postponed if that is large. So `work` may run on another thread, and not use a
+        reader.
         """
         if is_large(entry) and self._may_postpone():
             raise Postponed("reply", self.keyspace, key, work, entry)
@@ -364,8 +365,8 @@ class View:
                 return found[draw % len(found)]
         return None
 
-    def at(self, keyspace: int) -> View:
-        """Return a view of another keyspace at the same time. Its reads count as this one's."""
+    def at(self, keyspace: int) -> KeyspaceReader:
+        """Return a reader of another keyspace at the same time. Its reads count as this one's."""
         return self if keyspace == self.keyspace else _Sibling(self, keyspace)
 
     # -- private ---------------------------------------------------------------------------------
@@ -419,15 +420,15 @@ def _onward(last: bytes, reverse: bool) -> bytes:
     return last if reverse else last + b"\0"
 
 
-class _Sibling(View):
-    """A view of another keyspace that reports its reads to the view it came from."""
+class _Sibling(KeyspaceReader):
+    """A reader of another keyspace that reports its reads to the reader it came from."""
 
     __slots__ = ("_origin",)
 
-    def __init__(self, origin: View, keyspace: int) -> None:
+    def __init__(self, origin: KeyspaceReader, keyspace: int) -> None:
         self._origin = origin
-        view = self._origin
-        super().__init__(view._engine, view._writer, keyspace, view._random)
+        reader = self._origin
+        super().__init__(reader._engine, reader._writer, keyspace, reader._random)
         self.now_ms = origin.now_ms
         self.ahead_ms = origin.ahead_ms
         self.served = origin.served

@@ -1,8 +1,10 @@
-"""The batch, the snapshot and the transaction of every handle, for asyncio.
+# Generated from aio_readers.py by tools/generate.py. Don't edit.
+"""The batch, the snapshot and the transaction of every handle, for threads.
 
-A back end supplies an AsyncView: the store at one position. A snapshot reads from a view. A
-transaction also records what it reads and writes, and gives that to the view to commit. The views
-are in embedded/snapshot.py and embedded/transaction.py, client/views.py and foreign/views.py.
+A back end supplies an Reader: the store at one position. A snapshot reads from a reader. A
+transaction also records what it reads and writes, and gives that to the reader to commit. The
+readers are in embedded/snapshot.py and embedded/transaction.py, client/readers.py and
+foreign/readers.py.
 
 Not here: the checks and the records of the writes (writes.py).
 Threading: each object by one task or thread at a time.
@@ -17,21 +19,21 @@ from itertools import islice
 from typing import Final, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.acks import Acks
-from marram.api.handles.aio_operators import (
-    AsyncHandleOperators,
-    AsyncSnapshotOperators,
-    AsyncTransactionOperators,
+from marram.api.handles.operators import (
+    HandleOperators,
+    SnapshotOperators,
+    TransactionOperators,
 )
 from marram.api.handles.pending import Overlay
 from marram.api.handles.scans import (
     CHUNK_ROWS,
-    AsyncChunks,
-    AsyncRows,
+    Chunks,
     Pair,
+    Rows,
     Scan,
-    async_closable_rows,
-    async_rows,
     checked_scan,
+    closable_rows,
+    rows,
 )
 from marram.api.handles.writes import ANY_SIZE, BatchWrites, Limits, ReadsAndWrites, Write
 from marram.errors import Conflict, InvalidType, Moved
@@ -42,10 +44,10 @@ from marram.foundation.knobs import knob
 T = TypeVar("T")
 
 # The smallest chunk of a transaction's scan with a limit: its deletions hide some rows.
-_STORED_ROWS_MIN: Final = knob("handles.views.stored_rows_min", 32)
+_STORED_ROWS_MIN: Final = knob("handles.readers.stored_rows_min", 32)
 
 
-class AsyncView(ABC):
+class Reader(ABC):
     """The store at one position. Its arguments are checked. After close(), reads raise."""
 
     __slots__ = ()
@@ -64,38 +66,38 @@ class AsyncView(ABC):
         """The position that reads see."""
 
     @abstractmethod
-    async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Return the values of `keys`, with None for missing ones. Raises WrongType."""
 
-    async def get(self, key: bytes) -> bytes | None:
+    def get(self, key: bytes) -> bytes | None:
         """As get_many(), for one key."""
-        return (await self.get_many([key]))[0]
+        return (self.get_many([key]))[0]
 
     @abstractmethod
-    def chunks(self, wanted: Scan) -> AsyncChunks:
+    def chunks(self, wanted: Scan) -> Chunks:
         """Return the rows of a scan."""
 
-    def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> AsyncChunks:
+    def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> Chunks:
         """Return the rows of a scan, with a transaction's writes in their places."""
         limit, chunk = wanted.limit, wanted.chunk
         if limit is not None:
             chunk = min(chunk, max(limit, _STORED_ROWS_MIN))
-        return AsyncOverlaid(self.chunks(wanted._replace(limit=None, chunk=chunk)), overlay, wanted)
+        return Overlaid(self.chunks(wanted._replace(limit=None, chunk=chunk)), overlay, wanted)
 
-    async def commit(self, done: ReadsAndWrites) -> None:
+    def commit(self, done: ReadsAndWrites) -> None:
         """Commit the writes, unless something that was read has changed. Raises Conflict.
 
-        Only a view that was opened for a transaction has this. The caller closes it afterwards.
+        Only a reader that was opened for a transaction has this. The caller closes it afterwards.
         """
         raise AssertionError("a snapshot commits nothing")
 
     @abstractmethod
-    async def close(self) -> None:
-        """Release the view, and the write lock if it has that; idempotent."""
+    def close(self) -> None:
+        """Release the reader, and the write lock if it has that; idempotent."""
 
 
-class AsyncBatchTarget(Protocol):
-    """What a batch needs of its handle; see aio_operations.py."""
+class BatchTarget(Protocol):
+    """What a batch needs of its handle; see operations.py."""
 
     @property
     def _is_async(self) -> bool: ...
@@ -105,41 +107,41 @@ class AsyncBatchTarget(Protocol):
 
     def _check_open(self) -> None: ...
 
-    async def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None: ...
+    def _commit_batch(self, writes: list[Write], acks: Acks | None) -> None: ...
 
 
-class AsyncBatch(BatchWrites):
-    """Collects changes, and commits them atomically when its `async with` block ends normally."""
+class Batch(BatchWrites):
+    """Collects changes, and commits them atomically when its `with` block ends normally."""
 
     __slots__ = ("_acks", "_db")
 
-    def __init__(self, db: AsyncBatchTarget, acks: Acks | None = None) -> None:
+    def __init__(self, db: BatchTarget, acks: Acks | None = None) -> None:
         """The same as db.batch()."""
-        if db._is_async is not AsyncHandleOperators._is_async:
-            raise InvalidType("AsyncBatch needs a handle for asyncio; use db.batch()")
+        if db._is_async is not HandleOperators._is_async:
+            raise InvalidType("Batch needs a handle for threads; use db.batch()")
         BatchWrites.__init__(self, db._limits)
         self._db = db
         self._acks = acks
 
-    async def __aenter__(self) -> Self:
+    def __enter__(self) -> Self:
         self._db._check_open()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await self.end(commits=kind is None)
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.end(commits=kind is None)
 
-    async def end(self, *, commits: bool) -> None:
+    def end(self, *, commits: bool) -> None:
         """Commit the collected changes, or discard them."""
         writes, self._writes = self._writes, None
         if commits and writes:
-            await self._db._commit_batch(writes, self._acks)
+            self._db._commit_batch(writes, self._acks)
 
 
-class _AsyncReads(ABC):
+class _Reads(ABC):
     """The reads that snapshots and transactions share."""
 
-    __slots__ = ("_view",)
-    _view: AsyncView
+    __slots__ = ("_reader",)
+    _reader: Reader
 
     @property
     def position(self) -> Position:
@@ -147,17 +149,17 @@ class _AsyncReads(ABC):
 
         Raises CrossSlot in a cluster of several shards, until a key has selected one of them.
         """
-        return self._view.position
+        return self._reader.position
 
     @overload
-    async def get(self, key: bytes) -> bytes | None: ...
+    def get(self, key: bytes) -> bytes | None: ...
 
     @overload
-    async def get(self, key: bytes, default: T) -> bytes | T: ...
+    def get(self, key: bytes, default: T) -> bytes | T: ...
 
-    async def get(self, key: bytes, default: object = None) -> object:
+    def get(self, key: bytes, default: object = None) -> object:
         """Return the value of `key` at this position, or `default` if the key is missing."""
-        value = await self._value(to_bytes(key, "key"))
+        value = self._value(to_bytes(key, "key"))
         return default if value is None else value
 
     def scan(
@@ -167,7 +169,7 @@ class _AsyncReads(ABC):
         stop: bytes | None = None,
         reverse: bool = False,
         limit: int | None = None,
-    ) -> AsyncRows:
+    ) -> Rows:
         """Iterate over the pairs with start <= key < stop and the prefix, in key order."""
         return self._rows(self.scan_chunks(prefix, start, stop, reverse, limit))
 
@@ -179,25 +181,25 @@ class _AsyncReads(ABC):
         reverse: bool = False,
         limit: int | None = None,
         chunk: int | None = None,
-    ) -> AsyncChunks:
+    ) -> Chunks:
         """Like scan(), but yield lists of at most `chunk` pairs."""
-        chunk = self._view.chunk_rows if chunk is None else chunk
+        chunk = self._reader.chunk_rows if chunk is None else chunk
         return self._chunks(checked_scan(prefix, start, stop, reverse, limit, chunk))
 
-    async def __aenter__(self) -> Self:
+    def __enter__(self) -> Self:
         return self
 
-    def _rows(self, chunks: AsyncChunks) -> AsyncRows:
-        return async_rows(chunks)
+    def _rows(self, chunks: Chunks) -> Rows:
+        return rows(chunks)
 
     @abstractmethod
-    async def _value(self, key: bytes) -> bytes | None: ...
+    def _value(self, key: bytes) -> bytes | None: ...
 
     @abstractmethod
-    def _chunks(self, wanted: Scan) -> AsyncChunks: ...
+    def _chunks(self, wanted: Scan) -> Chunks: ...
 
 
-class AsyncSnapshot(_AsyncReads, AsyncSnapshotOperators):
+class Snapshot(_Reads, SnapshotOperators):
     """A read-only view of the store at one position. Close it, so that old versions can be dropped.
 
     In a cluster of several shards it shows one shard: that of the first key that is read. Keys of
@@ -206,31 +208,31 @@ class AsyncSnapshot(_AsyncReads, AsyncSnapshotOperators):
 
     __slots__ = ("is_closed",)
 
-    def __init__(self, view: AsyncView) -> None:
+    def __init__(self, reader: Reader) -> None:
         """Use snapshot() of a handle."""
-        self._view = view
+        self._reader = reader
         self.is_closed: bool = False
 
-    async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+    def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
         """Return the values of `keys`, with None for missing ones. Raises WrongType."""
-        return await self._view.get_many([to_bytes(key, "key") for key in keys])
+        return self._reader.get_many([to_bytes(key, "key") for key in keys])
 
-    async def close(self) -> None:
+    def close(self) -> None:
         """Release the snapshot; idempotent."""
         self.is_closed = True
-        await self._view.close()
+        self._reader.close()
 
-    async def __aexit__(self, *exc: object) -> None:
-        await self.close()
+    def __exit__(self, *exc: object) -> None:
+        self.close()
 
-    async def _value(self, key: bytes) -> bytes | None:
-        return await self._view.get(key)
+    def _value(self, key: bytes) -> bytes | None:
+        return self._reader.get(key)
 
-    def _chunks(self, wanted: Scan) -> AsyncChunks:
-        return self._view.chunks(wanted)
+    def _chunks(self, wanted: Scan) -> Chunks:
+        return self._reader.chunks(wanted)
 
 
-class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
+class Transaction(_Reads, TransactionOperators):
     """An optimistic transaction: it commits only if nothing that it read has changed since.
 
     Reads see one snapshot, and the transaction's own writes. A scanned range counts as read: if
@@ -240,11 +242,11 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
 
     __slots__ = ("_db", "_done", "_has_ended", "_shows_writes")
 
-    def __init__(self, db: AsyncBatchTarget, view: AsyncView) -> None:
+    def __init__(self, db: BatchTarget, reader: Reader) -> None:
         """Use transaction() of a handle."""
         self._db = db  # also keeps a shared store open, which closes with its last handle
-        self._view = view
-        self._done = ReadsAndWrites(view.limits)
+        self._reader = reader
+        self._done = ReadsAndWrites(reader.limits)
         self._has_ended = False
         self._shows_writes = True  # also after the commit, but not once they are discarded
 
@@ -263,7 +265,7 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         self._check_writable()
         self._done.delete(key)
 
-    async def commit(self) -> None:
+    def commit(self) -> None:
         """Commit now. A `with` block does this when it ends normally.
 
         Raises Conflict or CrossSlot; nothing is written then.
@@ -272,29 +274,29 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
             return
         try:
             self._has_ended, self._shows_writes = True, False
-            await self._view.commit(self._done)
+            self._reader.commit(self._done)
             self._shows_writes = True
         except Conflict:
             with suppress(Moved):
                 self._db._check_open()  # if the handle was closed, running it again would not help
             raise
         finally:
-            await self._view.close()
+            self._reader.close()
 
-    async def rollback(self) -> None:
+    def rollback(self) -> None:
         """Discard the writes. A `with` block does this when it ends with an exception."""
         if not self._has_ended:
             self._has_ended, self._shows_writes = True, False
-        await self._view.close()
+        self._reader.close()
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
-            await self.commit()
+            self.commit()
         else:
-            await self.rollback()
+            self.rollback()
 
-    def _rows(self, chunks: AsyncChunks) -> AsyncRows:
-        return async_closable_rows(chunks)
+    def _rows(self, chunks: Chunks) -> Rows:
+        return closable_rows(chunks)
 
     def _check_writable(self) -> None:
         if self._has_ended:
@@ -304,42 +306,44 @@ class AsyncTransaction(_AsyncReads, AsyncTransactionOperators):
         except Moved:  # the commit decides what that means
             pass
 
-    async def _value(self, key: bytes) -> bytes | None:
+    def _value(self, key: bytes) -> bytes | None:
         done = self._done
         if self._shows_writes and key in done.written.newest:
             return done.written.newest[key]
         done.keys[key] = None
-        return await self._view.get(key)
+        return self._reader.get(key)
 
-    def _chunks(self, wanted: Scan) -> AsyncChunks:
-        return self._view.overlaid_chunks(wanted, self._done.read_range(wanted.start, wanted.stop))
+    def _chunks(self, wanted: Scan) -> Chunks:
+        return self._reader.overlaid_chunks(
+            wanted, self._done.read_range(wanted.start, wanted.stop)
+        )
 
 
-class AsyncOverlaid:
+class Overlaid:
     """The chunks of a scan as a transaction sees them."""
 
     __slots__ = ("_high", "_left", "_low", "_merged", "_overlay", "_stored", "_wanted")
 
-    def __init__(self, stored: AsyncChunks, overlay: Overlay, wanted: Scan) -> None:
+    def __init__(self, stored: Chunks, overlay: Overlay, wanted: Scan) -> None:
         """stored: the store's rows in the range of `wanted`, without its limit."""
-        self._stored: AsyncChunks | None = stored  # None after its last chunk
+        self._stored: Chunks | None = stored  # None after its last chunk
         self._overlay = overlay
         self._wanted = wanted
         self._left = wanted.limit
         self._merged: Iterator[Pair] = iter(())
         self._low, self._high = wanted.start, wanted.stop  # what comes after `_merged`
 
-    def __aiter__(self) -> Self:
+    def __iter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> list[Pair]:
+    def __next__(self) -> list[Pair]:
         left, chunk = self._left, self._wanted.chunk
         while not (
             found := list(islice(self._merged, chunk if left is None else min(chunk, left)))
         ):
             if self._stored is None or left == 0:
-                raise StopAsyncIteration
-            self._merge(await anext(self._stored, None))
+                raise StopIteration
+            self._merge(next(self._stored, None))
         if left is not None:
             self._left = left - len(found)
         return found

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from marram.cluster.replication import codec
-from marram.cluster.replication.codec import (
+from marram.cluster.replication import encoding
+from marram.cluster.replication.encoding import (
     Decoder,
     decode_hello,
     encode,
@@ -183,7 +183,7 @@ def test_a_text_cannot_break_a_line_of_a_log() -> None:
     assert feed(sent, [])[0] == [Refusal(Code.FAILED, 1, "one?two?[31m?")]
 
     start, body = sent[:5], sent[9:].replace(b"one?", b"one\n")
-    forged = start + struct.pack("<I", codec.crc32(start + body)) + body
+    forged = start + struct.pack("<I", encoding.crc32(start + body)) + body
     assert feed(forged, [])[0] == []
 
 
@@ -287,7 +287,7 @@ def test_the_limit_has_a_floor() -> None:
 
 
 def test_a_payload_above_the_format_is_not_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(codec, "_U32_MAX", 1000)
+    monkeypatch.setattr(encoding, "_U32_MAX", 1000)
     with pytest.raises(InvalidArgument):
         encode(Rows(0, b"x" * 1000))
 
@@ -323,7 +323,7 @@ def resealed(rng: random.Random, data: bytes) -> bytes:
     body = wound(rng, data[9:])
     fixed = {19: 40, 22: 4}.get(kind, len(body))
     start = struct.pack("<IB", 5 + len(body), kind)
-    return start + struct.pack("<I", codec.crc32(start + body[:fixed])) + body
+    return start + struct.pack("<I", encoding.crc32(start + body[:fixed])) + body
 
 
 def test_bad_bytes_set_error_and_nothing_else() -> None:

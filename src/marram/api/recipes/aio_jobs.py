@@ -6,7 +6,7 @@
   its transaction. `attempt`, which grows with each delivery, tells the workers apart.
 * The worker keeps the job for as long as it lives, because the lease is renewed (leases.py).
 
-Not here: which worker gets which job (queue.py).
+Not here: which worker gets which job (aio_queue.py).
 Threading: one thread or task at a time for each object.
 """
 

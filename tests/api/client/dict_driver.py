@@ -1,4 +1,4 @@
-"""A foreign engine in a hundred lines: what the seam asks for, by a dict a commit.
+"""A foreign store in a hundred lines: what the seam asks for, by a dict a commit.
 
 It has no feed, so it lacks watch(); the API refuses that by name.
 """
@@ -13,10 +13,10 @@ from typing import Any
 
 from marram.api.handles.loading import Portion
 from marram.errors import Closed, Conflict, LogGone, Unsupported
-from marram.foreign.engine import (
+from marram.foreign.driver import (
     Commit,
     Count,
-    Engine,
+    Driver,
     Feed,
     Found,
     Limits,
@@ -31,7 +31,7 @@ LACKS = {"watch": "a dict tells nobody"}
 _STATES_MAX = 500
 
 
-class DictEngine(Engine):
+class DictDriver(Driver):
     """Keeps the last states whole."""
 
     name = "dict"
