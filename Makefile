@@ -55,9 +55,8 @@ check-c: build $(VENV)/gcc/bin/gcc
 
 # Runs compiled if that was built, and since then nothing of it changed.
 serve: $(VENV)/.has-server,scripts,cli
-	@test $$($(BIN)/python -c 'from marram.compiled import *; print(state(), *outdated())') = compiled \
-	    || { export MARRAM_PURE=1; echo 'marram runs interpreted; `make build` has it compiled' >&2; }; \
-	exec $(BIN)/marram serve --dir ./data $(ARGS)
+	@ls src/marram/_library.*.so >/dev/null 2>&1 || echo 'marram runs interpreted; `make build` has it compiled' >&2
+	@exec $(BIN)/marram serve --dir ./data $(ARGS)
 
 # Tests start hundreds of processes, which must not compile Python's modules anew each time, also if
 # the environment forbids Python to keep them.

@@ -35,7 +35,7 @@ def pytest_configure(config: pytest.Config) -> None:
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]
     os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
-    if compiled.state() == "compiled" and (changed := compiled.outdated()):
+    if changed := compiled.outdated():
         pytest.exit(f"changed and not compiled again: {', '.join(changed)}: make build", 3)
 
 

@@ -6,7 +6,8 @@ interpreter never sees. So there is one source with one behaviour, and it is tes
 exception is foundation/native/, where a .pyx is compiled and the .py is its pure-Python fallback.
 
 The modules use each other's C types, so either all of them run compiled or none does. They are
-linked into one library (_library.c), and run interpreted if that could not be built.
+linked into one library (_library.c), and run interpreted if that could not be built. In a checkout
+they also run interpreted, with a warning, if a source has changed since the build.
 
 Two environment variables are read when this module is imported:
 
@@ -188,21 +189,20 @@ def state() -> str:
 
 
 def outdated() -> list[str]:
-    """The modules whose source changed after they were compiled.
+    """The sources that changed after the library was built, as paths below the package.
 
     Only a checkout is examined, because an installer gives files arbitrary modification times.
     """
-    if _library is None or not os.path.exists(os.path.join(_PACKAGE, "..", "..", "setup.py")):
+    if _built is None or not os.path.exists(os.path.join(_PACKAGE, "..", "..", "setup.py")):
         return []
-    built = os.path.getmtime(_library.__file__ or "")
-    found = []
-    for module in MODULES:
-        # If there is a .pyx, that is the source; the .py is only its pure-Python fallback.
-        source = ".pyx" if os.path.exists(f"{_path(module)}.pyx") else ".py"
-        sources = [_path(module) + suffix for suffix in (source, ".pxd")]
-        if any(os.path.exists(path) and os.path.getmtime(path) > built for path in sources):
-            found.append(module)
-    return found
+    # If there is a .pyx, that is the source; the .py is only its pure-Python fallback.
+    stems = [_path(module) for module in MODULES]
+    sources = [stem + (".pyx" if os.path.exists(f"{stem}.pyx") else ".py") for stem in stems]
+    for folder in {os.path.dirname(stem) for stem in stems}:  # a .pxd need not be a module's
+        sources += [f"{folder}{os.sep}{name}" for name in os.listdir(folder) if name[-4:] == ".pxd"]
+    built_s = os.path.getmtime(_built.__file__ or "")
+    changed = [path for path in sources if os.path.getmtime(path) > built_s]
+    return sorted(os.path.relpath(path, _PACKAGE) for path in changed)
 
 
 class _LibraryLoader(ExtensionFileLoader):
@@ -245,37 +245,51 @@ def _switch(name: str) -> bool:
     return os.environ.get(name, "") not in ("", "0")
 
 
-def _load_library() -> ModuleType | None:
-    """Return the library, or None if the modules are to run interpreted."""
-    why = "MARRAM_PURE is set"
-    if not _switch("MARRAM_PURE"):
-        try:
-            import marram._library as library  # type: ignore[import-not-found,unused-ignore]
-        except ModuleNotFoundError:
-            why = "nothing was compiled"
-        else:
-            missing = _COMPILED.difference(library.names().split())
-            if not missing:
-                return library  # type: ignore[no-any-return]
-            why = f"not built: {', '.join(sorted(missing))}"  # in a checkout that has moved on
+def _import_library() -> ModuleType | None:
+    """Return the library, or None if there is none, or MARRAM_PURE is set."""
+    if _switch("MARRAM_PURE"):
+        return None
+    try:
+        import marram._library as library  # type: ignore[import-not-found,unused-ignore]
+    except ModuleNotFoundError:
+        return None
+    return library  # type: ignore[no-any-return]
+
+
+def _checked_library() -> ModuleType | None:
+    """Return the library if it was built from these sources; otherwise they run interpreted."""
+    if _built is None:
+        why = "MARRAM_PURE is set" if _switch("MARRAM_PURE") else "nothing was compiled"
+    elif missing := _COMPILED.difference(_built.names().split()):
+        why = f"not built: {', '.join(sorted(missing))}"  # in a checkout that has moved on
+    elif changed := outdated():
+        others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
+        why = f"changed since the last build: {changed[0]}{others}"
+    else:
+        return _built
     if _switch("MARRAM_REQUIRE_COMPILED"):
         raise ImportError(f"MARRAM_REQUIRE_COMPILED: {why}")
+    if _built is not None:
+        _warn(f"marram runs interpreted ({why}): run `make build`, or set MARRAM_PURE=1")
     return None
 
 
-def _warn_without_gil() -> None:
+def _check_gil() -> None:
     is_gil_enabled = getattr(sys, "_is_gil_enabled", None)  # from Python 3.13 on
     if is_gil_enabled is not None and not is_gil_enabled():
-        import warnings
-
-        warnings.warn(
+        _warn(
             "marram does not support free-threaded Python yet: set PYTHON_GIL=1, or use a Python "
-            "with the GIL",
-            RuntimeWarning,
-            stacklevel=4,  # the line that imports marram
+            "with the GIL"
         )
 
 
-_warn_without_gil()
-_library: Final = _load_library()
+def _warn(text: str) -> None:
+    import warnings
+
+    warnings.warn(text, RuntimeWarning, stacklevel=5)  # the line that imports marram
+
+
+_check_gil()
+_built: Final = _import_library()
+_library: Final = _checked_library()
 sys.meta_path.insert(0, _Finder)

@@ -12,7 +12,6 @@ import sys
 import zipfile
 from importlib.util import find_spec
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -60,21 +59,6 @@ needs_a_build = pytest.mark.skipif(not built(), reason="the leaves were not comp
 def test_every_leaf_is_a_module() -> None:
     for module in compiled.MODULES:
         assert (SOURCE / module.replace(".", "/")).with_suffix(".py").exists(), module
-
-
-def test_only_a_checkout_can_be_outdated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    package = tmp_path / "src" / "marram"
-    (package / "storage" / "store").mkdir(parents=True)
-    monkeypatch.setattr(compiled, "MODULES", ("marram.storage.store.store",))
-    monkeypatch.setattr(compiled, "_PACKAGE", str(package))
-    library = package / "_library.so"
-    monkeypatch.setattr(compiled, "_library", SimpleNamespace(__file__=str(library)))
-    for seconds, path in enumerate((library, package / "storage" / "store" / "store.py")):
-        path.touch()
-        os.utime(path, (seconds, seconds))
-    assert compiled.outdated() == []  # a wheel's files have the times at which they were unpacked
-    (tmp_path / "setup.py").touch()
-    assert compiled.outdated() == ["marram.storage.store.store"]
 
 
 def test_every_file_of_types_belongs_to_a_leaf() -> None:
@@ -144,6 +128,35 @@ def test_where_one_is_missing_none_is_used(tmp_path: Path) -> None:
     assert loaded(partly) == ["interpreted", "SourceFileLoader"]
     done = run("import marram", partly, MARRAM_REQUIRE_COMPILED="1")
     assert "not built: marram.version" in done.stderr
+
+
+@pytest.mark.slow
+@needs_a_build
+def test_an_edit_in_a_checkout_never_runs_stale(tmp_path: Path) -> None:
+    source = shutil.copytree(SOURCE, tmp_path / "src", ignore=shutil.ignore_patterns("__pycache__"))
+    (library,) = source.glob("marram/_library.*.so")
+    library.touch()
+    later_s = library.stat().st_mtime + 1
+    show = "import marram; print(marram.compiled.state())"
+    os.utime(source / "marram/commands/lists.py", (later_s, later_s))
+    assert run(show, source).stdout == "compiled\n"  # a wheel's files have arbitrary times
+    os.utime(source / "marram/commands/lists.py", (0, 0))
+    (tmp_path / "setup.py").touch()
+    assert run(show, source).stdout == "compiled\n"
+    for edited in (
+        "commands/lists.py",
+        "commands/lists.pxd",
+        "foundation/native/packed.pyx",
+        "foundation/native/tree.pxd",  # which is no module's
+    ):
+        os.utime(source / "marram" / edited, (later_s, later_s))
+        done = run(show, source)
+        assert done.stdout == "interpreted\n"
+        assert done.stderr.startswith("<string>:1: RuntimeWarning: marram runs interpreted")
+        assert f"{edited}): run `make build`" in done.stderr
+        assert not run(show, source, MARRAM_PURE="1").stderr
+        assert edited in run(show, source, MARRAM_REQUIRE_COMPILED="1").stderr.splitlines()[-1]
+        os.utime(source / "marram" / edited, (0, 0))
 
 
 @pytest.mark.slow

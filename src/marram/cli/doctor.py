@@ -432,7 +432,7 @@ def slow_code(figures: Figures) -> Finding | None:
         return Finding(
             Level.SOON,
             "outdated code",
-            f"{machine['outdated_modules']} compiled modules are older than their sources",
+            f"{machine['outdated_modules']} sources have changed since the last build",
             "make build, then restart",
         )
     if machine.get("code") != "interpreted":
