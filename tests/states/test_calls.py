@@ -14,7 +14,7 @@ WITHOUT_A_CALL = {
     "Snapshot": "is_closed position",
     "Transaction": "position",
     "Queue": "name",
-    "Job": "attempt id value",
+    "Job": "attempt id releases should_stop value",
     "Lock": "key name token",
     **dict.fromkeys(["Hash", "List", "Set", "SortedSet"], "key"),
 }

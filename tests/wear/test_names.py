@@ -9,7 +9,7 @@ import pytest
 
 import marram
 from marram.api.recipes import aio_lock as locks
-from marram.api.recipes import lock_keys
+from marram.api.recipes import lock_keys, stepping
 from marram.api.recipes.lock_keys import FLOOR, KEPT_NAMES, LOCKS, counter_of, sweep
 from marram.api.recipes.steps import finished
 from marram.foundation.env import posix_env
@@ -33,7 +33,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    for module in (locks, lock_keys):
+    for module in (stepping, lock_keys):
         monkeypatch.setattr(module, "posix_env", lambda: clock)
     monkeypatch.setattr(locks, "is_sweep_due", lambda: True)
     return clock
@@ -111,7 +111,7 @@ def test_a_name_that_is_used_and_swept_during_an_acquisition_is_a_conflict(
     with opened(face, tmp_path, engine=engine) as db:
         slow = locks.AsyncLock(db._db, "x", 10)
         transaction = db.transaction()
-        token = finished(slow._enqueue(transaction))
+        token = int(finished(slow._begin_apart((b"slow", 10_000), transaction))[0])
         assert use(db, "x") == token
         clock.now_ms += HOUR_MS
         finished(sweep(db._db))

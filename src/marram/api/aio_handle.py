@@ -9,6 +9,7 @@ Threading: as the back end.
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
@@ -90,6 +91,8 @@ class AsyncHandle(AsyncRetrying):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> AsyncQueue[V]: ...
     @overload
     def queue(
@@ -99,6 +102,8 @@ class AsyncHandle(AsyncRetrying):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> AsyncQueue[str]: ...
     @overload
     def queue(
@@ -108,13 +113,29 @@ class AsyncHandle(AsyncRetrying):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> AsyncQueue[bytes]: ...
     @overload
     def queue(
-        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
+        self,
+        name: str,
+        value: Any = "json",
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> AsyncQueue[Any]: ...
     def queue(
-        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
+        self,
+        name: str,
+        value: Any = "json",
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> AsyncQueue[Any]:
         """`async for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
 
@@ -122,11 +143,25 @@ class AsyncHandle(AsyncRetrying):
         lease: the seconds after which the job of a worker that died goes to another worker.
         attempts: how often a job is handed out before it becomes a dead letter. It is stored
         with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
+        time_limit: the seconds that a job taken through this object may run. Its lease is not
+        renewed after that, and a Worker fails the attempt.
+        backoff: the seconds before a job's first retry. They double with each further one.
         """
         from marram.api.recipes.aio_queue import AsyncQueue
         from marram.api.recipes.codecs import value_codec
 
-        return AsyncQueue(self, name, value_codec(value), lease, attempts)
+        return AsyncQueue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
+
+    async def queues(self) -> builtins.list[str]:
+        """Return the sorted names of the queues that have jobs or schedules."""
+        from marram.foundation.coding.queue_keys import QUEUES, name_of, root_of
+
+        names, start = [], QUEUES
+        while found := [key async for key, _ in self.scan(QUEUES, start, limit=1)]:
+            name = name_of(found[0])
+            names += [] if name is None else [name]
+            start = found[0] + b"\0" if name is None else root_of(name) + b"\xff"
+        return sorted(names)
 
     def memoize(
         self,

@@ -10,6 +10,7 @@ Threading: as the back end.
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
@@ -91,6 +92,8 @@ class Handle(Retrying):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> Queue[V]: ...
     @overload
     def queue(
@@ -100,6 +103,8 @@ class Handle(Retrying):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> Queue[str]: ...
     @overload
     def queue(
@@ -109,13 +114,29 @@ class Handle(Retrying):
         *,
         lease: Duration = 30.0,
         attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> Queue[bytes]: ...
     @overload
     def queue(
-        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
+        self,
+        name: str,
+        value: Any = "json",
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> Queue[Any]: ...
     def queue(
-        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
+        self,
+        name: str,
+        value: Any = "json",
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> Queue[Any]:
         """`for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
 
@@ -123,11 +144,25 @@ class Handle(Retrying):
         lease: the seconds after which the job of a worker that died goes to another worker.
         attempts: how often a job is handed out before it becomes a dead letter. It is stored
         with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
+        time_limit: the seconds that a job taken through this object may run. Its lease is not
+        renewed after that, and a Worker fails the attempt.
+        backoff: the seconds before a job's first retry. They double with each further one.
         """
         from marram.api.recipes.codecs import value_codec
         from marram.api.recipes.queue import Queue
 
-        return Queue(self, name, value_codec(value), lease, attempts)
+        return Queue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
+
+    def queues(self) -> builtins.list[str]:
+        """Return the sorted names of the queues that have jobs or schedules."""
+        from marram.foundation.coding.queue_keys import QUEUES, name_of, root_of
+
+        names, start = [], QUEUES
+        while found := [key for key, _ in self.scan(QUEUES, start, limit=1)]:
+            name = name_of(found[0])
+            names += [] if name is None else [name]
+            start = found[0] + b"\0" if name is None else root_of(name) + b"\xff"
+        return sorted(names)
 
     def memoize(
         self,

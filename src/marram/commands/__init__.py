@@ -38,6 +38,12 @@ Keys of any type:
     conditional.py     marram's own COMMITIF and INCRAT
     dumping.py         DUMP and RESTORE
 
+Queues and locks:
+
+    steps.py           what a step is: a plain function that runs next to the store
+    queue_steps.py     take a job, complete it, retry it, ...
+    lock_steps.py      join a lock's queue, and wait for the turn
+
 Collections:
 
     elements.py        helpers for all commands on collections

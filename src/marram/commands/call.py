@@ -33,3 +33,9 @@ class Call(NamedTuple, Generic[T]):
     writes: bool = False
     patient: bool = False
     key: bytes | None = None
+
+
+class Parking(Call[T]):
+    """A write that the server may keep waiting. It gets a connection that no other call needs."""
+
+    __slots__ = ()

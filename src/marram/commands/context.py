@@ -11,9 +11,10 @@ Threading: the thread that owns the store, which is the server's event loop.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from marram.commands.spec import Args
+from marram.commands.steps import Wait
 from marram.foundation.coding.batch import Batch, Change
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.read.keyspace_reader import KeyspaceReader
@@ -21,13 +22,16 @@ from marram.storage.store.read.keyspace_reader import KeyspaceReader
 Attempt = Callable[[KeyspaceReader, Args], Reply | Batch]
 """Tries some of a blocking command's keys. A null reply means that there is nothing yet."""
 
+ANY_TYPE: Final = -1
+"""The type that a step of a queue or a lock awaits: its key need not even exist."""
+
 
 class Awaited(NamedTuple):
     """What a blocking command waits for: something to take from the first key that has it."""
 
     keys: Args
     type: int  # the type that the key's value must have (foundation/coding/entry.py)
-    attempt: Attempt
+    attempt: Callable[[KeyspaceReader, Args], Reply | Batch | Wait]  # an Attempt, or a step's
     deleted_error: str = ""  # the error reply if such a key is deleted; "": keep waiting
 
 

@@ -200,6 +200,7 @@ class Command:
     subcommands: tuple[Command, ...] = ()
     may_replicate: bool = False  # CLIENT PAUSE WRITE holds it, although it lacks the flag write
     runs_script: bool = False  # as EVAL and FCALL do
+    stands_for: tuple[Command, ...] = ()  # a user must be allowed these, too
     is_for_all: bool = False  # no ACL rule denies it, because it does nothing and clients send it
     skips_queue: bool = False  # after MULTI it runs at once and is not queued
     while_subscribed: bool = False  # a RESP2 client may send it while it has subscriptions

@@ -205,7 +205,7 @@ class Driver(Protocol):
         _, rows, more = await self.pairs(within, limit, reverse=reverse)
         return None if more and len(rows) < limit else rows
 
-    async def count(self, within: Range) -> Count:
+    async def count(self, within: Range, at: At = None) -> Count:
         """Count the keys in a range."""
         ...
 

@@ -111,9 +111,10 @@ class EtcdDriver(Driver):
             request.sort_order = messages.RangeRequest.DESCEND
         return await self._range(request)
 
-    async def count(self, within: Range) -> Count:
-        answer = await self._ask_range(_range_request(within, count_only=True))
-        return Count(_position(answer), answer.count)
+    async def count(self, within: Range, at: At = None) -> Count:
+        request = _range_request(within, count_only=True, revision=0 if at is None else at.sequence)
+        answer = await self._ask_range(request)
+        return Count(at or _position(answer), answer.count)
 
     async def commit(self, commit: Commit) -> int:
         compare = messages.Compare

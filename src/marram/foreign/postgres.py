@@ -162,7 +162,10 @@ class PostgresDriver(Driver):
         rows = rows_of((await self._pool.run(query, (sql.AWAIT, bounds)))[0])
         return rows if _fitting(rows, limit) == len(rows) else None
 
-    async def count(self, within: Range) -> Count:
+    async def count(self, within: Range, at: At = None) -> Count:
+        if at is not None:
+            query = sql.COUNT_AT, (*_bounds(within), bigint(at.sequence))
+            return Count(at, int((await self._rows(query, at))[1][0].value))
         result, _ = await self._pool.run((sql.COUNT, _bounds(within)), _AWAIT_ALL)
         return Count(_position(result), _number(result, 2))
 

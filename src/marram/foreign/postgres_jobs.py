@@ -3,8 +3,7 @@
 They change the same keys, and write the same history, as the queue's transactions would. Workers
 don't conflict, because each chooses its job while it holds the lock of the commits.
 
-Not here: the keys (recipes/queue_keys.py), and all other steps (recipes/aio_queue.py,
-recipes/aio_jobs.py).
+Not here: the keys (foundation/coding/queue_keys.py), and all other steps (commands/queue_steps.py).
 Threading: any thread, any event loop.
 """
 
@@ -16,12 +15,12 @@ from functools import lru_cache
 from psycopg.pq.abc import PGresult
 
 from marram.api.handles.job_steps import JobKeys, JobSteps
-from marram.api.recipes.aio_jobs import FIRST_DELIVERY, NOT_DELIVERED
 from marram.foreign import postgres_sql as sql
 from marram.foreign.driver import Row
 from marram.foreign.postgres_connection import KeyExists
 from marram.foreign.postgres_sql import Statement, bigint
 from marram.foundation.coding.prefix import after_prefix
+from marram.foundation.coding.queue_keys import Deliveries
 
 
 class PostgresJobs(JobSteps):
@@ -65,8 +64,8 @@ def _constants(keys: JobKeys) -> tuple[bytes, ...]:
     """Return the parameters $2 to $9 of CLAIM."""
     stop = after_prefix(keys.ready)
     assert stop is not None
-    suffix = keys.first_lease_key(b"").removeprefix(keys.held)
+    suffix = keys.lease(b"", 1).removeprefix(keys.held)
     return (
-        *(stop, NOT_DELIVERED.encode(), bigint(len(keys.ready))),
-        *(keys.job, keys.taken, keys.held, FIRST_DELIVERY.encode(), suffix),
+        *(stop, Deliveries(0).encode(), bigint(len(keys.ready))),
+        *(keys.job, keys.taken, keys.held, Deliveries(1).encode(), suffix),
     )

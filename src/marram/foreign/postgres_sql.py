@@ -207,6 +207,13 @@ GET_AT: Final = _with_head(
         WHERE key = name AND {_WAS_ALIVE}"""
 )
 """The rows that these keys had at the sequence $2: those that they still have, and the others."""
+COUNT_AT: Final = _with_head(
+    f"""SELECT 'count'::bytea, (
+        (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND changed <= $3::bigint AND {_ALIVE})
+        + (SELECT count(*) FROM marram_history WHERE {_RECENT_IN_RANGE} AND changed <= $3::bigint
+            AND sequence > $3::bigint AND {_WAS_ALIVE}))::text::bytea, 0::bigint, 0::bigint"""
+)
+"""One row, whose value is the number of keys that a range had at the sequence $3."""
 CHANGES: Final = f"""
     WITH part AS (SELECT epoch, oldest, {_NEWEST} AS newest, {MARKED} AS marked,
         coalesce((SELECT sequence FROM marram_history

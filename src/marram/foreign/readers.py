@@ -47,6 +47,10 @@ class ForeignReader(AsyncReader):
     def chunks(self, wanted: Scan) -> AsyncChunks:
         return Fetched(Pages(self._keys, Slices(*wanted[:6]), self._read_at))
 
+    async def count(self, prefix: bytes, stop: bytes) -> int:
+        within = self._keys.within(prefix, stop)
+        return (await self._keys.driver.count(within, self._read_at.at)).keys
+
     async def close(self) -> None:
         self._read_at.is_closed = True  # the driver has nothing to release
 

@@ -17,7 +17,7 @@ import os
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from marram.api.aio_handle import AsyncHandle
 from marram.api.client.aio_remote import AsyncRemoteDB
@@ -39,6 +39,9 @@ from marram.shared.waits import patient_for
 from marram.storage.engines.contract import Progress
 from marram.storage.store.store import Store
 from marram.storage.tools.verify import Report
+
+if TYPE_CHECKING:
+    from marram.commands.steps import Argument, Result, Step
 
 T = TypeVar("T")
 
@@ -217,6 +220,11 @@ class AsyncForwarding(AsyncRemoteDB):
 
     async def _run(self, call: Call[T], /) -> T:
         return await self._forward(lambda db: db._run(call))
+
+    async def _step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        return await self._forward(lambda db: db._step(step, root, args, now_ms, wait_ms))
 
     async def _send(self, call: Call[T]) -> T:
         return await self._at_owner(lambda db: db._send(call))

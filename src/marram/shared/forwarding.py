@@ -18,7 +18,7 @@ import os
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from marram.api.client.remote import RemoteDB
 from marram.api.client.target import Target
@@ -40,6 +40,9 @@ from marram.shared.waits import patient_for
 from marram.storage.engines.contract import Progress
 from marram.storage.store.store import Store
 from marram.storage.tools.verify import Report
+
+if TYPE_CHECKING:
+    from marram.commands.steps import Argument, Result, Step
 
 T = TypeVar("T")
 
@@ -212,6 +215,11 @@ class Forwarding(RemoteDB):
 
     def _run(self, call: Call[T], /) -> T:
         return self._forward(lambda db: db._run(call))
+
+    def _step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        return self._forward(lambda db: db._step(step, root, args, now_ms, wait_ms))
 
     def _send(self, call: Call[T]) -> T:
         return self._at_owner(lambda db: db._send(call))

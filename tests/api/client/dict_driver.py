@@ -56,8 +56,8 @@ class DictDriver(Driver):
         keys = sorted((key for key in state if _is_in(key, within)), reverse=reverse)
         return Page(newest, [state[key] for key in keys[:limit]], len(keys) > limit)
 
-    async def count(self, within: Range) -> Count:
-        newest, state = self._state()
+    async def count(self, within: Range, at: Position | None = None) -> Count:
+        newest, state = self._state(at)
         return Count(newest, sum(_is_in(key, within) for key in state))
 
     async def commit(self, commit: Commit) -> int:

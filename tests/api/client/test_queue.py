@@ -256,6 +256,6 @@ def test_a_job_whose_end_is_in_doubt_is_given_again_to_the_worker_that_has_it(
         jobs.put("x")
         job = jobs.take()
         with monkeypatch.context() as patched, pytest.raises(marram.OutcomeUnknown), job:
-            patched.setattr("marram.api.recipes.aio_jobs.run", lost)
+            patched.setattr("marram.api.recipes.stepping.Stepper.run", lost)
         again = jobs.take(timeout_s=DEADLINE_S)
         assert (again and again.attempt, job.attempt) == (2, 1)

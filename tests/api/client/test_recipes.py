@@ -268,8 +268,9 @@ def test_a_taken_lock_is_waited_for_in_time_and_its_object_is_not_reentrant(db):
         assert other.acquire(timeout_s=0.05) is False
         assert (other.token, other.key) == (0, b"")
         assert queue_of(db, "a%2F%7Bb%7D") == [lock.key]
-        with pytest.raises(marram.InvalidArgument, match="already held by this object"):
-            lock.acquire()
+        if not isinstance(db, Blocking):  # there each call is another task, which would wait
+            with pytest.raises(marram.InvalidArgument, match="already held by this object"):
+                lock.acquire()
         with db.lock("a"), db.lock("b"):
             pass
     assert other.acquire(timeout_s=DEADLINE_S)
@@ -417,24 +418,6 @@ def test_a_holder_that_is_cancelled_while_it_releases_a_lock_has_done_so(tmp_pat
                 giver.cancel()
                 await asyncio.wait([giver])
                 assert await db.lock(str(turns)).acquire(timeout_s=0)
-
-    asyncio.run(main())
-
-
-def test_a_waiter_that_gives_up_leaves_the_place_of_a_faster_one_alone(tmp_path):
-    async def main() -> None:
-        async with marram.open_async(tmp_path / "data") as db:
-            await db.put(b"marram-locks/{x}", b"%d" % 10**15)  # later than any clock
-            slow, fast = db.lock("x"), db.lock("x")
-            transaction = await db.transaction()
-            await slow._enqueue(transaction)
-            await fast.acquire()
-            assert slow.key == fast.key
-            with pytest.raises(marram.Conflict):
-                await transaction.commit()
-            with pytest.raises(marram.LockLost):
-                await slow.release()
-            await fast.release()
 
     asyncio.run(main())
 

@@ -37,6 +37,7 @@ The handles:
 Commands and replies, without I/O:
 
     calls.py             the Calls of get(), put(), scans, batches and administration
+    step_calls.py        the Call of a step of a queue or a lock
     ack_levels.py        the arguments `acks` and `at_least`
     refusals.py          error replies as exceptions
     figures.py           the server's INFO as stats()

@@ -1,10 +1,10 @@
 """The connection that all tasks of an event loop share: the Transport for asyncio.
 
 Calls are pipelined on one Stream. A call that may take long, and each watch, gets a stream of its
-own. Snapshots live on the shared stream, and on further streams once it has as many as a server
-allows. If a snapshot is dropped without close(), SNAPSHOT CLOSE is sent without waiting for the
-reply. A snapshot with the write lock has a stream to itself, because the server holds back the
-writes of other tasks, and all that follows them on their stream.
+own; those of parked calls are used again. Snapshots live on the shared stream, and on further
+streams once it has as many as a server allows. If a snapshot is dropped without close(), SNAPSHOT
+CLOSE is sent without waiting for the reply. A snapshot with the write lock has a stream to itself,
+because the server holds back the writes of other tasks, and all that follows them on their stream.
 
 When the route turns to another node, the shared stream is retired: it gets no new calls, but the
 requests and snapshots of other tasks finish on it. The first call after that closes it.
@@ -31,6 +31,7 @@ from marram.api.client.leader import LOST, Route
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Part, Shards, with_slots
 from marram.api.client.target import Target
+from marram.commands.call import Parking
 from marram.errors import (
     Closed,
     Conflict,
@@ -45,6 +46,7 @@ from marram.foundation.coding.slots import Slots
 T = TypeVar("T")
 
 _SNAPSHOTS = 16  # the default limit of a server for one connection
+_PARKING = 64  # the most idle streams that are kept for parked calls
 
 
 class SharedConnection:
@@ -58,6 +60,7 @@ class SharedConnection:
         "_dedicated",
         "_locking",
         "_more",
+        "_parking",
         "_retired",
         "_stream",
         "closed",
@@ -80,6 +83,7 @@ class SharedConnection:
         self._stream: Stream | None = None
         self._more: list[Stream] = []  # for more snapshots than one connection may have
         self._locking: list[Stream] = []  # for snapshots with the write lock, one at a time each
+        self._parking: list[Stream] = []  # those that no parked call uses at present
         self._retired: list[Stream] = []
         self._dedicated: WeakSet[Stream] = WeakSet()
         self._connecting: asyncio.Task[Stream] | None = None
@@ -157,6 +161,8 @@ class SharedConnection:
         """See Transport."""
         if call.patient:
             return await self.run_alone(call)
+        if isinstance(call, Parking):
+            return await self._park(call)
         stream = await self.stream()
         was_used = stream.was_used
         try:
@@ -208,14 +214,7 @@ class SharedConnection:
 
     async def dedicated(self) -> DedicatedStream:
         """See Transport."""
-        self.check()
-        stream = await Stream.connect(self.target, self.timeout_s)
-        self.shards.learn(stream.topology, self.route)
-        if self.closed:
-            stream.close()
-        self.check()
-        self._dedicated.add(stream)
-        return DedicatedStream(stream)
+        return DedicatedStream(await self._dedicated_stream())
 
     async def wait_for_replies(
         self, connections: Sequence[DedicatedStream]
@@ -247,6 +246,43 @@ class SharedConnection:
                 await stream.wait_closed()
 
     # -- private -----------------------------------------------------------------------------------
+
+    async def _park(self, call: Call[T]) -> T:
+        """Run a Parking on a stream of its own. Raises as run()."""
+        stream = await self._stream_for_parking()
+        try:
+            found = await run_on(stream, call)
+        except BaseException as error:
+            stream.close()  # a server gives nothing to a waiter whose connection has closed
+            await stream.wait_closed()
+            if isinstance(error, OutcomeUnknown):
+                self.check()
+                self.route.leave(stream.address, error)
+            raise
+        self._parking.append(stream)
+        if len(self._parking) > _PARKING:
+            self._parking.pop(0).close()
+        return found
+
+    async def _stream_for_parking(self) -> Stream:
+        address = (await self.stream()).address
+        while self._parking:
+            stream = self._parking.pop()
+            if not stream.closed and stream.address == address:
+                return stream
+            stream.close()
+        return await self._dedicated_stream()
+
+    async def _dedicated_stream(self) -> Stream:
+        """Open a stream that close() will end."""
+        self.check()
+        stream = await Stream.connect(self.target, self.timeout_s)
+        self.shards.learn(stream.topology, self.route)
+        if self.closed:
+            stream.close()
+        self.check()
+        self._dedicated.add(stream)
+        return stream
 
     def _close_retired(self) -> None:
         """Close the retired streams that are no longer in use."""

@@ -229,6 +229,9 @@ class BlockingReader(Reader):
     def chunks(self, wanted: Scan) -> Chunks:
         return each(self._reader.chunks(wanted))
 
+    def count(self, prefix: bytes, stop: bytes) -> int:
+        return block_on(self._reader.count(prefix, stop))
+
     def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> Chunks:
         return each(self._reader.overlaid_chunks(wanted, overlay))
 

@@ -9,8 +9,8 @@ Threading: as the handle.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import acked
@@ -20,14 +20,18 @@ from marram.api.client.elements import in_one_step
 from marram.api.client.near_cache import Unknown
 from marram.api.client.remote import RemoteDB
 from marram.api.client.router import Transport
+from marram.api.client.step_calls import is_declined, may_ask, step_call
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.counting import added
 from marram.api.handles.writes import KEEP_TTL
-from marram.errors import InvalidArgument, NotFound, ServerError
+from marram.errors import Error, InvalidArgument, NotFound, ServerError
 from marram.foundation.arguments import Duration, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply
+
+if TYPE_CHECKING:
+    from marram.commands.steps import Argument, Result, Step
 
 T = TypeVar("T")
 
@@ -143,3 +147,16 @@ class KeyCalls(RemoteDB):
 
     def _run(self, call: Call[T], /) -> T:
         return self._send(in_one_step(call))
+
+    def _step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        home = self._home
+        if not may_ask(home.shards):
+            return None
+        try:
+            return self._send(step_call(step, root, args, now_ms, wait_ms, home.timeout_s))
+        except Error as error:
+            if is_declined(error, home.shards):
+                return None
+            raise

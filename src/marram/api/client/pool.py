@@ -1,7 +1,7 @@
 """A pool of blocking connections, and running a call on one of them.
 
-A call takes a permit and a connection, uses the connection alone, and gives both back. Snapshots
-and watches keep a connection for longer, and need no permit.
+A call takes a permit and a connection, uses the connection alone, and gives both back. Snapshots,
+watches and parked calls keep a connection for longer, and need no permit.
 
 A forked child shares no connection with its parent: it closes its copies, and opens its own.
 
@@ -34,6 +34,7 @@ from marram.api.client.leader import Route
 from marram.api.client.near_cache import NearCache
 from marram.api.client.shards import Shards
 from marram.api.client.target import Target
+from marram.commands.call import Parking
 from marram.errors import Closed, ConnectionLost, Forked
 from marram.foundation.env.forks import fork_count, notice_fork
 from marram.foundation.protocol.replies import Reply
@@ -208,7 +209,10 @@ class Connections:
 
     def run_blocking(self, call: Call[T]) -> T:
         """Run a call, as Transport.run() does."""
-        replies = self.exchange(request_of(call), len(call.commands), call.writes, call.patient)
+        if isinstance(call, Parking):
+            replies = self._park(request_of(call))
+        else:
+            replies = self.exchange(request_of(call), len(call.commands), call.writes, call.patient)
         return answer_of(call, replies)
 
     def exchange(
@@ -237,6 +241,25 @@ class Connections:
         return self.exchange(request, count, writes, patient, True)
 
     # -- private -----------------------------------------------------------------------------------
+
+    def _park(self, request: bytes) -> list[Reply]:
+        """exchange() for a Parking. Waiters with permits could keep out the write they await."""
+        connection, _ = self.take(True, False)
+        permit, connection.permit = connection.permit, None
+        self.free(permit)
+        del permit
+        try:
+            self.check()  # shut() has not hung it up if it had the permit then
+            replies = connection.exchange(request, 1, False)
+        except BaseException as error:
+            connection.close()
+            self.check()
+            if isinstance(error, ConnectionLost) and not isinstance(error, Unsent):
+                self.route.leave(connection.address, error)
+                raise in_doubt(error) from error
+            raise
+        self.adopt(connection)
+        return replies
 
     def _met(self, made: Connection) -> Connection:
         """Update the slot map and the client-side cache for a new connection, and return it.

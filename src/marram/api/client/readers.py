@@ -235,6 +235,16 @@ class RemoteReader(AsyncReader):
     def chunks(self, wanted: Scan) -> AsyncChunks:
         return Fetched(_SnapshotChunks(self, wanted))
 
+    async def count(self, prefix: bytes, stop: bytes) -> int:
+        snapshot = await self.connection_for([slot_of_range(prefix, prefix, stop)])
+        start: bytes | None = prefix
+        found = 0
+        while start is not None:
+            call = calls.snapshot_count(snapshot.opened, start, stop, "string")
+            start, part = await self.read(snapshot.run(call))
+            found += part
+        return found
+
     async def close(self) -> None:
         for snapshot in self._snapshots:
             await snapshot.close()

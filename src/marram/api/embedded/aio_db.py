@@ -20,7 +20,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, NoReturn, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Self, TypeVar, overload
 
 from marram.api.aio_handle import AsyncHandle
 from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
@@ -53,6 +53,9 @@ from marram.storage.store.read.counting import Counted, type_number
 from marram.storage.store.store import Store
 from marram.storage.store.write.write_lock import Ticket, WriteLock
 from marram.storage.tools.verify import Report
+
+if TYPE_CHECKING:
+    from marram.commands.steps import Argument, Result, Step
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -378,6 +381,11 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
 
     async def _run(self, call: Call[T], /) -> T:
         return await (self._write if call.writes else self._read)(lambda: self._db._run(call))
+
+    async def _step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        return await self._read(self._db._step, step, root, args, now_ms, wait_ms)
 
     async def _compare_and_set(
         self, key: bytes, expected: bytes | None, new: bytes | None, ttl_ms: int, acks: Acks | None

@@ -88,6 +88,7 @@ from marram.storage.tools.verify import Report, verify_store
 if TYPE_CHECKING:
     from marram.api.embedded.handlers import Handlers
     from marram.api.embedded.watch import LocalSource
+    from marram.commands.steps import Argument, Result, Step
 
 T = TypeVar("T")
 
@@ -345,6 +346,26 @@ class DB(KeyMethods, Handle):
 
     def _run(self, call: Call[T], /) -> T:
         return _handlers()(self._store, self._keyspace, self._wait).run(call)
+
+    @briefly
+    def _step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        store = self._store
+        store.group_commit.check_outermost()
+        with store.lock:
+            if store.writer.is_locked:  # a transaction can read meanwhile, and waits only to write
+                return None
+            store.writer.wait_for_turn()
+            store.check_open()
+            reader = store.shared_reader(self._keyspace)
+            reader.begin(store.now_ms())
+            found, changes = step.run_on(reader, self._limits, now_ms, root, args)
+            sequence = store.write(Batch(None, changes)) if changes else reader.reads_at
+            if wait_ms and found is not None and not isinstance(found, list):
+                found.after = store.position_at(sequence := store.last)
+        self._wait(sequence)
+        return found
 
     # -- single keys; get(), put() and delete() are in KeyMethods ----------------------------------
 

@@ -71,6 +71,7 @@ from marram.storage.tools.verify import Report
 if TYPE_CHECKING:
     from marram.api.handles.aio_watch import AsyncSource, AsyncWatch
     from marram.api.handles.job_steps import JobSteps
+    from marram.commands.steps import Argument, Result, Step
 
 T = TypeVar("T")
 
@@ -622,6 +623,15 @@ class AsyncOperations(AsyncHandleOperators):
 
     def _shard_of(self, key: bytes) -> object:
         """Return a hashable that is the same for all keys of a shard; None without a server."""
+        return None
+
+    async def _step(
+        self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int
+    ) -> Result | None:
+        """Run a step of a queue or a lock next to the store; None if it needs a transaction.
+
+        wait_ms: how long a server may park it.
+        """
         return None
 
     @property

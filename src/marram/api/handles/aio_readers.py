@@ -76,6 +76,15 @@ class AsyncReader(ABC):
     def chunks(self, wanted: Scan) -> AsyncChunks:
         """Return the rows of a scan."""
 
+    async def count(self, prefix: bytes, stop: bytes) -> int:
+        """Return the number of strings in [prefix, stop), all of which have that prefix."""
+        found = 0
+        async for chunk in self.chunks(
+            Scan(prefix, prefix, stop, False, None, self.chunk_rows, True)
+        ):
+            found += len(chunk)
+        return found
+
     def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> AsyncChunks:
         """Return the rows of a scan, with a transaction's writes in their places."""
         limit, chunk = wanted.limit, wanted.chunk

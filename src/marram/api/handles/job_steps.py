@@ -10,15 +10,15 @@ from typing import Protocol
 
 
 class JobKeys(Hashable, Protocol):
-    """The prefixes of a queue's keys; see recipes/queue_keys.py."""
+    """The prefixes of a queue's keys; see foundation/coding/queue_keys.py."""
 
     job: bytes
     ready: bytes
     taken: bytes
     held: bytes
 
-    def first_lease_key(self, id_: bytes) -> bytes:
-        """Return the lease key of a job's first delivery."""
+    def lease(self, id_: bytes, times: int) -> bytes:
+        """Return the lease key of a job's delivery."""
         ...
 
 

@@ -77,6 +77,13 @@ class Reader(ABC):
     def chunks(self, wanted: Scan) -> Chunks:
         """Return the rows of a scan."""
 
+    def count(self, prefix: bytes, stop: bytes) -> int:
+        """Return the number of strings in [prefix, stop), all of which have that prefix."""
+        found = 0
+        for chunk in self.chunks(Scan(prefix, prefix, stop, False, None, self.chunk_rows, True)):
+            found += len(chunk)
+        return found
+
     def overlaid_chunks(self, wanted: Scan, overlay: Overlay) -> Chunks:
         """Return the rows of a scan, with a transaction's writes in their places."""
         limit, chunk = wanted.limit, wanted.chunk

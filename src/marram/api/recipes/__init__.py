@@ -8,14 +8,16 @@ Building blocks
     steps.py        runs one coroutine on both blocking and asynchronous handles
     retry.py        run(): a transaction that is retried after a conflict
     aio_retry.py    its signature for asyncio
+    stepping.py     runs a step of a lock or a queue, next to the store or in a transaction
     leases.py       keeps a key with a TTL alive while its owner lives
 
 Locks, queues and memoization
     lock_keys.py    the keys of locks, and the sweep that deletes those of unused names
     aio_lock.py     lock(): a fair lock with fencing tokens
-    queue_keys.py   the keys of a queue
+    queue_keys.py   the ids of new jobs, and the names of workers
     aio_queue.py    queue(): adds jobs and hands them to workers
     aio_jobs.py     completes or retries a job that was taken
+    entries.py      lists a queue's jobs
     lock.py         Lock, for threads
     queue.py        Queue and Job, for threads
     memo.py         memoize(): caches the results of functions

@@ -1,47 +1,61 @@
 """db.lock(): a fair lock, shared by all programs that use the same store.
 
-To acquire the lock, a client appends a key to the lock's queue. The client with the first key holds
-the lock. Each of the others watches only the key before its own, so a release wakes one waiter.
+Each acquire() appends an entry to the lock's queue in the store, and waits until that is the first
+(commands/lock_steps.py). So threads or tasks that share one object take turns like any others.
 
-* An entry is renewed while its owner lives. If the process dies, the entry expires with its TTL.
-* Tokens only grow. The next one is the last one plus one, or the time in milliseconds if that is
-  higher. So they keep growing if the key with the highest token is lost, to clear() or with a
-  server.
-* A waiter that times out or is cancelled deletes its entry, but only if the entry has its id:
-  after a conflict, another client may have got the same token.
+* An entry is renewed until it is released, its handle is closed, or its process ends. That holds
+  also if the object is garbage collected.
+* A waiter that times out or is cancelled deletes its entry.
 
 No lock can promise that its holder still has it while it works: a process may be paused for longer
 than the TTL and continue without noticing. So the protected resource should refuse a token that is
 lower than one it has seen, or be written in a transaction that reads lock.key.
 
 Not here: the layout of the keys, and how long they stay (lock_keys.py).
-Threading: one thread or task at a time for each object.
+Threading: any thread or task. Each changes only its own item of an object's dicts, except to
+release an entry, which one pop() decides.
 """
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, Self
+from functools import partial
+from typing import Any, Self
 
-from marram.api.recipes.leases import Lease
-from marram.api.recipes.lock_keys import counter_of, is_sweep_due, read_floor, sweep
+from marram.api.recipes.leases import Lease, checked_ttl
+from marram.api.recipes.lock_keys import FLOOR, counter_of, is_sweep_due, read_floor, sweep
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import (
-    AnyHandle,
-    AnySnapshot,
-    AnyTransaction,
-    changed,
-    countdown,
-    done,
-    rows,
-    with_snapshot,
+from marram.api.recipes.stepping import Stepper
+from marram.api.recipes.steps import AnyHandle, AnyTransaction, countdown, done
+from marram.commands.lock_steps import BEGIN, FIRST, JOIN, LEAVE, TURN, entry_of
+from marram.errors import (
+    CrossSlot,
+    Error,
+    InvalidArgument,
+    InvalidType,
+    Locked,
+    LockLost,
+    OutcomeUnknown,
+    ServerError,
+    StoreFull,
 )
-from marram.errors import Error, InvalidArgument, InvalidType, Locked, LockLost, StoreFull
-from marram.foundation.arguments import NOT_GIVEN, Duration, renamed
-from marram.foundation.coding.position import Position
+from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed
 from marram.foundation.env import posix_env
 
-_FOR_EVER: Final = 2**62
+
+class _Entry:
+    """One acquisition: a place in the lock's queue. key: b"" until the store has given it one."""
+
+    __slots__ = ("is_new_name", "key", "lease", "owner", "token")
+
+    def __init__(self, lease: Lease) -> None:
+        self.lease = lease
+        self.owner = posix_env().random_bytes(8)
+        self.key = b""
+        self.token = 0
+        self.is_new_name = False
 
 
 class AsyncLock:
@@ -56,17 +70,26 @@ class AsyncLock:
         if not name:
             raise InvalidArgument("a lock's name must not be empty")
         self._db = db
-        self._lease = Lease(db, ttl)
+        self._ttl_s = checked_ttl(ttl)
         self._timeout = timeout
-        self._queue = counter_of(name)
-        self._is_new_name = False  # the last _enqueue() found no counter
-        self._owner = posix_env().random_bytes(8)
-        self.key: bytes = b""
-        """The holder's key, which exists for as long as the lock is held; b"" after release."""
+        self._steps = Stepper(db, counter_of(name))
+        # By thread or task. There are several if one has lost the lock, and does not know it yet.
+        self._held: dict[object, _Entry] = {}
+        self._entered: dict[object, int] = {}  # the pid that entered each `with` block
         self.name: str = name
         """The lock's name."""
-        self.token: int = 0
+
+    @property
+    def key(self) -> bytes:
+        """The holder's key, which exists for as long as the lock is held; b"" after release."""
+        entry = self._held.get(self._holder())
+        return b"" if entry is None else entry.key
+
+    @property
+    def token(self) -> int:
         """The fencing token: higher than that of every earlier holder; 0 while not held."""
+        entry = self._held.get(self._holder())
+        return 0 if entry is None else entry.token
 
     async def acquire(
         self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = NOT_GIVEN
@@ -76,97 +99,150 @@ class AsyncLock:
         timeout: 0 does not wait, and None waits without a limit. The default is what lock() was
         given. timeout_s: its former name.
 
-        Raises InvalidArgument if this object already has the lock.
+        Raises InvalidArgument if this thread or task already holds the lock through this object.
         """
-        if self.key:
+        caller = self._caller()
+        if caller in self._held:
             raise InvalidArgument(f"lock {self.name!r} is already held by this object")
         timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
         time_left = countdown(self._timeout if timeout is NOT_GIVEN else timeout)
-        queue: list[bytes] = []
-        at: Position | None = None
-        token = 0
+        entry = _Entry(Lease(self._db, self._ttl_s))
         try:
-            while not queue or self.key != queue[0]:
-                if self.key not in queue:  # not queued yet, or expired: join at the end
-                    self._lease.end()
-                    token = await self._join()
-                    self._lease.keep(self.key)
-                else:
-                    left_s = time_left()
-                    if left_s <= 0:
-                        return False
-                    before = queue[queue.index(self.key) - 1]
-                    await changed(self._db, before, at, min(left_s, self._lease.ttl / 3))
-                queue, at = await self._read_queue()
-            self.token = token
-        finally:
-            if not self.token:
-                with suppress(Error):
-                    await self.release()  # timed out or cancelled: leave the queue
-        return True
+            if await self._wait_for_turn(entry, time_left):
+                entry.lease.outlive_owner()
+                self._held[caller] = entry
+                return True
+        except BaseException as error:
+            self._held.pop(caller, None)
+            is_refused = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
+            await self._leave(entry, not is_refused)
+            raise
+        await self._leave(entry, False)
+        return False
 
     async def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
-        if not self.key or not await self._lease.renew(self.key):
+        entry = self._held.get(self._holder())
+        if entry is None or not await entry.lease.renew(entry.key):
             raise LockLost(f"lock {self.name!r} is not held any more")
 
     async def release(self) -> None:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
-        key, self.key, self.token = self.key, b"", 0
-        try:
-            was_held = key != b"" and await done(self._db.compare_and_set(key, self._owner, None))
-        finally:
-            self._lease.end()
-        if not was_held:
-            raise LockLost(f"lock {self.name!r} was lost before its release")
-        if self._is_new_name and is_sweep_due():
-            with suppress(Error):  # the lock is released, and a later sweep does the rest
-                await sweep(self._db)
+        await self._release(self._held.pop(self._holder(), None))
 
     async def __aenter__(self) -> Self:
         if not await self.acquire():
             raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
-        self._lease.enter()
+        self._entered[self._caller()] = posix_env().pid()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if self._lease.is_inherited:
-            return
+        caller, pid = self._caller(), posix_env().pid()
+        if caller not in self._entered:  # another thread or task has entered the block
+            caller = self._holder()
+        if self._entered.pop(caller, pid) != pid:
+            return  # this process was forked inside the block
         try:
-            await self.release()
+            await self._release(self._held.pop(caller, None))
         except Error:
             if kind is None:
                 raise
 
     def __reduce__(self) -> Any:
         """Pickle as a new object for the same lock, which does not hold it."""
-        return AsyncLock, (self._db, self.name, self._lease.ttl, self._timeout)
+        return AsyncLock, (self._db, self.name, self._ttl_s, self._timeout)
 
-    async def _join(self) -> int:
-        """Commit _enqueue(). On a full store, first delete the counters that may have filled it."""
+    # -- private -----------------------------------------------------------------------------------
+
+    def _caller(self) -> object:
+        if not self._db._is_async:
+            return threading.current_thread()
+        import asyncio
+
         try:
-            return int(await run(self._db, self._enqueue, _FOR_EVER))
+            return asyncio.current_task()
+        except RuntimeError:  # another thread reads `key` or `token`
+            return None
+
+    def _holder(self) -> object:
+        """Return the caller if it has acquired the lock, and otherwise the last one that has."""
+        caller = self._caller()
+        return caller if caller in self._held else next(reversed(list(self._held)), None)
+
+    async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
+        """Join the queue, and wait until the entry is the first; False if the time is up before."""
+        found: list[bytes] | None = []
+        wait_s = 1.0
+        while found is None or FIRST not in found:
+            if found == []:  # it has no place yet, or that has expired
+                entry.lease.end()
+                entry.key = b""
+                found = await self._join(entry)
+                entry.token = int(found[0])
+                entry.key = entry_of(self._steps.root, entry.token)
+                entry.lease.keep(entry.key)
+            elif wait_s <= 0:
+                return False
+            else:
+                wait_s = min(time_left(), self._ttl_s / 3)
+                found = await self._turn(entry, wait_s)
+        return True
+
+    async def _turn(self, entry: _Entry, wait_s: float) -> list[bytes] | None:
+        try:
+            return await self._steps.run_or_wait(TURN, (entry.owner, entry.token), wait_s)
+        except OutcomeUnknown:  # the connection broke, but this step changes nothing
+            return None
+
+    async def _join(self, entry: _Entry) -> list[bytes]:
+        """On a full store, first delete the counters that may have filled it."""
+        try:
+            return await self._append(entry)
         except StoreFull:
             with suppress(Error):
                 await sweep(self._db, kept_names=0)
-            return int(await run(self._db, self._enqueue, _FOR_EVER))
+            return await self._append(entry)
 
-    async def _enqueue(self, transaction: AnyTransaction) -> int:
-        """Append an entry to the queue, and return its token."""
-        counter = await done(transaction.get(self._queue))
-        self._is_new_name = not counter
-        last = int(counter) if counter else await read_floor(self._db, transaction)
-        token = max(last + 1, posix_env().wall_ms())
-        self.key = b"%s/%020d" % (self._queue, token)
-        transaction.put(self._queue, b"%d" % token)
-        transaction.put(self.key, self._owner, self._lease.ttl)
-        return token
+    async def _append(self, entry: _Entry) -> list[bytes]:
+        """Return the reply of the step join(), or for a name without a counter that of begin()."""
+        db, args = self._db, (entry.owner, check_seconds(self._ttl_s, "ttl"))
+        if found := await self._steps.run(JOIN, args):
+            return found
+        entry.is_new_name = True
+        if db._shard_of(FLOOR) == db._shard_of(self._steps.root):
+            try:
+                return await self._steps.run(BEGIN, (*args, FLOOR))
+            except (CrossSlot, ServerError) as error:
+                if isinstance(error, ServerError) and error.code != "NOPERM":
+                    raise
+        return list(await run(db, partial(self._begin_apart, args), 2**62))
 
-    async def _read_queue(self) -> tuple[list[bytes], Position]:
-        """Return the keys in the queue, and the position of the snapshot they were read from."""
+    async def _begin_apart(
+        self, args: tuple[bytes, int], transaction: AnyTransaction
+    ) -> list[bytes]:
+        """The step begin(), if the floor is on another shard or this user may not read it."""
+        await done(transaction.get(self._steps.root))  # first: a sweep raises the floor before
+        floor = {FLOOR: b"%d" % await read_floor(self._db)}
+        return await self._steps.run_on(transaction, BEGIN, (*args, FLOOR), floor)
 
-        async def look(snapshot: AnySnapshot) -> tuple[list[bytes], Position]:
-            found = await rows(snapshot.scan(prefix=self._queue + b"/"))
-            return [key for key, _ in found], snapshot.position
+    async def _leave(self, entry: _Entry, is_in_doubt: bool) -> None:
+        """Give up waiting. is_in_doubt: the entry may exist, also if it has no key here."""
+        entry.lease.end()
+        with suppress(Error):  # otherwise the entry expires
+            if entry.key:
+                await self._release(entry)
+            elif is_in_doubt:
+                await self._steps.run_pages(LEAVE, entry.owner)
 
-        return await with_snapshot(self._db, look)
+    async def _release(self, entry: _Entry | None) -> None:
+        if entry is None:
+            raise LockLost(f"lock {self.name!r} was lost before its release")
+        try:
+            was_held = await done(self._db.compare_and_set(entry.key, entry.owner, None))
+        finally:
+            entry.lease.end()
+        if not was_held:
+            raise LockLost(f"lock {self.name!r} was lost before its release")
+        if entry.is_new_name and is_sweep_due():
+            with suppress(Error):  # the lock is released, and a later sweep does the rest
+                await sweep(self._db)

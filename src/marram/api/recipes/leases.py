@@ -4,10 +4,10 @@ A lease is renewed three times per TTL. One thread of the process keeps the time
 a short lease costs no thread or task. The leases of a handle that are due together are renewed in
 one call for each shard. For a blocking handle a thread of its own makes that call, so neither a
 long computation nor another silent server delays it. For an asynchronous handle a task makes it,
-which a busy event loop can delay.
+which a blocked event loop delays; that is logged.
 
-* A lease ends when its owner (a lock, a job) is garbage collected: the renewer has no reference to
-  the owner.
+* A lease ends when its owner, such as a job, is garbage collected: the renewer has no reference to
+  the owner. That of a held lock does not (outlive_owner()).
 * A `with` block ends only in the process that entered it. A child that is forked inside the block
   releases nothing.
 
@@ -17,8 +17,10 @@ or the garbage collector may end one anywhere. Each change of them is one atomic
 
 from __future__ import annotations
 
+import logging
 import queue
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
     import asyncio
 
 
+_logger = logging.getLogger("marram.lease")
+
 _RENEWALS_PER_TTL: Final = 3
 _TICKS_PER_TTL: Final = 6
 _TICK_MAX_S: Final = 1.0
@@ -45,6 +49,7 @@ class Lease:
     """Renews the TTL of one key at a time, until end()."""
 
     _kept: _Kept | None = None
+    _ends_with_owner = True
 
     def __init__(self, db: AnyHandle, ttl: Duration) -> None:
         """ttl: the seconds that the key outlives its owner. Raises InvalidArgument."""
@@ -61,15 +66,27 @@ class Lease:
         """Whether this process is a child that was forked inside the `with` block."""
         return self._entered_by not in (0, posix_env().pid())
 
-    def keep(self, key: bytes) -> None:
-        """Start renewing `key`, which the caller has written with this TTL."""
+    def keep(self, key: bytes, until_ns: int | None = None) -> None:
+        """Start renewing `key`, which the caller has written with this TTL.
+
+        until_ns: a time limit, by the monotonic clock, after which it is not renewed.
+        """
         loop = None
         if self._db._is_async:
             import asyncio
 
             loop = asyncio.get_running_loop()
-        self._kept = _Kept(self._db, loop, self.ttl, key, posix_env().monotonic_ns())
+        self._kept = _Kept(self._db, loop, self.ttl, key, posix_env().monotonic_ns(), until_ns)
         _renewer.add(self._kept)
+
+    def lift_limit(self) -> None:
+        """Renew the key beyond the time limit that keep() was given."""
+        if self._kept is not None:
+            self._kept.until_ns = None
+
+    def outlive_owner(self) -> None:
+        """Go on renewing after this object is garbage collected."""
+        self._ends_with_owner = False
 
     async def renew(self, key: bytes) -> bool:
         """Extend `key` to a full TTL from now; return False if it no longer exists."""
@@ -81,7 +98,8 @@ class Lease:
             _renewer.leases.pop(self._kept, None)
 
     def __del__(self) -> None:
-        self.end()
+        if self._ends_with_owner:
+            self.end()
 
 
 def forget(db: AnyHandle) -> None:
@@ -99,13 +117,22 @@ def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
 
 @dataclass(slots=True, eq=False)
 class _Kept:
-    """A key to renew. loop: that of an asynchronous handle. renewed_ns: None while in flight."""
+    """A key to renew. loop: that of an asynchronous handle. renewed_ns: None while in flight.
+
+    asked_ns: when its loop was asked to renew it; None once the loop has begun, or that is logged.
+    """
 
     db: AnyHandle
     loop: asyncio.AbstractEventLoop | None
     ttl: float
     key: bytes
     renewed_ns: int | None
+    until_ns: int | None
+    asked_ns: int | None = None
+
+    @property
+    def interval_ns(self) -> float:
+        return self.ttl * 1e9 / _RENEWALS_PER_TTL
 
 
 class _Renewer:
@@ -174,11 +201,16 @@ class _Renewer:
         self._tick_s = _TICK_MAX_S  # first, so that add() wakes us for a lease that we miss here
         leases = self.leases.copy()
         self._tick_s = min([_TICK_MAX_S, *(kept.ttl / _TICKS_PER_TTL for kept in leases)])
-        soon_ns = posix_env().monotonic_ns() + self._tick_s * 1e9 / 2
+        now_ns = posix_env().monotonic_ns()
+        soon_ns = now_ns + self._tick_s * 1e9 / 2
+        _warn_of_blocked_loops(leases, now_ns)
         due: dict[tuple[object, ...], list[_Kept]] = {}
         for kept in leases:
             renewed_ns = kept.renewed_ns
-            if renewed_ns is not None and soon_ns - renewed_ns > kept.ttl * 1e9 / _RENEWALS_PER_TTL:
+            if kept.until_ns is not None and kept.until_ns <= now_ns:
+                _logger.warning("%r is past its time limit, and is no longer renewed", kept.key)
+                self.leases.pop(kept, None)
+            elif renewed_ns is not None and soon_ns - renewed_ns > kept.interval_ns:
                 shard = kept.db._shard_of(kept.key)
                 due.setdefault((id(kept.db), shard, kept.loop, kept.ttl), []).append(kept)
         for group in due.values():
@@ -187,7 +219,7 @@ class _Renewer:
     def _begin(self, group: list[_Kept]) -> None:
         """Start to renew leases that have the same handle, shard, loop and TTL."""
         now_ns, loop = posix_env().monotonic_ns(), group[0].loop
-        _mark(group, None)
+        _mark(group, None, None if loop is None else now_ns)
         try:
             if loop is None:
                 posix_env().start("marram-lease", lambda: finished(self._renew(group)))
@@ -197,6 +229,7 @@ class _Renewer:
             _mark(group, now_ns)
 
     def _create_task(self, loop: asyncio.AbstractEventLoop, group: list[_Kept]) -> None:
+        _mark(group, None)
         task = loop.create_task(self._renew(group))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -220,9 +253,23 @@ class _Renewer:
             _mark(group, began_ns)
 
 
-def _mark(group: list[_Kept], renewed_ns: int | None) -> None:
+def _mark(group: list[_Kept], renewed_ns: int | None, asked_ns: int | None = None) -> None:
     for kept in group:
-        kept.renewed_ns = renewed_ns
+        kept.renewed_ns, kept.asked_ns = renewed_ns, asked_ns
+
+
+def _warn_of_blocked_loops(leases: Iterable[_Kept], now_ns: int) -> None:
+    """Log once if an event loop has not begun a renewal for a third of the TTL."""
+    late = [kept for kept in leases if now_ns - (kept.asked_ns or now_ns) > kept.interval_ns]
+    for kept in late:
+        kept.asked_ns = None
+    if late:
+        _logger.warning(
+            "the event loop is blocked, so %d leases are not renewed and may be lost, such as %r; "
+            "run blocking code with asyncio.to_thread()",
+            len(late),
+            late[0].key,
+        )
 
 
 _renewer: Final = _Renewer()

@@ -1,7 +1,7 @@
 """Lock: a fair lock, for threads. It runs the coroutines of aio_lock.py without an event loop.
 
 Not here: how the lock works (aio_lock.py).
-Threading: one thread at a time for each object.
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Lock:
         timeout: 0 does not wait, and None waits without a limit. The default is what lock() was
         given. timeout_s: its former name.
 
-        Raises InvalidArgument if this object already has the lock.
+        Raises InvalidArgument if this thread already holds the lock through this object.
         """
         return steps.finished(self._waited.acquire(timeout_s, timeout=timeout))
 

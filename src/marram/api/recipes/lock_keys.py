@@ -48,16 +48,13 @@ def counter_of(name: str) -> bytes:
     return f"{LOCKS}{{{quote(name, safe='')}}}".encode()
 
 
-async def read_floor(db: AnyHandle, transaction: AnyTransaction) -> int:
-    """Return the floor, for a transaction that has just found a counter missing."""
+async def read_floor(db: AnyHandle) -> int:
+    """Return the floor; 0 if the user may not read it."""
 
-    async def read(reader: AnyTransaction) -> int:
-        return int(await done(reader.get(FLOOR)) or 0)
+    async def read(transaction: AnyTransaction) -> int:
+        return int(await done(transaction.get(FLOOR)) or 0)
 
-    if db._shard_of(FLOOR) is None:
-        return await read(transaction)
-    # It may be on another shard. Unlike get(), a transaction reads from no replica and no cache.
-    try:
+    try:  # unlike get(), a transaction reads from no replica and no cache
         return int(await run(db, read, 1, (FLOOR,)))
     except ServerError as error:
         if error.code != "NOPERM":

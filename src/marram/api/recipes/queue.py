@@ -6,13 +6,15 @@ Threading: a queue from any thread; a job by one thread at a time.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Generic, Self, TypeVar, overload
 
 from marram.api.handles.operations import Operations
 from marram.api.recipes import steps
 from marram.api.recipes.aio_jobs import AsyncJob
-from marram.api.recipes.aio_queue import AsyncQueue, Counts, Entry
+from marram.api.recipes.aio_queue import AsyncQueue
 from marram.api.recipes.codecs import Codec
+from marram.api.recipes.entries import Counts, Entry
 from marram.api.recipes.steps import AnyTransaction, Writer
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
@@ -20,15 +22,25 @@ V = TypeVar("V")
 
 
 class Queue(Generic[V]):
-    """A durable queue of jobs of one type; `for job in queue` takes them one by one."""
+    """A durable queue of jobs of one type; `for job in queue` takes them one by one.
+
+    The iteration logs a job that is not of the queue's type, and retries it after a minute or more.
+    """
 
     __slots__ = ("_waited",)
 
     def __init__(
-        self, db: Operations, name: str, values: Codec[V], lease: Duration, attempts: int | None
+        self,
+        db: Operations,
+        name: str,
+        values: Codec[V],
+        lease: Duration,
+        attempts: int | None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
     ) -> None:
         """Use queue() of a handle."""
-        self._waited = AsyncQueue(db, name, values, lease, attempts)
+        self._waited = AsyncQueue(db, name, values, lease, attempts, time_limit, backoff)
 
     @property
     def name(self) -> str:
@@ -42,16 +54,35 @@ class Queue(Generic[V]):
         on: Writer | None = None,
         *,
         attempts: int | None = None,
+        unique: str | None = None,
+        ahead: Duration = 0,
     ) -> str:
         """Add a job, and return its id.
 
         delay: the seconds until the job can be taken.
         on: a transaction or batch; the job is added if and only if that commits.
         attempts: for this job, in place of the queue's.
+        unique: if a ready or delayed job has this key, add none, and return the id of that one. A
+            job that is running or dead does not count. `on` has to be a transaction then.
+        ahead: order the job as if it had been put so many seconds earlier; negative for later.
 
         Raises InvalidType if `value` is not of the queue's type.
         """
-        return steps.finished(self._waited.put(value, delay, on, attempts=attempts))
+        putting = self._waited.put(value, delay, on, attempts=attempts, unique=unique, ahead=ahead)
+        return steps.finished(putting)
+
+    def put_many(
+        self,
+        values: Iterable[V],
+        delay: Duration = 0,
+        on: Writer | None = None,
+        *,
+        attempts: int | None = None,
+        ahead: Duration = 0,
+    ) -> list[str]:
+        """Add a job for each value, all or none, and return their ids. See put()."""
+        putting = self._waited.put_many(values, delay, on, attempts=attempts, ahead=ahead)
+        return steps.finished(putting)
 
     @overload
     def take(self) -> Job[V]: ...
@@ -87,14 +118,17 @@ class Queue(Generic[V]):
         return Job(steps.finished(self._waited.__anext__()))
 
     def counts(self) -> Counts:
-        """Return the number of jobs in each state."""
+        """Return the number of jobs in each state, at one point in time.
+
+        Except with the memory engine, the time that this takes grows with the number of jobs.
+        """
         return steps.finished(self._waited.counts())
 
     def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
         """List up to `limit` jobs without taking them: by state, and in each the oldest first.
 
         state: list only the "ready", "delayed", "taken" or "dead" jobs. Delayed jobs are in the
-        order in which they are due. Raises WrongType if a value is not of the queue's type.
+        order in which they are due. A value that is not of the queue's type is an Undecodable.
         """
         return steps.finished(self._waited.entries(state, limit))
 
@@ -114,7 +148,11 @@ class Queue(Generic[V]):
 
 
 class Job(Generic[V]):
-    """A taken job. `with job` calls done() at the end, or retry() after an exception."""
+    """A taken job. `with job` calls done() at the end, or retry() after an exception.
+
+    If the block is left by KeyboardInterrupt or SystemExit, it calls release() instead; but only
+    ten times for each job.
+    """
 
     __slots__ = ("_waited",)
 
@@ -137,6 +175,16 @@ class Job(Generic[V]):
         """The id that put() returned."""
         return self._waited.id
 
+    @property
+    def releases(self) -> int:
+        """How many of the earlier deliveries were released, and so have used no attempt."""
+        return self._waited.releases
+
+    @property
+    def should_stop(self) -> bool:
+        """Whether the job is past its time limit, or its Worker is stopping."""
+        return self._waited.should_stop
+
     def done(self, on: AnyTransaction | None = None) -> None:
         """Complete the job, which deletes it from the queue.
 
@@ -149,13 +197,22 @@ class Job(Generic[V]):
     def retry(self, delay: Duration | None = None, reason: str = "") -> None:
         """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
 
-        delay: the seconds until it can be taken again. None doubles the delay with each attempt:
-            1, 2, 4, ... seconds, up to an hour.
+        delay: the seconds until it can be taken again. None starts with the queue's `backoff`, and
+            doubles it with each attempt, up to an hour.
         reason: why it failed, as shown by the queue's entries().
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
         steps.finished(self._waited.retry(delay, reason))
+
+    def release(self, delay: Duration = 0) -> None:
+        """Return the job to the queue without using an attempt.
+
+        delay: the seconds until it can be taken again.
+
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
+        """
+        steps.finished(self._waited.release(delay))
 
     def renew(self) -> None:
         """Extend the lease to its full length from now. Raises JobLost if it has been lost."""

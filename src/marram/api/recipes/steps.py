@@ -11,7 +11,7 @@ Threading: pure functions; a step runs where its handle may be used.
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeGuard, TypeVar
 
 from marram.api.handles.awaitables import Opening
 from marram.errors import (
@@ -48,6 +48,11 @@ class Writer(Protocol):
     """A batch, a transaction or a handle."""
 
     def put(self, key: bytes, value: bytes, /) -> object: ...
+
+
+def is_transaction(on: Writer) -> TypeGuard[AnyTransaction]:
+    """Return whether `on` is a transaction, and not a batch or a handle."""
+    return callable(getattr(on, "rollback", None))
 
 
 async def done(result: Awaitable[T] | T) -> T:

@@ -8,6 +8,7 @@ live.py         how a map keeps a collection as an object, and when that is copi
 event.py        the events of the change feed, made from batches
 position.py     a batch's place in the commit order
 prefix.py       the range of keys that have a prefix
+queue_keys.py   the keys and values of a job queue
 slots.py        the hash slot of a key, and sets of slots
 checksum.py     CRC-32 and CRC-64
 folding.py      the step of CRC-32 that a processor instruction speeds up

@@ -259,6 +259,14 @@ class Packed:
         """Like keys(), but as (key, value) pairs."""
         return [(key, self._stored[key]) for key in self.keys(start, stop, limit, reverse)]
 
+    def count_between(self, start: bytes, stop: bytes, now_ms: int) -> int:
+        """The number of keys in [start, stop) that have not expired."""
+        values = map(self._stored.__getitem__, self._order.between(start, stop, False))
+        return sum(
+            type(stored) is bytes or not (stored is None or 0 < self._parts(stored)[1] <= now_ms)
+            for stored in values
+        )
+
     def columns(
         self, start: bytes, limit: int, position: int, gone: bool = False
     ) -> tuple[list[bytes], list[Any], bytes | None]:

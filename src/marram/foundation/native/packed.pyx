@@ -401,6 +401,25 @@ cdef class Packed:
         self._walk(start, stop, limit, reverse, gone, _LAST, found, None)
         return found
 
+    def count_between(self, bytes start, bytes stop, int64_t now_ms):
+        cdef Map* map = <Map*>self._map
+        cdef Py_ssize_t at, end, found = 0
+        cdef bint is_there
+        cdef Item* item
+        cdef Node* leaf = descend(&map.tree, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start))
+        at = find(leaf, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start), &is_there)
+        while leaf != NULL:
+            _fetch_ahead(leaf, at, 1)
+            end = count_less(leaf, stop)
+            while at < end:
+                if at + AHEAD < leaf.count:
+                    fetch(leaf.items[at + AHEAD])
+                item = <Item*>leaf.items[at]
+                found += not (item.flags & IS_GONE or 0 < deadline_of(item) <= now_ms)
+                at += 1
+            leaf, at = leaf.after if end == leaf.count else NULL, 0
+        return found
+
     cpdef list rows(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse):
         cdef list found = []
         self._walk(start, stop, limit, reverse, False, _LAST, None, found)

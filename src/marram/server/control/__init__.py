@@ -15,6 +15,7 @@ The commands on data are in commands/, and need no server.
     functions.py       FCALL, FUNCTION
     pubsub.py          SUBSCRIBE, PUBLISH
     snapshots.py       SNAPSHOT, COMMITAT
+    steps.py           STEP
     read_ahead.py      GETAHEAD
     changes.py         CHANGES
     server.py          INFO, CONFIG, SAVE, COMPACT, BACKUP, SHUTDOWN

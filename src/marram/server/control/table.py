@@ -49,6 +49,7 @@ from marram.server.control import (
     scripting,
     server,
     snapshots,
+    steps,
     transactions,
 )
 
@@ -67,6 +68,7 @@ _FAMILIES: Final[tuple[tuple[Command, ...], ...]] = (
     extensions.ROWS,
     conditional.ROWS,
     snapshots.ROWS,
+    steps.ROWS,
     read_ahead.ROWS,
     changes.ROWS,
     transactions.ROWS,

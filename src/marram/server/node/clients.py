@@ -39,6 +39,8 @@ _UNPAUSE: Final = "client|unpause"  # is never paused, or CLIENT PAUSE ALL could
 
 _LOCK: Final = "snapshot|lock"
 
+_STEP_WAIT_MS: Final = 100  # its client then uses a transaction, which can read meanwhile
+
 _CHANGE_USERS: Final = ("acl|setuser", "acl|deluser")  # they write, though Redis's flags deny it
 
 _NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
@@ -321,6 +323,8 @@ def _lock_wait_s(row: Row, args: list[bytes]) -> float:
             timeout_ms = timeout_of(args)
         elif row.name == "incrat":
             timeout_ms = lock_timeout(args[8:])
+        elif row.name == "step":
+            timeout_ms = _STEP_WAIT_MS
         elif row.name == _LOCK:
             timeout_ms = lock_options(args)[0]
     except CommandError:  # it has none, or the handler reports it

@@ -193,6 +193,8 @@ class Selector:
 
     def allows(self, row: Command) -> bool | frozenset[bytes]:
         """Whether the rules allow a command; a set if only with one of these first arguments."""
+        if not all(self.allows(other) is True for other in row.stands_for):
+            return False
         allowed: bool = self.is_open
         first: list[bytes] = []
         container = row.name.partition("|")[0]

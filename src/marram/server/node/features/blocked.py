@@ -1,4 +1,4 @@
-"""Blocking commands: BLPOP, BLMOVE, BZPOPMIN, XREAD BLOCK and the like.
+"""Blocking commands: BLPOP, BLMOVE, BZPOPMIN, XREAD BLOCK and the like; and STEP.
 
 A command that finds nothing is queued under each of its keys. Every write is passed to note(),
 which marks the awaited keys as ready. serve() then retries the blocked commands of each ready key.
@@ -11,6 +11,11 @@ which marks the awaited keys as ready. serve() then retries the blocked commands
 * A client that has timed out or disconnected pops nothing, even if the event loop has not reported
   the disconnect yet.
 
+A step of a queue or a lock also waits for times: the end of a delay, or of a lease. So its key has
+an alarm. When that rings and the first waiter has something to do, its wait ends with a null reply,
+and it asks again, through all checks. A waiter that was only told to look may never act on that. So
+the next one is told too, but only after _PASS_ON_MS: normally one waiter wakes for one job.
+
 Not here: what each command pops (commands/lists.py, commands/sorted_sets.py, commands/streams.py).
 Threading: the node's thread.
 """
@@ -18,13 +23,24 @@ Threading: the node's thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
-from marram.commands.context import Awaited
+from marram.commands.context import ANY_TYPE, Awaited
 from marram.commands.scores import score_of
 from marram.commands.spec import Args, CommandError
-from marram.foundation.coding.batch import DELETE, DELETE_RANGE, EXPIRE, Batch, Change, changes_of
+from marram.commands.steps import Wait
+from marram.foundation.coding.batch import (
+    DELETE,
+    DELETE_RANGE,
+    EXPIRE,
+    PUT,
+    Batch,
+    Change,
+    changes_of,
+)
 from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.queue_keys import root_to_wake
 from marram.foundation.coding.slots import Slots, slot_of
 from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply, Reply
 from marram.server.node.clients import Resume
@@ -41,6 +57,8 @@ NO_MORE_WRITES: Final = (
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
 _LONGEST_S: Final = 2**53 / 1000
+_PASS_ON_MS: Final = 20
+_ALARM_MAX_MS: Final = 3_600_000
 _DELETIONS: Final = (DELETE, DELETE_RANGE, EXPIRE)
 
 
@@ -78,6 +96,7 @@ class BlockedCommands:
         self.by_key: Mapping[KeyId, Mapping[_Waiter, None]] = self._by_key
         self._by_session: dict[Session, _Waiter] = {}
         self._fail_on_delete: dict[KeyId, int] = {}  # how many waiters fail if the key is deleted
+        self._alarms: dict[KeyId, tuple[int, Timer]] = {}  # of the keys that steps wait for
         self._node = node
         self._notices = notices
         self._tracking = tracking
@@ -100,7 +119,7 @@ class BlockedCommands:
         node, session = self._node, self._node.session
         reply = self._try(session, awaited, awaited.keys)
         if not _is_nothing(reply) or node.execution is not None:
-            return reply
+            return NULL_ARRAY if isinstance(reply, Wait) else reply
         assert self._notices.command is not None, "the running command was recorded"
         waiter = _Waiter(session, awaited, self._notices.command)
         self._by_session[session] = waiter
@@ -108,6 +127,8 @@ class BlockedCommands:
             self._by_key.setdefault(key_id, {})[waiter] = None
             if awaited.deleted_error:
                 self._fail_on_delete[key_id] = self._fail_on_delete.get(key_id, 0) + 1
+            if isinstance(reply, Wait):
+                self._set_alarm(key_id, reply.ms)
         if timeout_s:
             waiter.timer = node.loop.call_later(timeout_s, lambda: self._end(waiter, NULL_ARRAY))
         waiter.deferred.on_cancel = lambda with_error: self._end(
@@ -120,8 +141,12 @@ class BlockedCommands:
         """Mark the awaited keys that these changes affect as ready. Call it before the write."""
         for change in changes:
             for key_id in affected_keys(change, self.by_key):
-                if change[0] not in _DELETIONS or key_id in self._fail_on_delete:
+                is_any_change = key_id in self._fail_on_delete or key_id in self._alarms
+                if is_any_change or change[0] not in _DELETIONS:
                     self._ready[key_id] = None
+            root = root_to_wake(change[2]) if self._alarms and change[0] == PUT else None
+            if root is not None and (change[1], root) in self._alarms:
+                self._ready[change[1], root] = None
 
     def note_all(self) -> None:
         """Mark every awaited key as ready."""
@@ -175,14 +200,16 @@ class BlockedCommands:
     # -- private -----------------------------------------------------------------------------------
 
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
-        """Retry one blocked command. Return whether the key existed, so that others may try too."""
+        """Retry one blocked command. Return whether the next one may try too."""
         node, awaited, reader = self._node, waiter.awaited, waiter.session.reader
         node.session, node.reply_position = waiter.session, 0
         self._notices.command = waiter.command
         reader.begin(node.now_ms)
+        is_step, last = awaited.type == ANY_TYPE, node.store.last
         with node.store.lock:  # so that nothing is postponed (large_values.py)
-            stored = reader.stored(key)
-        if stored is not None and entry_of(stored).type == awaited.type:
+            stored = None if is_step else reader.stored(key)
+        reply: Reply | Wait
+        if is_step or (stored is not None and entry_of(stored).type == awaited.type):
             if not waiter.session.is_connected():
                 return True  # the loop will report the disconnect, which ends the wait
             try:
@@ -192,19 +219,46 @@ class BlockedCommands:
                 reply = ErrorReply(node.refusal(error))
         else:
             reply = ErrorReply(awaited.deleted_error) if awaited.deleted_error else None
-        if not _is_nothing(reply):
+        if not isinstance(reply, Wait) and not _is_nothing(reply):
             self._forget(waiter)
             self._tracking.note_read(waiter.session, *waiter.command)
             node.depend_on(reader.reads_at)
             node.settle(waiter.deferred, reply, node.reply_position)
-        return stored is not None
+        if is_step and node.store.last == last:
+            wait_ms = reply.ms if isinstance(reply, Wait) else _PASS_ON_MS
+            self._set_alarm((waiter.session.keyspace, key), wait_ms)
+            return False
+        return is_step or stored is not None
 
-    def _try(self, session: Session, awaited: Awaited, keys: Args) -> Reply:
+    def _set_alarm(self, key_id: KeyId, wait_ms: int) -> None:
+        """Look at the first step that waits for a key within this time, if one does."""
+        wait_ms = min(wait_ms, _ALARM_MAX_MS)
+        at_ms, before = self._node.now_ms + wait_ms, self._alarms.get(key_id)
+        if key_id in self._by_key and (before is None or at_ms < before[0]):
+            if before is not None:
+                before[1].cancel()
+            timer = self._node.loop.call_later(wait_ms / 1000, lambda: self._ring(key_id))
+            self._alarms[key_id] = at_ms, timer
+
+    def _ring(self, key_id: KeyId) -> None:
+        """End the wait of a key's first step, unless it would only wait again. Write nothing."""
+        del self._alarms[key_id]
+        node, waiter = self._node, next(iter(self._by_key[key_id]))
+        node.begin_turn()
+        waiter.session.reader.begin(node.now_ms)
+        found = None
+        with suppress(Exception), node.store.lock:  # the client gets the error when it asks again
+            found = waiter.awaited.attempt(waiter.session.reader, [key_id[1]])
+        if not isinstance(found, Wait):
+            self._end(waiter, NULL_ARRAY)
+        self._set_alarm(key_id, found.ms if isinstance(found, Wait) else _PASS_ON_MS)
+
+    def _try(self, session: Session, awaited: Awaited, keys: Args) -> Reply | Wait:
         found = awaited.attempt(session.reader, keys)
         if isinstance(found, Batch):
             self._append(session, changes_of(found))
             found = found.reply
-        reply: Reply = found
+        reply: Reply | Wait = found
         return reply
 
     def _end(self, waiter: _Waiter, reply: Reply) -> None:
@@ -225,8 +279,10 @@ class BlockedCommands:
             del waiters[waiter]
             if not waiters:
                 del self._by_key[key_id]
+                if key_id in self._alarms:
+                    self._alarms.pop(key_id)[1].cancel()
         self._on_change()
 
 
-def _is_nothing(reply: Reply) -> bool:
-    return reply is None or reply is NULL_ARRAY
+def _is_nothing(reply: Reply | Wait) -> bool:
+    return reply is None or reply is NULL_ARRAY or isinstance(reply, Wait)

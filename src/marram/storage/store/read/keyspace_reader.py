@@ -313,6 +313,14 @@ class KeyspaceReader:
             found += len(keys)
         return found
 
+    def count_in_memory(self, start: bytes, stop: bytes) -> int | None:
+        """Return the number of keys in [start, stop), served or not; None with the lsm engine."""
+        if self._memory is None:
+            return None
+        self._note_all()
+        found: int = self._memory.spaces[self.keyspace].map.count_between(start, stop, self.now_ms)
+        return found
+
     def is_empty(self) -> bool:
         """Whether count() is 0. This is quick even where count() is not."""
         self._note_all()

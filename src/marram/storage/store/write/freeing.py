@@ -18,7 +18,7 @@ from typing import Final
 from marram.foundation.coding.batch import DELETE, PUT, Batch, adds_data, changes_of
 
 QUEUES: Final = b"marram-queues/"
-"""The prefix of the keys of all queues; api/recipes/queue_keys.py has their layout."""
+"""The prefix of the keys of all queues; foundation/coding/queue_keys.py has their layout."""
 
 _JOB_VALUE: Final = b"}/job/"
 

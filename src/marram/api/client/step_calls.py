@@ -1,0 +1,67 @@
+"""The Call of a step of a queue or a lock: STEP, and which refusals a transaction avoids. No I/O.
+
+Not here: the steps (commands/steps.py), and running one in a transaction (recipes/stepping.py).
+Threading: pure functions; a handle's threads may race to note a refusal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from marram.api.client.ack_levels import wait_ms_of
+from marram.api.client.refusals import Redirected, refusal
+from marram.api.client.shards import Shards
+from marram.commands.call import Call, Parking
+from marram.commands.steps import Argument, Result, Step, Wait
+from marram.errors import Error, InvalidArgument, Locked, ProtocolError, ReadOnly, ServerError
+from marram.foundation.env import posix_env
+from marram.foundation.protocol.replies import ErrorReply, Reply
+
+_ASK_AGAIN_NS: Final = 60 * 10**9  # the server may have been upgraded or promoted meanwhile
+
+
+def step_call(
+    step: Step,
+    root: bytes,
+    args: Sequence[Argument],
+    now_ms: int,
+    wait_ms: int,
+    timeout_s: float | None,
+) -> Call[Result | None]:
+    """Return the call. It waits for less than `timeout_s`, so that a silent server is noticed."""
+    wait_ms = wait_ms and min(wait_ms, wait_ms_of(timeout_s))
+    command = [b"STEP", root, step.name, b"%d" % now_ms, b"%d" % wait_ms]
+    command += [arg if isinstance(arg, bytes) else b"%d" % arg for arg in args]
+    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, True, False, root))
+
+
+def may_ask(shards: Shards) -> bool:
+    """Whether to send STEP: the servers have not lately said that they never run it."""
+    return not shards.no_steps_until_ns or posix_env().monotonic_ns() > shards.no_steps_until_ns
+
+
+def is_declined(error: Error, shards: Shards) -> bool:
+    """Whether a transaction may do what STEP was refused. If that will last, note it."""
+    text = str(error) if isinstance(error, ServerError) else ""
+    is_replica = isinstance(error, ReadOnly) and not isinstance(error, Redirected)
+    is_denied = text.startswith("NOPERM")
+    if is_replica or text.startswith("ERR unknown command") or (is_denied and "'step'" in text):
+        shards.no_steps_until_ns = posix_env().monotonic_ns() + _ASK_AGAIN_NS
+        return True
+    return is_denied or isinstance(error, Locked)
+
+
+def _read(replies: list[Reply]) -> Result | None:
+    reply = replies[0]
+    if isinstance(reply, list):
+        words = [word for word in reply if isinstance(word, bytes)]
+        if len(words) == len(reply):
+            return words
+    elif reply is None or (isinstance(reply, ErrorReply) and reply.code == "UNBLOCKED"):
+        return Wait(b"", 0)  # the server has waited, or no longer leads
+    elif isinstance(reply, ErrorReply):
+        raise InvalidArgument(reply.text[8:]) if reply.code == "INVALID" else refusal(reply)
+    elif reply == 0:
+        return None
+    raise ProtocolError(f"STEP was answered with {reply!r:.60}")

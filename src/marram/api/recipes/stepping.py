@@ -1,0 +1,232 @@
+"""Stepper: runs the steps of one queue or lock, next to the store if it can, else in a transaction.
+
+The handle runs a step where its store is (_step()). It declines on etcd and PostgreSQL, on a server
+of 0.4, for a user without the right, on a replica, and during an exclusive transaction. The step
+then runs here. It cannot await, so whenever it needs something that has not been fetched, that is
+fetched, and it starts again.
+
+A server parks a step that has to wait. Otherwise the caller waits on the change feed.
+
+Not here: the steps (commands/steps.py).
+Threading: as the handle; the coroutines run on both kinds (coroutines.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from functools import partial
+from typing import Final, TypeVar
+
+from marram.api.handles.scans import Scan
+from marram.api.recipes.retry import run
+from marram.api.recipes.steps import AnyHandle, AnyTransaction, changed, done, rows
+from marram.commands.steps import FOR_EVER_MS, Argument, Keys, Row, Step, Wait, end_of
+from marram.errors import CrossSlot
+from marram.foundation.coding.event import Event
+from marram.foundation.coding.position import Position
+from marram.foundation.coding.queue_keys import root_to_wake
+from marram.foundation.env import posix_env
+
+T = TypeVar("T")
+
+_FOR_EVER: Final = 2**62
+_CANDIDATES: Final = 8  # after a conflict, transactions spread over this many of the oldest keys
+
+
+class Stepper:
+    """Runs steps on the keys below one root.
+
+    first: the oldest key that a transaction has last found. Its next scan starts there, because
+    on etcd and PostgreSQL a scan steps over the deleted keys before it. b"" starts over.
+    """
+
+    __slots__ = ("db", "first", "root")
+
+    def __init__(self, db: AnyHandle, root: bytes) -> None:
+        self.db: AnyHandle = db
+        self.root: bytes = root
+        self.first: bytes = b""
+
+    async def run(self, step: Step, args: Sequence[Argument], wait_s: float = 0) -> list[bytes]:
+        """Return a step's reply; [] if it has found nothing to do.
+
+        wait_s: how long it may wait in that case. It can return sooner, so run it again.
+        """
+        found = await self.run_or_wait(step, args, wait_s)
+        return [] if found is None else found
+
+    async def run_or_wait(
+        self, step: Step, args: Sequence[Argument], wait_s: float
+    ) -> list[bytes] | None:
+        """As run(), but None if the step has found nothing to do."""
+        wait_ms = int(wait_s * 1000) + 1 if wait_s > 0 else 0
+        found = await done(self.db._step(step, self.root, args, posix_env().wall_ms(), wait_ms))
+        if found is None:
+            found = await self.in_transaction(lambda t: self._noting(step, t, args))
+        if not isinstance(found, Wait):
+            return found
+        if wait_ms and found.ms:
+            wait_s = min(wait_s, found.ms / 1000)
+            await changed(self.db, found.key, found.after, wait_s, partial(_ends, found))
+        return None
+
+    async def run_pages(self, step: Step, *args: Argument) -> None:
+        """Run a step whose last argument is where to start, until it has reached the end."""
+        onward = [b""]
+        while onward:
+            onward = await self.run(step, (*args, onward[0]))
+
+    async def run_on(
+        self,
+        transaction: AnyTransaction,
+        step: Step,
+        args: Sequence[Argument],
+        known: Mapping[bytes, bytes] | None = None,
+    ) -> list[bytes]:
+        """Run a step that never waits in the caller's transaction. known: keys not to read."""
+        keys = _FetchedKeys(self, transaction, known or {}, False)
+        found = await keys.run(lambda t: step.run(t, self.root, *args))
+        assert not isinstance(found, Wait)
+        return found
+
+    async def in_transaction(self, function: Callable[[_FetchedKeys], T]) -> T:
+        """Return what a function of Keys returns, once its transaction has committed."""
+        has_conflicted = False
+
+        async def work(transaction: AnyTransaction) -> T:
+            nonlocal has_conflicted
+            keys, has_conflicted = _FetchedKeys(self, transaction, {}, has_conflicted), True
+            return await keys.run(function)
+
+        found: T = await run(self.db, work, _FOR_EVER)
+        return found
+
+    def _noting(self, step: Step, t: _FetchedKeys, args: Sequence[Argument]) -> list[bytes] | Wait:
+        """Run a step, and note in a Wait which position it has seen."""
+        found = step.run(t, self.root, *args)
+        if isinstance(found, Wait):
+            found.after = t.position
+        return found
+
+
+def _ends(wait: Wait, event: Event) -> bool:
+    """Whether a change ends a wait. Renewals and completed jobs don't."""
+    if event.kind == "put":
+        return root_to_wake(event.key) is not None
+    if event.kind == "delete":
+        return event.is_expired or event.key == wait.key
+    return event.kind == "delete_range"
+
+
+class _Unfetched(Exception):
+    """A step needs something that fetch() has to get first."""
+
+    def __init__(self, fetch: Callable[[], Awaitable[None]]) -> None:
+        self.fetch = fetch
+
+
+class _FetchedKeys(Keys):
+    """The Keys of a step that runs in a transaction.
+
+    Only get() reads through the transaction. Ranges are read from its snapshot, so that they don't
+    conflict (rule steps-rely-on-get).
+    """
+
+    def __init__(
+        self,
+        stepper: Stepper,
+        transaction: AnyTransaction,
+        known: Mapping[bytes, bytes],
+        spreads: bool,
+    ) -> None:
+        self.now_ms = posix_env().wall_ms()
+        self._stepper = stepper
+        self._transaction = transaction
+        self._reader = transaction._reader
+        self._skipped = posix_env().random_bytes(1)[0] if spreads else 0
+        self._values: dict[Hashable, bytes | None] = dict(known.items())
+        self._rows: dict[Hashable, list[Row]] = {}
+        self._numbers: dict[Hashable, list[int]] = {}
+        self._writes: list[tuple[bytes, bytes | None, int]] = []
+
+    @property
+    def position(self) -> Position | None:
+        """The position that the transaction reads; None if it has one for each shard."""
+        try:
+            return self._reader.position
+        except CrossSlot:
+            return None
+
+    async def run(self, function: Callable[[_FetchedKeys], T]) -> T:
+        """Call a function until it has all that it needs, and add its writes to the transaction."""
+        while True:
+            try:
+                found = function(self)
+                break
+            except _Unfetched as unfetched:
+                fetch = unfetched.fetch
+            self._writes.clear()
+            await fetch()
+        for key, value, ttl_ms in self._writes:
+            if value is None:
+                self._transaction.delete(key)
+            else:
+                self._transaction.put(key, value, ttl_ms / 1000 if ttl_ms else None)
+        return found
+
+    def get(self, key: bytes) -> bytes | None:
+        return _fetched(self._values, key, lambda: done(self._transaction.get(key)))
+
+    def rows(self, prefix: bytes, limit: int, start: bytes = b"") -> list[Row]:
+        return self._scan(Scan(prefix, prefix + start, end_of(prefix), False, limit, limit))
+
+    def oldest(self, prefix: bytes) -> bytes | None:
+        limit = _CANDIDATES if self._skipped else 1
+        start = _fetched(self._values, None, lambda: done(self._stepper.first)) or b""
+        found = self.rows(prefix, limit, start) or self.rows(prefix, limit)
+        if not found:
+            return None
+        self._stepper.first = found[0][0][len(prefix) :]
+        return found[self._skipped % len(found)][0]
+
+    def previous(self, prefix: bytes, key: bytes) -> bytes | None:
+        found = self._scan(Scan(prefix, prefix, key, True, 1, 1))
+        return found[0][0] if found else None
+
+    def count(self, prefix: bytes, stop: bytes = b"") -> int:
+        async def fetch() -> list[int]:
+            return [
+                await done(self._reader.count(prefix, prefix + stop if stop else end_of(prefix)))
+            ]
+
+        return _fetched(self._numbers, (prefix, stop), fetch)[0]
+
+    def left_ms(self, keys: list[bytes]) -> list[int]:
+        async def fetch() -> list[int]:
+            values = await done(self._reader.get_many(keys)) if keys else []
+            return [0 if value is None else FOR_EVER_MS for value in values]
+
+        return _fetched(self._numbers, frozenset(keys), fetch)
+
+    def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
+        self._writes.append((key, value, ttl_ms))
+
+    def delete(self, key: bytes) -> None:
+        self._writes.append((key, None, 0))
+
+    def _scan(self, wanted: Scan) -> list[Row]:
+        async def fetch() -> list[Row]:
+            return [row for chunk in await rows(self._reader.chunks(wanted)) for row in chunk]
+
+        return _fetched(self._rows, wanted, fetch)
+
+
+def _fetched(known: dict[Hashable, T], name: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
+    """Return what has been fetched under a name. Raises _Unfetched if nothing has."""
+    if name in known:
+        return known[name]
+
+    async def keep() -> None:
+        known[name] = await fetch()
+
+    raise _Unfetched(keep)

@@ -1,0 +1,86 @@
+"""The steps of a lock: join its queue, wait for the turn, and leave.
+
+A lock's root is its counter, with the highest token so far. Each holder or waiter has an entry
+ROOT/TOKEN with a TTL, whose value is its random id. The first entry holds the lock. Each of the
+others waits only for the one before it, so a release wakes one waiter.
+
+Tokens only grow. The next one is the last one plus one, or the time in milliseconds if that is
+higher. So they keep growing if the counter is lost, to clear() or with a server.
+
+Not here: what a step is (steps.py), and deleting unused counters (api/recipes/lock_keys.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from marram.commands.steps import FOR_EVER_MS, Keys, Number, Result, Step, Text, Wait
+from marram.foundation.knobs import knob
+
+ROOT: Final = re.compile(rb"marram-locks/\{[^{}/]+\}")
+"""The roots that these steps accept."""
+
+FIRST: Final = b"first"
+
+_PAGE: Final = knob("commands.lock_steps.page", 128)  # the most entries that one step reads
+
+
+def entry_of(root: bytes, token: int) -> bytes:
+    """Return the key of a lock's entry."""
+    return b"%s/%020d" % (root, token)
+
+
+def join(t: Keys, root: bytes, owner: bytes, ttl_ms: int) -> Result:
+    """Append an entry: [its token], and FIRST if it holds the lock. [] if there is no counter."""
+    last = t.get(root)
+    return _append(t, root, owner, ttl_ms, int(last)) if last else []
+
+
+def begin(t: Keys, root: bytes, owner: bytes, ttl_ms: int, floor: bytes) -> Result:
+    """join(); without a counter, continue from the key `floor` (rule tokens-never-repeat)."""
+    return _append(t, root, owner, ttl_ms, int(t.get(root) or t.get(floor) or 0))
+
+
+def turn(t: Keys, root: bytes, owner: bytes, token: int) -> Result:
+    """[FIRST] if the entry holds the lock, and [] if it has expired; otherwise wait."""
+    entry = entry_of(root, token)
+    if t.get(entry) != owner:
+        return []
+    before = t.previous(root + b"/", entry)
+    return [FIRST] if before is None else Wait(before, t.left_ms([before])[0])
+
+
+def leave(t: Keys, root: bytes, owner: bytes, start: bytes) -> Result:
+    """Delete the entry of an owner that does not know its token, because a reply was lost.
+
+    start: b"", or the last reply's. Returns [where to go on looking], or [] at the end.
+    """
+    rows = t.rows(root + b"/", _PAGE + 1, start)
+    for key, value in rows:
+        if value == owner and t.get(key) == owner:
+            t.delete(key)
+            return []
+    return [rows[-1][0][len(root) + 1 :]] if len(rows) > _PAGE else []
+
+
+def _append(t: Keys, root: bytes, owner: bytes, ttl_ms: int, last: int) -> Result:
+    """Competing transactions conflict on the counter, so the entries need no get()."""
+    token = max(last + 1, t.now_ms)
+    digits, entry = b"%d" % token, entry_of(root, token)
+    is_first = t.previous(root + b"/", entry) is None
+    t.put(root, digits)
+    t.put(entry, owner, ttl_ms)
+    return [digits, FIRST] if is_first else [digits]
+
+
+_OWNER: Final = Text(1, 64)
+_TTL: Final = Number(1, FOR_EVER_MS)
+
+JOIN: Final = Step("join", join, _OWNER, _TTL)
+BEGIN: Final = Step("begin", begin, _OWNER, _TTL, Text(1, 64, is_key=True))
+TURN: Final = Step("turn", turn, _OWNER, Number(1, 2**63 - 1))
+LEAVE: Final = Step("leave", leave, _OWNER, Text(0, 1024))
+
+STEPS: Final = (JOIN, BEGIN, TURN, LEAVE)

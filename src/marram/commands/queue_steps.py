@@ -1,0 +1,358 @@
+"""The steps of a queue: every change of a job's state after a plain put().
+
+              put(delay=)                 requeue
+    (none) --------------> delayed ---------------------> ready <---- put(), add, fire
+                              ^                           |   ^
+                              | retry, release       take |   | retry, release; untake;
+                              |                           v   | requeue, if the lease has expired
+                              +-------------------------- taken -----> done
+                                                            |
+                                 without attempts left      v          revive makes it ready again
+                                                           dead
+
+A delivery is named by the job's id and `times`, the count of its deliveries. A step that ends a
+delivery does nothing, and replies [], unless that delivery is still the current one.
+
+There is no background process. A caller runs requeue() once a second, and whenever take() finds
+that a delay or a lease has ended. Each step reads a bounded number of keys, because a server runs
+it on its event loop. Only counts() depends on the length of the queue.
+
+Not here: what a step is (steps.py), and the keys (foundation/coding/queue_keys.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from marram.commands.steps import AGAIN, FOR_EVER_MS, Keys, Number, Result, Row, Step, Text, Wait
+from marram.foundation.coding.queue_keys import (
+    LOST,
+    REASON_CHARS,
+    Deliveries,
+    QueueKeys,
+    attempts_of,
+    due_of,
+    id_of,
+    read_deliveries,
+    read_schedule,
+    unique_of,
+)
+from marram.foundation.knobs import knob
+
+ROOT: Final = re.compile(rb"marram-queues/\{[^{}/]+\}/")
+"""The roots that these steps accept."""
+
+OK: Final = b"ok"
+ALONE: Final = b"alone"
+"""take() has left the oldest job, because it may have killed its last worker."""
+SEARCH: Final = b"search"
+"""drop() needs the time at which the job is due."""
+
+ID_BYTES: Final = 1024
+UNLIMITED: Final = 2**62
+
+_LOOK_AGAIN_MS: Final = 1000  # if it is not known when a lease ends
+_PAGE: Final = knob("commands.queue_steps.page", 128)  # the most taken jobs that one step reads
+# The most jobs of each kind that one step moves: etcd allows 128 changes in a commit.
+_MOVED_MAX: Final = knob("commands.queue_steps.moved_max", 30)
+
+
+# -- taking a job ----------------------------------------------------------------------------------
+
+
+def take(t: Keys, root: bytes, holder: bytes, lease_ms: int, is_alone: int) -> Result:
+    """Claim the oldest ready job: [id, state, value]. Or [AGAIN] after requeue(); or [ALONE].
+
+    holder: a random id and the worker's name, for the lease.
+    is_alone: 0 if the job would share its process with others that it could take down.
+    """
+    keys = QueueKeys(root)
+    return _claim(t, keys, holder, lease_ms, is_alone) or _wait(t, keys)
+
+
+def ready(t: Keys, root: bytes) -> Result:
+    """Wait as take() does, but claim nothing: [OK] once a job is ready, or [AGAIN]."""
+    keys = QueueKeys(root)
+    return _wait(t, keys) if t.oldest(keys.ready) is None else [OK]
+
+
+def untake(t: Keys, root: bytes, holder: bytes, start: bytes) -> Result:
+    """Undo a take() whose reply was lost, if it has committed. No worker has seen that delivery.
+
+    start: b"", or the last reply's. Returns [where to go on looking], or [] at the end.
+    """
+    keys = QueueKeys(root)
+    leases = t.rows(keys.held, _PAGE + 1, start)
+    for key, value in leases:
+        if value.startswith(holder + b" ") and t.get(key) == value:
+            id_, _, times = key[len(keys.held) :].rpartition(b".")
+            deliveries = _end(t, keys, id_, int(times))
+            if deliveries is not None:
+                deliveries.times -= 1
+                t.put(keys.ready + id_, deliveries.encode())
+            return []
+    return [leases[-1][0][len(keys.held) :]] if len(leases) > _PAGE else []
+
+
+def requeue(t: Keys, root: bytes, attempts: int, start: bytes) -> Result:
+    """Make some jobs ready whose delay or lease has ended: [start, is_more_due].
+
+    attempts: of the jobs whose producer gave none.
+    start: b"", or the last reply's, which is b"" once all taken jobs have been examined.
+    """
+    keys = QueueKeys(root)
+    due = [key for key, _ in t.rows(keys.delayed, _MOVED_MAX) if due_of(key) <= t.now_ms]
+    for key in due:
+        t.put(keys.ready + id_of(key), t.get(key) or b"0")
+        t.delete(key)
+    taken = t.rows(keys.taken, _PAGE + 1, start)
+    left_ms = _leases_left_ms(t, keys, taken[:_PAGE])
+    lost = [at for at in range(len(left_ms)) if not left_ms[at]]
+    for at in lost[:_MOVED_MAX]:
+        _requeue_lost(t, keys, taken[at], attempts)
+    end = lost[_MOVED_MAX] if len(lost) > _MOVED_MAX else _PAGE
+    onward = id_of(taken[end][0]) if end < len(taken) else b""
+    return [onward, OK if len(due) == _MOVED_MAX else b""]
+
+
+def _claim(t: Keys, keys: QueueKeys, holder: bytes, lease_ms: int, is_alone: int) -> list[bytes]:
+    """take(), but [] if no job is ready."""
+    key = t.oldest(keys.ready)
+    if key is None:
+        return []
+    id_, deliveries = id_of(key), read_deliveries(t.get(key) or b"0")
+    if not is_alone and deliveries.reason == LOST:
+        return [ALONE]
+    t.delete(key)
+    data = t.get(keys.job + id_)
+    if data is None:  # the value was deleted by hand
+        return [AGAIN]
+    deliveries.times += 1
+    state = deliveries.encode()
+    t.put(keys.taken + id_, state)
+    t.put(keys.lease(id_, deliveries.times), b"%s %d" % (holder, t.now_ms), lease_ms)
+    return [id_, state, data]
+
+
+def _wait(t: Keys, keys: QueueKeys) -> Result:
+    """No job is ready: wait until the next delay or lease ends, or [AGAIN] if one has."""
+    wait_ms = FOR_EVER_MS
+    for key, _ in t.rows(keys.delayed, 1):
+        wait_ms = due_of(key) - t.now_ms
+    taken = t.rows(keys.taken, _PAGE)
+    if len(taken) == _PAGE:
+        wait_ms = min(wait_ms, _LOOK_AGAIN_MS)  # the caller's next requeue() examines the others
+    for left_ms in _leases_left_ms(t, keys, taken):
+        wait_ms = min(wait_ms, _LOOK_AGAIN_MS if left_ms == FOR_EVER_MS else left_ms)
+    return Wait(keys.root, wait_ms) if wait_ms > 0 else [AGAIN]
+
+
+def _leases_left_ms(t: Keys, keys: QueueKeys, taken: list[Row]) -> list[int]:
+    return t.left_ms([keys.lease(id_of(key), read_deliveries(state).times) for key, state in taken])
+
+
+def _requeue_lost(t: Keys, keys: QueueKeys, taken: Row, attempts: int) -> None:
+    id_, deliveries = id_of(taken[0]), read_deliveries(taken[1])
+    if t.get(taken[0]) == taken[1] and t.get(keys.lease(id_, deliveries.times)) is None:
+        t.delete(taken[0])
+        deliveries.reason = LOST
+        _put_failed(t, keys, id_, deliveries, attempts, 0)
+
+
+# -- ending a delivery -----------------------------------------------------------------------------
+
+
+def done(t: Keys, root: bytes, id_: bytes, times: int) -> Result:
+    """Complete a job, which deletes it: [OK]."""
+    keys = QueueKeys(root)
+    if _end(t, keys, id_, times) is None:
+        return []
+    _delete_value(t, keys, id_)
+    return [OK]
+
+
+def done_and_take(
+    t: Keys, root: bytes, id_: bytes, times: int, holder: bytes, lease_ms: int, is_alone: int
+) -> Result:
+    """done(), and claim the next job if one is ready: [OK], followed by the reply of take()."""
+    if not done(t, root, id_, times):
+        return []
+    return [OK, *_claim(t, QueueKeys(root), holder, lease_ms, is_alone)]
+
+
+def retry(
+    t: Keys, root: bytes, id_: bytes, times: int, due_ms: int, attempts: int, reason: bytes
+) -> Result:
+    """Fail an attempt: [OK]. due_ms: when the job is ready again, if it has attempts; 0 for now."""
+    keys = QueueKeys(root)
+    deliveries = _end(t, keys, id_, times)
+    if deliveries is None:
+        return []
+    deliveries.reason = reason.decode("utf-8", "replace")
+    _put_failed(t, keys, id_, deliveries, attempts, due_ms)
+    return [OK]
+
+
+def release(t: Keys, root: bytes, id_: bytes, times: int, due_ms: int) -> Result:
+    """Give a job back without using an attempt: [OK]. due_ms: as for retry()."""
+    keys = QueueKeys(root)
+    deliveries = _end(t, keys, id_, times)
+    if deliveries is None:
+        return []
+    deliveries.releases += 1
+    t.put(keys.waiting(id_, due_ms), deliveries.encode())
+    return [OK]
+
+
+def _end(t: Keys, keys: QueueKeys, id_: bytes, times: int) -> Deliveries | None:
+    """Delete a delivery's state and lease, and return the state; None if it has ended before."""
+    state = t.get(keys.taken + id_)
+    deliveries = None if state is None else read_deliveries(state)
+    if deliveries is None or deliveries.times != times:
+        return None
+    t.delete(keys.taken + id_)
+    t.delete(keys.lease(id_, times))
+    return deliveries
+
+
+def _put_failed(
+    t: Keys, keys: QueueKeys, id_: bytes, deliveries: Deliveries, attempts: int, due_ms: int
+) -> None:
+    is_dead = deliveries.attempts >= attempts_of(id_, attempts)
+    t.put(keys.dead + id_ if is_dead else keys.waiting(id_, due_ms), deliveries.encode())
+
+
+def _delete_value(t: Keys, keys: QueueKeys, id_: bytes) -> None:
+    t.delete(keys.job + id_)
+    unique = unique_of(id_)
+    if unique and t.get(keys.unique + unique) == id_:
+        t.delete(keys.unique + unique)
+
+
+# -- unique and periodic jobs ----------------------------------------------------------------------
+
+
+def add(t: Keys, root: bytes, id_: bytes, due_ms: int, data: bytes) -> Result:
+    """Add a job whose id has a unique key, unless one with that key waits: [the id that waits]."""
+    keys = QueueKeys(root)
+    pointer = keys.unique + unique_of(id_)
+    last = t.get(pointer)  # workers of 0.4 leave it behind, so it may name a job that is done
+    if last and _is_pending(t, keys, last) and t.get(keys.taken + last) is None:
+        return [last]
+    t.put(pointer, id_)
+    _put_new(t, keys, id_, due_ms, data)
+    return [id_]
+
+
+def fire(t: Keys, root: bytes, name: bytes, last_ms: int, id_: bytes, data: bytes) -> Result:
+    """Fire a schedule, if it last fired at `last_ms`: [when it has last fired now].
+
+    No job is put while the schedule's last one waits or runs. A new schedule gets only its record.
+    """
+    keys = QueueKeys(root)
+    record = t.get(keys.schedule + name)
+    fired_ms, last = (0, b"") if record is None else read_schedule(record)
+    if record is not None and fired_ms != last_ms:
+        return [b"%d" % fired_ms]
+    if record is not None and not (last and _is_pending(t, keys, last)):
+        _put_new(t, keys, id_, 0, data)
+        last = id_
+    t.put(keys.schedule + name, b"%d %s" % (t.now_ms, last))
+    return [b"%d" % t.now_ms]
+
+
+def sweep(t: Keys, root: bytes, start: bytes) -> Result:
+    """Delete some unique keys whose jobs are gone: [where to go on], or [] at the end."""
+    keys = QueueKeys(root)
+    rows = t.rows(keys.unique, _MOVED_MAX + 1, start)
+    for key, id_ in rows[:_MOVED_MAX]:
+        if not t.left_ms([keys.job + id_])[0] and t.get(key) == id_:
+            t.delete(key)
+    return [rows[-1][0][len(keys.unique) :]] if len(rows) > _MOVED_MAX else []
+
+
+def _is_pending(t: Keys, keys: QueueKeys, id_: bytes) -> bool:
+    """Whether a job is ready, delayed or taken."""
+    return t.get(keys.job + id_) is not None and t.get(keys.dead + id_) is None
+
+
+def _put_new(t: Keys, keys: QueueKeys, id_: bytes, due_ms: int, data: bytes) -> None:
+    t.put(keys.job + id_, data)
+    t.put(keys.waiting(id_, due_ms), b"0")
+
+
+# -- operating a queue -----------------------------------------------------------------------------
+
+
+def counts(t: Keys, root: bytes) -> Result:
+    """[ready, delayed, taken, dead]: how many jobs each state has."""
+    keys = QueueKeys(root)
+    return [b"%d" % t.count(prefix) for prefix in (keys.ready, keys.delayed, keys.taken, keys.dead)]
+
+
+def revive(t: Keys, root: bytes, id_: bytes) -> Result:
+    """Make a dead job ready: [OK], or [] if there is none with this id."""
+    keys = QueueKeys(root)
+    state = t.get(keys.dead + id_)
+    if state is None:
+        return []
+    t.delete(keys.dead + id_)
+    t.put(keys.ready + id_, state)
+    return [OK]
+
+
+def drop(t: Keys, root: bytes, id_: bytes, due_ms: int, has_searched: int) -> Result:
+    """Delete a job in any state: [OK], or [] if there is none with this id.
+
+    due_ms: when it is due, if it is delayed. If it is in no state that this finds, the reply is
+    [SEARCH]; unless the caller `has_searched` the delayed jobs in vain.
+    """
+    keys = QueueKeys(root)
+    if t.get(keys.job + id_) is None:
+        return []
+    for key in (keys.ready + id_, keys.waiting(id_, due_ms), keys.dead + id_, keys.taken + id_):
+        state = t.get(key)
+        if state is not None:
+            t.delete(key)
+            if key.startswith(keys.taken):
+                t.delete(keys.lease(id_, read_deliveries(state).times))
+            break
+    else:
+        if not has_searched:
+            return [SEARCH]
+    _delete_value(t, keys, id_)
+    return [OK]
+
+
+_ID: Final = Text(1, ID_BYTES)
+_START: Final = Text(0, 2 * ID_BYTES)
+_DATA: Final = Text(0, UNLIMITED)  # the store has its own limit
+_FLAG: Final = Number(0, 1)
+_TIME: Final = Number(0, FOR_EVER_MS - 1)
+_COUNT: Final = Number(1, UNLIMITED)
+_HOLDER: Final = Text(1, 512)
+_CLAIM: Final = (_HOLDER, Number(1, FOR_EVER_MS), _FLAG)
+
+TAKE: Final = Step("take", take, *_CLAIM)
+READY: Final = Step("ready", ready)
+UNTAKE: Final = Step("untake", untake, _HOLDER, _START)
+REQUEUE: Final = Step("requeue", requeue, _COUNT, _START)
+DONE: Final = Step("done", done, _ID, _COUNT)
+DONE_AND_TAKE: Final = Step("done-and-take", done_and_take, _ID, _COUNT, *_CLAIM)
+RETRY: Final = Step("retry", retry, _ID, _COUNT, _TIME, _COUNT, Text(0, 4 * REASON_CHARS))
+RELEASE: Final = Step("release", release, _ID, _COUNT, _TIME)
+ADD: Final = Step("add", add, _ID, _TIME, _DATA)
+FIRE: Final = Step("fire", fire, _ID, _TIME, _ID, _DATA)
+SWEEP: Final = Step("sweep", sweep, _START)
+COUNTS: Final = Step("counts", counts)
+REVIVE: Final = Step("revive", revive, _ID)
+DROP: Final = Step("drop", drop, _ID, _TIME, _FLAG)
+
+STEPS: Final = (
+    *(TAKE, READY, UNTAKE, REQUEUE),
+    *(DONE, DONE_AND_TAKE, RETRY, RELEASE),
+    *(ADD, FIRE, SWEEP),
+    *(COUNTS, REVIVE, DROP),
+)
