@@ -74,6 +74,7 @@ from marram.errors import (
     StoreFull,
     Unsupported,
     UnsupportedFormat,
+    WorkerStuck,
 )
 from marram.version import __version__
 
@@ -99,12 +100,15 @@ if TYPE_CHECKING:
     from marram.api.recipes.aio_queue import AsyncQueue as AsyncQueue
     from marram.api.recipes.aio_typed import AsyncTypedDB as AsyncTypedDB
     from marram.api.recipes.codecs import Codec as Codec
+    from marram.api.recipes.entries import Undecodable as Undecodable
     from marram.api.recipes.lock import Lock as Lock
     from marram.api.recipes.plain import PlainCodec as PlainCodec
     from marram.api.recipes.queue import Job as Job
     from marram.api.recipes.queue import Queue as Queue
     from marram.api.recipes.typed import TypedDB as TypedDB
     from marram.api.recipes.typed_base import TypedEvent as TypedEvent
+    from marram.api.workers.aio_worker import AsyncWorker as AsyncWorker
+    from marram.api.workers.worker import Worker as Worker
     from marram.foundation.coding.entry import WrongType as WrongType
     from marram.foundation.coding.event import Event as Event
     from marram.foundation.coding.position import Position as Position
@@ -137,6 +141,9 @@ _LAZY = {
     "AsyncQueue": ("marram.api.recipes.aio_queue", "AsyncQueue"),
     "Job": ("marram.api.recipes.queue", "Job"),
     "AsyncJob": ("marram.api.recipes.aio_jobs", "AsyncJob"),
+    "Undecodable": ("marram.api.recipes.entries", "Undecodable"),
+    "Worker": ("marram.api.workers.worker", "Worker"),
+    "AsyncWorker": ("marram.api.workers.aio_worker", "AsyncWorker"),
     "Lock": ("marram.api.recipes.lock", "Lock"),
     "AsyncLock": ("marram.api.recipes.aio_lock", "AsyncLock"),
     "TypedDB": ("marram.api.recipes.typed", "TypedDB"),
@@ -166,6 +173,7 @@ __all__ = [
     "AsyncRemoteDB",
     "AsyncTransaction",
     "AsyncTypedDB",
+    "AsyncWorker",
     "BackupFailed",
     "Batch",
     "Behind",
@@ -211,8 +219,11 @@ __all__ = [
     "Transaction",
     "TypedDB",
     "TypedEvent",
+    "Undecodable",
     "Unsupported",
     "UnsupportedFormat",
+    "Worker",
+    "WorkerStuck",
     "WriteBatch",
     "WrongType",
     "__version__",

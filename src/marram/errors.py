@@ -17,7 +17,8 @@
     ├── CrossSlot                      one atomic operation names keys of several shards
     ├── LockLost                       the lock expired or was removed
     ├── JobLost                        the job's lease expired; another worker may run it
-    ├── Unsupported                    the engine behind this handle cannot do it; nothing changed
+    ├── WorkerStuck                    a job's handler has not returned after its time limit
+    ├── Unsupported                    the store behind this handle cannot do it; nothing changed
     │   └── UnsupportedSystem (ImportError)   marram does not run on this operating system
     ├── ReadOnly                       this handle or node does not accept writes
     │   └── NotLeader                  another node does; `address` names it, if known
@@ -152,6 +153,10 @@ class LockLost(Error):
 
 class JobLost(Error):
     """The worker no longer holds the job: its lease expired, and another worker may have it."""
+
+
+class WorkerStuck(Error):
+    """A handler still runs long after its time limit. Only the end of the process ends it."""
 
 
 class Unsupported(Error):

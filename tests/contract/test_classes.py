@@ -53,6 +53,7 @@ def test_a_back_end_has_every_primitive_and_keeps_every_signature(kind):
         ("Lock", "", ""),
         ("Queue", "", ""),
         ("Job", "", "keep"),
+        ("Worker", "", ""),
     ],
 )
 def test_threads_and_asyncio_have_the_same_methods(name, only_blocking, only_asynchronous):
