@@ -1,4 +1,4 @@
-"""Queues, workers and locks on every kind of handle. tests/api/client/test_queue.py has the rest."""
+"""Queues, workers and locks on every kind of handle. More is in api/client/test_queue.py."""
 
 from __future__ import annotations
 

@@ -34,7 +34,8 @@ SECTIONS = {
     "Handles": ["Handle", "DB", "RemoteDB", "AsyncHandle", "AsyncDB", "AsyncRemoteDB"],
     "Batches, transactions, snapshots": ["Batch", "Transaction", "AsyncTransaction", "Snapshot"],
     "Typed views": ["TypedDB", "AsyncTypedDB", "TypedEvent", "Codec", "PlainCodec"],
-    "Queues and locks": ["Queue", "Job", "Lock", "AsyncQueue", "AsyncJob", "AsyncLock"],
+    "Queues": ["Queue", "Job", "Worker", "Undecodable", "AsyncQueue", "AsyncJob", "AsyncWorker"],
+    "Locks": ["Lock", "AsyncLock"],
     "Collections": COLLECTIONS,
     "Values": ["Acks", "Event", "Outcome", "Position"],
     "Redis without a server": ["redis", "redis_async", "redis_url"],
@@ -54,6 +55,7 @@ LIKE = {
     "AsyncTypedDB": "TypedDB",
     "AsyncQueue": "Queue",
     "AsyncJob": "Job",
+    "AsyncWorker": "Worker",
     "AsyncLock": "Lock",
 }
 """Classes of which only the differences from another class are described."""

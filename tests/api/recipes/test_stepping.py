@@ -156,11 +156,11 @@ def test_a_queue_can_be_looked_at_during_an_exclusive_transaction(tmp_path, face
     with opened(face, tmp_path) as db:
         jobs = queue(db, "x")
         jobs.put(1, delay=3600)
-        if face == "RemoteDB":
-            db = marram.connect(db.target.url.replace("app:secret@", ""))
-        with db.transaction(exclusive=True):
+        is_remote = face == "RemoteDB"
+        locker = marram.connect(db.target.url.replace("app:secret@", "")) if is_remote else db
+        with locker.transaction(exclusive=True):
             assert (jobs.take(timeout=0), jobs.counts()) == (None, (0, 1, 0, 0))
-        db.close()
+        locker.close()
 
 
 def test_a_read_only_store_counts_its_jobs(tmp_path):

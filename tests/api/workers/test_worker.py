@@ -112,7 +112,9 @@ def test_a_stop_lets_jobs_finish_within_the_grace_and_releases_the_others(db):
             until(lambda: job.should_stop, "the stop")
             return
         is_over.wait(DEADLINE_S)
-        errors.append(pytest.raises(marram.JobLost, job.done))
+        with pytest.raises(marram.JobLost) as refusal:
+            job.done()
+        errors.append(refusal.value)
 
     worker = marram.Worker({jobs: handle}, concurrency=2, grace=3600)
     with working(worker) as running:
