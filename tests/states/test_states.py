@@ -148,6 +148,9 @@ def test_on_a_slow_disk_keys_are_read_and_writes_wait(
     reads = [call for call in CALLS if call.effect in (NONE, READS)]
     with opened(kind, data, env=env) as db:
         trial = Trial(db)
+        if kind == SERVER:  # for a client that is alone, the event loop itself syncs
+            with marram.connect(db.target.url) as other:
+                other.get(b"key")
         env.close_gate()
         try:
             trial.ready([put])

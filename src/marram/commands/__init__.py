@@ -7,12 +7,13 @@ new family's ROWS are also listed in server/control/table.py.
 
 Not here: sessions, sockets, the log, the clock, and the commands that control the server
 (server/control/). A .pxd file declares the C types for the compiled module of the same name.
+Threading: a handler runs on the thread that may change the store.
 
 What all commands share:
 
     spec.py            the row (Command), what a handler is, parsing integers and deadlines
     grammar.py         how a row is written, and the usage text of its arguments
-    subcommands.py      commands with subcommands, and their HELP
+    subcommands.py     commands with subcommands, and their HELP
     context.py         what a control handler can use of the node
     call.py            an API method as commands to send, and how to read their replies
     glob.py            Redis's glob patterns
@@ -22,19 +23,19 @@ Strings:
     values.py          helpers for all commands on strings
     strings.py         SET, GET, APPEND, ...; the family to read first
     counters.py        INCR and its variants
-    long_double.py         the 80-bit arithmetic of INCRBYFLOAT
+    long_double.py     the 80-bit arithmetic of INCRBYFLOAT
     bitmaps.py         SETBIT, BITCOUNT, BITOP, ...
     bitfield.py        BITFIELD
     lcs.py             LCS
     hyperloglog.py     PFADD, PFCOUNT, PFMERGE
-    hll_registers.py       the HyperLogLog format and estimator
+    hll_registers.py   the HyperLogLog format and estimator
 
 Keys of any type:
 
     keys.py            DEL, RENAME, COPY, OBJECT, FLUSHDB, ...
     expiry.py          EXPIRE, TTL, PERSIST
     scan.py            SCAN and its cursors
-    extensions.py         marram's own SCANRANGE and CAS
+    extensions.py      marram's own SCANRANGE and CAS
     conditional.py     marram's own COMMITIF and INCRAT
     dumping.py         DUMP and RESTORE
 

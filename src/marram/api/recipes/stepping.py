@@ -8,7 +8,7 @@ fetched, and it starts again.
 A server parks a step that has to wait. Otherwise the caller waits on the change feed.
 
 Not here: the steps (commands/steps.py).
-Threading: as the handle; the coroutines run on both kinds (coroutines.py).
+Threading: as the handle; the coroutines run on both kinds (steps.py).
 """
 
 from __future__ import annotations
