@@ -188,11 +188,22 @@ class Handle:
         queue, put, taken = self._db.queue(name, "bytes", lease=3600), [], []
         with suppress(marram.StoreFull):
             for number in range(count):
-                queue.put(value := b"%*d" % (size, number))
+                value = b"%*d" % (size, number)
+                if number % 3 == 2:
+                    queue.put_many([value], ahead=number)
+                else:
+                    queue.put(value, unique=str(number) if number % 3 else None)
                 put.append(value)
+        if queue.counts() != (len(put), 0, 0, 0):
+            return False
         while job := queue.take(timeout=0):
-            taken.append(job.value)
-            job.done()
+            if job.attempt == 1 and int(job.value) % 4 == 1:
+                job.release()
+            elif job.attempt == 1 and int(job.value) % 4 == 3:
+                job.retry(reason="once more")
+            else:
+                taken.append(job.value)
+                job.done()
         return sorted(taken) == sorted(put)
 
     def lock(self, name: str) -> bool:
