@@ -9,9 +9,13 @@ Threading: the main thread, in a process that has no other.
 from __future__ import annotations
 
 import gc
+import json
 import multiprocessing
 import os
+import pickle
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -76,6 +80,16 @@ def together(count: int, work: Callable[[int, Meet], T]) -> list[T]:
 def in_child(work: Callable[[], T]) -> T:
     """Run `work` in one child, and return its result. Raises as together() does."""
     return together(1, lambda _number, _meet: work())[0]
+
+
+def interpreted(work: Callable[[], Figures]) -> Figures:
+    """Run `work`, which must be picklable, in a process without marram's compiled modules."""
+    program = "import json, pickle, sys; print(json.dumps(pickle.load(sys.stdin.buffer)()))"
+    variables = os.environ | {"MARRAM_PURE": "1", "MARRAM_REQUIRE_COMPILED": ""}
+    command = [sys.executable, "-c", program]
+    return dict(
+        json.loads(subprocess.check_output(command, input=pickle.dumps(work), env=variables))
+    )
 
 
 def summed(count: int, work: Callable[[int, Meet], Figures]) -> Figures:

@@ -55,12 +55,16 @@ class Row(NamedTuple):
 
 
 class Table(NamedTuple):
-    """A table. unit: what its figures count. also: a peer whose ratio is shown, too."""
+    """A table. unit: what its figures count. also: a peer whose ratio is shown, too.
+
+    variant: marram in another form, which has a column but no ratio.
+    """
 
     unit: str
     peers: Sequence[str]
     rows: Sequence[Row]
     also: str = ""
+    variant: str = ""
 
 
 class Part(NamedTuple):
@@ -135,14 +139,16 @@ def _table(table: Table, result: Result) -> str:
         peer for peer in table.peers if any(peer in result.figures[r.name] for r in table.rows)
     ]
     has_also = bool(table.also) and len(peers) > 1
-    head = [table.unit, "marram", *(_BINDINGS.get(peer, peer) for peer in peers), _RATIO]
+    variants = [table.variant] if table.variant else []
+    head = [table.unit, "marram", *variants, *(_BINDINGS.get(peer, peer) for peer in peers), _RATIO]
     lines = []
     for row in table.rows:
         figures = result.figures[row.name]
         best = _best(row, peers, figures)
         cells = [_amount(figures[peer]) if peer in figures else "" for peer in peers]
         cells[peers.index(best)] = f"**{_amount(figures[best])}**"
-        lines.append([row.title, _amount(figures[row.ours]), *cells, _ratio(row, best, figures)])
+        ours = [_amount(figures[name]) for name in (row.ours, *variants)]
+        lines.append([row.title, *ours, *cells, _ratio(row, best, figures)])
         if has_also:
             lines[-1].append(_ratio(row, table.also, figures))
     return _markdown([*head, f"beside {table.also}"] if has_also else head, lines)

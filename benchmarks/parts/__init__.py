@@ -7,17 +7,21 @@ from benchmarks.parts import (
     cache,
     cluster,
     embedded,
+    everyday,
     large,
     opening,
     postgres,
     processes,
     replicas,
     server,
+    workers,
 )
 
 PARTS = (
     embedded.PART,
     processes.PART,
+    everyday.PART,
+    workers.PART,
     cache.PART,
     large.PART,
     opening.PART,

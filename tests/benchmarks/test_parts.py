@@ -22,7 +22,7 @@ from benchmarks.parts import HEADLINES, PARTS
 from marram.errors import Unsupported
 from marram.lab.prove.others import postgres_programs
 
-PROGRAMS = {"server": "redis-server", "cluster": "etcd"}
+PROGRAMS = dict.fromkeys(("server", "everyday", "workers"), "redis-server") | {"cluster": "etcd"}
 
 
 def skip_if_it_cannot_run(name: str) -> None:
