@@ -2,8 +2,7 @@
 
 The handle runs a step where its store is (_step()). It declines on etcd and PostgreSQL, on a server
 of 0.4, for a user without the right, on a replica, and during an exclusive transaction. The step
-then runs here. It cannot await, so whenever it needs something that has not been fetched, that is
-fetched, and it starts again.
+then runs here, and starts again whenever it needs something more (commands/fetching.py).
 
 A server parks a step that has to wait. Otherwise the caller waits on the change feed.
 
@@ -13,13 +12,14 @@ Threading: as the handle; the coroutines run on both kinds (coroutines.py).
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
 from marram.api.handles.scans import Scan
 from marram.api.recipes.retry import run
 from marram.api.recipes.steps import AnyHandle, AnyTransaction, changed, done, rows
+from marram.commands.fetching import fetched, run_fetching
 from marram.commands.steps import FOR_EVER_MS, Argument, Keys, Row, Step, Wait, end_of
 from marram.errors import CrossSlot
 from marram.foundation.coding.event import Event
@@ -118,13 +118,6 @@ def _ends(wait: Wait, event: Event) -> bool:
     return event.kind == "delete_range"
 
 
-class _Unfetched(Exception):
-    """A step needs something that fetch() has to get first."""
-
-    def __init__(self, fetch: Callable[[], Awaitable[None]]) -> None:
-        self.fetch = fetch
-
-
 class _FetchedKeys(Keys):
     """The Keys of a step that runs in a transaction.
 
@@ -159,14 +152,12 @@ class _FetchedKeys(Keys):
 
     async def run(self, function: Callable[[_FetchedKeys], T]) -> T:
         """Call a function until it has all that it needs, and add its writes to the transaction."""
-        while True:
-            try:
-                found = function(self)
-                break
-            except _Unfetched as unfetched:
-                fetch = unfetched.fetch
+
+        def attempt() -> T:
             self._writes.clear()
-            await fetch()
+            return function(self)
+
+        found = await run_fetching(attempt)
         for key, value, ttl_ms in self._writes:
             if value is None:
                 self._transaction.delete(key)
@@ -175,14 +166,14 @@ class _FetchedKeys(Keys):
         return found
 
     def get(self, key: bytes) -> bytes | None:
-        return _fetched(self._values, key, lambda: done(self._transaction.get(key)))
+        return fetched(self._values, key, lambda: done(self._transaction.get(key)))
 
     def rows(self, prefix: bytes, limit: int, start: bytes = b"") -> list[Row]:
         return self._scan(Scan(prefix, prefix + start, end_of(prefix), False, limit, limit))
 
     def oldest(self, prefix: bytes) -> bytes | None:
         limit = _CANDIDATES if self._skipped else 1
-        start = _fetched(self._values, None, lambda: done(self._stepper.first)) or b""
+        start = fetched(self._values, None, lambda: done(self._stepper.first)) or b""
         found = self.rows(prefix, limit, start) or self.rows(prefix, limit)
         if not found:
             return None
@@ -199,14 +190,14 @@ class _FetchedKeys(Keys):
                 await done(self._reader.count(prefix, prefix + stop if stop else end_of(prefix)))
             ]
 
-        return _fetched(self._numbers, (prefix, stop), fetch)[0]
+        return fetched(self._numbers, (prefix, stop), fetch)[0]
 
     def left_ms(self, keys: list[bytes]) -> list[int]:
         async def fetch() -> list[int]:
             values = await done(self._reader.get_many(keys)) if keys else []
             return [0 if value is None else FOR_EVER_MS for value in values]
 
-        return _fetched(self._numbers, frozenset(keys), fetch)
+        return fetched(self._numbers, frozenset(keys), fetch)
 
     def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
         self._writes.append((key, value, ttl_ms))
@@ -218,15 +209,4 @@ class _FetchedKeys(Keys):
         async def fetch() -> list[Row]:
             return [row for chunk in await rows(self._reader.chunks(wanted)) for row in chunk]
 
-        return _fetched(self._rows, wanted, fetch)
-
-
-def _fetched(known: dict[Hashable, T], name: Hashable, fetch: Callable[[], Awaitable[T]]) -> T:
-    """Return what has been fetched under a name. Raises _Unfetched if nothing has."""
-    if name in known:
-        return known[name]
-
-    async def keep() -> None:
-        known[name] = await fetch()
-
-    raise _Unfetched(keep)
+        return fetched(self._rows, wanted, fetch)
