@@ -62,16 +62,22 @@ class Plan:
                 raise InvalidArgument(f"this worker already has a schedule {what}")
         self.schedules.append(schedule)
 
-    def stop(self) -> None:
-        """Begin the grace period, unless it has begun."""
-        if self.stop_at_ns is None:
+    def check(self) -> None:
+        """Raise InvalidArgument if a run would have nothing to do."""
+        if not (self.routes or self.schedules):
+            raise InvalidArgument("this worker has no queue and no schedule")
+
+    def stop(self, at_once: bool = False) -> None:
+        """Begin the grace period, unless it has begun. at_once: end it."""
+        if at_once:
+            self.stop_at_ns = 0
+        elif self.stop_at_ns is None:
             self.stop_at_ns = posix_env().monotonic_ns() + self.grace_ns
 
     @contextmanager
     def running(self, signals: bool) -> Iterator[None]:
         """The time of one run. signals: on the main thread, SIGTERM and SIGINT stop it."""
-        if not (self.routes or self.schedules):
-            raise InvalidArgument("this worker has no queue and no schedule")
+        self.check()
         if not self._is_running.acquire(blocking=False):
             raise InvalidArgument("this worker is already running; raise its concurrency instead")
         with ExitStack() as undo:
@@ -84,10 +90,7 @@ class Plan:
 
     def _signal(self, *_: object) -> None:
         """The first signal begins the grace period, and the second one ends it."""
-        if self.stop_at_ns is None:
-            self.stop()
-        else:
-            self.stop_at_ns = 0
+        self.stop(at_once=self.stop_at_ns is not None)
 
     def _end(self) -> None:
         self.stop_at_ns = None
