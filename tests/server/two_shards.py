@@ -33,3 +33,9 @@ def two_shards(
             until(have_leaders, "the shards to know each other")
             spread(target, ask_status(target), {})
             yield first, second
+
+
+def name_on(node: Running) -> str:
+    """A key, or a queue's name, on this node's shard. A shard's slots differ in each run."""
+    with node.connect() as client:
+        return next(f"q{n}" for n in range(1000) if client.ask(b"EXISTS", b"q%d" % n) == 0)

@@ -26,6 +26,7 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted. The com
     progress.py   progress bars
     shell/        the interactive shell
     imports/      import from Redis; migrate from other Python stores
+    queues/       queue: worker processes, and the jobs of queues
     cluster/      cluster, promote, follow, diverged
 
 Threading: the main thread.

@@ -39,6 +39,9 @@ GROUPS: Final = {
         "delete": Command("cli.oneshot", "Delete keys."),
         "scan": Command("cli.oneshot", "Print keys and values in key order."),
     },
+    "Jobs": {
+        "queue": Command("cli.queues.command", "Run workers, and inspect and repair job queues."),
+    },
     "Moving data in and out": {
         "load": Command("cli.load", "Load a CSV file, a JSON file or a dump."),
         "dump": Command("cli.transfer", "Write a store as JSON Lines."),

@@ -43,6 +43,8 @@ Queues and locks:
     steps.py           what a step is: a plain function that runs next to the store
     queue_steps.py     take a job, complete it, retry it, ...
     lock_steps.py      join a lock's queue, and wait for the turn
+    queue_figures.py   a queue's figures and jobs, for its operator
+    fetching.py        runs such a function where its reads have to be awaited
 
 Collections:
 

@@ -8,6 +8,7 @@
     file.py           an open file of that implementation
     wrappers.py       base classes for a File or an Env that changes a few methods of another
     children.py       its child processes
+    supervised.py     child processes that run a program's code, and end with their parent
     ticks.py          its monotonic clock
     paths.py          `~` in the paths that people write
     installation.py   the command that installs an extra

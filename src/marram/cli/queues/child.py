@@ -1,0 +1,104 @@
+"""A worker process of `marram queue work`: it calls the program's function, and runs that worker.
+
+A mistake in MODULE:FUNCTION, and an error of marram's, is printed as one line. Any other exception
+is the program's own, and keeps its traceback.
+
+Not here: what the parent does with the reports (supervisor.py).
+Threading: the main thread; the worker reports its deadlines from the threads of its handlers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from inspect import isawaitable, signature
+from typing import NoReturn
+
+from marram.api.workers.aio_worker import AsyncWorker
+from marram.api.workers.plan import Plan
+from marram.api.workers.worker import Worker
+from marram.cli.queues.supervisor import UNTIL_EMPTY, Report
+from marram.errors import Error, WorkerStuck
+from marram.foundation.env import posix_env
+from marram.foundation.env.supervised import Supervision
+
+
+def main() -> None:
+    """Run the worker that the parent has named."""
+    parent = Supervision()
+    name, until_empty = parent.arguments[0], UNTIL_EMPTY in parent.arguments
+    function = _function_of(name)
+    try:
+        made = function()
+        if isinstance(made, Worker):
+            with _supervised(made._plan, parent):
+                made.run(until_empty=until_empty, signals=False)
+        elif isinstance(made, AsyncWorker) or isawaitable(made):
+            asyncio.run(_run_async(made, parent, until_empty))
+        else:
+            _refuse(f"{name} must return a marram.Worker or an AsyncWorker, not {made!r:.60}")
+    except Error as error:
+        sys.exit(f"Error: {name}: {error}")
+
+
+async def _run_async(
+    made: AsyncWorker | Awaitable[object], parent: Supervision, until_empty: bool
+) -> None:
+    worker = made if isinstance(made, AsyncWorker) else await made
+    if not isinstance(worker, AsyncWorker):
+        _refuse(f"a coroutine function must return a marram.AsyncWorker, not {worker!r:.60}")
+    with _supervised(worker._plan, parent):
+        await worker.run(until_empty=until_empty, signals=False)
+
+
+def _function_of(name: str) -> Callable[[], object]:
+    """Import MODULE:FUNCTION."""
+    module_name, _, function_name = name.partition(":")
+    sys.path.insert(0, os.getcwd())
+    try:
+        module = import_module(module_name)
+    except ModuleNotFoundError as error:
+        if not f"{module_name}.".startswith(f"{error.name}."):
+            raise  # the module is there, and imports a missing one
+        _refuse(f"there is no module {module_name!r} in {os.getcwd()} or on Python's path")
+    function: object = getattr(module, function_name, None)
+    if not callable(function):
+        _refuse(f"{module!r} has no function {function_name!r}; name one that returns a Worker")
+    try:
+        signature(function).bind()
+    except (TypeError, ValueError):
+        _refuse(f"{name} needs arguments; name a function that has none, and returns a Worker")
+    return function
+
+
+@contextmanager
+def _supervised(plan: Plan, parent: Supervision) -> Iterator[None]:
+    """The time of the worker's run, in which the parent knows its deadlines and can stop it."""
+    plan.check()
+    # This does nothing if the program has configured logging.
+    logging.basicConfig(format="%(asctime)s worker %(process)d %(levelname)s %(message)s")
+    plan.on_deadline = lambda at_ns: parent.report(Report.DEADLINE, at_ns or 0)
+    parent.on_stop(plan.stop)
+    parent.report(Report.RUNNING, plan.grace_ns)
+    try:
+        yield
+    except WorkerStuck:  # it is logged. An orderly exit would wait for the handler's task or pool
+        logging.shutdown()
+        sys.stdout.flush()
+        os._exit(1)
+    finally:
+        parent.report(Report.ENDING, posix_env().monotonic_ns())
+
+
+def _refuse(message: str) -> NoReturn:
+    print(f"Error: {message}", file=sys.stderr)
+    sys.exit(2)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,166 @@
+"""The parent process of `marram queue work`. It imports none of the application's code.
+
+* The first child starts alone. If a child fails before its worker has ever run, as with a wrong
+  name or option, the command ends with that child's exit code.
+* Afterwards a child that ends is restarted, after a pause that grows while it keeps failing.
+* A child reports the time by which it will have raised WorkerStuck. If it misses that by a margin,
+  it cannot run Python code any more, and is killed. The same holds for a child that is to stop.
+
+Not here: the child (child.py), and why none outlives this process (foundation/env/supervised.py).
+Threading: the main thread. A signal is only counted, and is acted on in the next tick.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+from contextlib import ExitStack, suppress
+from enum import IntEnum
+from typing import Final
+
+from marram.foundation.env import posix_env
+from marram.foundation.env.supervised import Supervised
+
+UNTIL_EMPTY: Final = "--until-empty"
+
+_TICK_S: Final = 0.1
+_MARGIN_NS: Final = 5 * 10**9  # for a child to give back its jobs, and exit by itself
+_PAUSE_MIN_NS: Final = 250 * 10**6
+_PAUSE_MAX_NS: Final = 10 * 10**9
+_STEADY_NS: Final = 5 * 10**9  # after a life this long, the pause is the shortest again
+
+
+class Report(IntEnum):
+    """What a child reports, with a number of nanoseconds."""
+
+    RUNNING = 0  # its worker's grace period
+    DEADLINE = 1  # when a running job will be stuck, by the monotonic clock; 0 for never
+    ENDING = 2  # when its worker's run ended
+
+
+class _Child:
+    """One worker process. grace_ns: None until its worker runs."""
+
+    def __init__(self, arguments: list[str], now_ns: int) -> None:
+        self.process = Supervised("marram.cli.queues.child", arguments)
+        self.started_ns = now_ns
+        self.grace_ns: int | None = None
+        self._deadlines_ns: dict[str, int] = {}  # by what it means to miss them
+        self._is_killed = False
+
+    def watch(self, now_ns: int) -> None:
+        """Read its reports, and kill it if it is late."""
+        for kind, number in self.process.reports():
+            if kind == Report.RUNNING:
+                self.grace_ns = number
+            elif kind == Report.DEADLINE:
+                self._deadlines_ns["is stuck beyond a job's time limit"] = number
+            else:
+                self._deadlines_ns["does not exit"] = number
+        for problem, deadline_ns in self._deadlines_ns.items():
+            if deadline_ns and now_ns > deadline_ns + _MARGIN_NS and not self._is_killed:
+                _log(f"worker {self.process.pid} {problem}; killing it")
+                self._is_killed = True
+                self.process.kill()
+
+    def stop(self, now_ns: int, *, at_once: bool) -> None:
+        """Begin its grace period, or end it."""
+        self.process.stop(at_once=at_once)
+        self._deadlines_ns["does not stop"] = now_ns + (0 if at_once else self.grace_ns or 0)
+
+
+class _Place:
+    """A place for one child at a time. has_run: whether a worker has ever run in it."""
+
+    def __init__(self) -> None:
+        self.child: _Child | None = None
+        self.has_run = False
+        self.start_at_ns = 0
+        self.pause_ns = 0
+
+
+class Supervisor:
+    """Keeps a number of worker processes running."""
+
+    def __init__(self, function: str, processes: int, until_empty: bool) -> None:
+        self._arguments = [function, *([UNTIL_EMPTY] if until_empty else [])]
+        self._until_empty = until_empty
+        self._places = [_Place() for _ in range(processes)]  # until they are needed no more
+        self._has_run = False
+        self._stops_asked = 0
+        self._stops_sent = 0
+        self._exit_code = 0
+
+    def run(self) -> int:
+        """Return the exit code, once all children have ended. Raises OSError."""
+        with ExitStack() as undo:
+            undo.callback(self._close)
+            for number in (signal.SIGTERM, signal.SIGINT):
+                undo.callback(signal.signal, number, signal.signal(number, self._ask_to_stop))
+            while self._places:
+                self._tick(posix_env().monotonic_ns())
+                posix_env().wait(_TICK_S)
+        return self._exit_code
+
+    def _ask_to_stop(self, *_: object) -> None:
+        self._stops_asked += 1
+
+    def _tick(self, now_ns: int) -> None:
+        if self._stops_sent < min(self._stops_asked, 2):
+            self._stops_sent += 1
+            at_once = self._stops_sent > 1
+            if not self._exit_code:
+                _log("stopping at once" if at_once else "stopping after the running jobs")
+            for place in self._places:
+                if place.child is not None:
+                    place.child.stop(now_ns, at_once=at_once)
+        for at, place in enumerate(self._places.copy()):
+            if place.child is not None:
+                self._watch(place, place.child, now_ns)
+            elif self._stops_asked:
+                self._places.remove(place)
+            elif now_ns >= place.start_at_ns and (self._has_run or at == 0):
+                self._start(place, now_ns)
+
+    def _start(self, place: _Place, now_ns: int) -> None:
+        try:
+            place.child = _Child(self._arguments, now_ns)
+        except OSError as error:
+            if not place.has_run:
+                raise
+            self._restart_later(place, f"a worker cannot be started: {error}", now_ns)
+
+    def _watch(self, place: _Place, child: _Child, now_ns: int) -> None:
+        code = child.process.exit_code()  # first, so that no report of an ended child is missed
+        child.watch(now_ns)
+        if child.grace_ns is not None:
+            self._has_run = place.has_run = True
+        if code is None:
+            return
+        place.child = None
+        child.process.close()
+        if self._stops_asked or (self._until_empty and place.has_run and code == 0):
+            self._places.remove(place)
+        elif code >= 0 and not place.has_run:  # the child has said why
+            self._exit_code = code or 1
+            self._stops_asked = 1
+        else:
+            if now_ns - child.started_ns >= _STEADY_NS:
+                place.pause_ns = 0
+            how = f"exited with code {code}" if code >= 0 else f"was ended by signal {-code}"
+            self._restart_later(place, f"worker {child.process.pid} {how}", now_ns)
+
+    def _restart_later(self, place: _Place, why: str, now_ns: int) -> None:
+        place.pause_ns = min(2 * place.pause_ns or _PAUSE_MIN_NS, _PAUSE_MAX_NS)
+        place.start_at_ns = now_ns + place.pause_ns
+        _log(f"{why}; starting another in {place.pause_ns / 1e9:g} s")
+
+    def _close(self) -> None:
+        for place in self._places:
+            if place.child is not None:
+                place.child.process.close()
+
+
+def _log(text: str) -> None:
+    with suppress(OSError):  # the workers must not end because their log's reader has
+        print(f"marram queue work: {text}", file=sys.stderr, flush=True)

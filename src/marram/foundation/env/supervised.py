@@ -1,0 +1,108 @@
+"""Supervised processes: they run a program's own code, and never outlive their parent.
+
+Such a process cannot be relied on to notice its parent's end, because C code may hold the GIL for
+ever. So it shares a process group with a guard: a small process that waits for the end of a pipe
+from the parent, and then kills the group. That includes the processes that the program has started.
+
+The group is not the terminal's, so Ctrl-C reaches only the parent, which passes it on.
+
+Not here: marram's own helpers (children.py), and when a process is killed (cli/queues/).
+Threading: a Supervised from one thread; a Supervision's report() from any.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import struct
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from typing import Final
+
+_REPORT: Final = struct.Struct("=Bq")  # so short that a pipe never splits it
+_READ_BYTES: Final = _REPORT.size * 8192
+
+# A service manager may send SIGTERM to all processes, long before the last one ends.
+_GUARD: Final = """
+import os, signal
+for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+    signal.signal(number, signal.SIG_IGN)
+os.read(0, 1)
+os.killpg(0, signal.SIGKILL)
+"""
+
+
+class Supervised:
+    """The parent's side: a process that runs `python -m MODULE`, and creates a Supervision."""
+
+    def __init__(self, module: str, arguments: Sequence[str]) -> None:
+        """Raises OSError."""
+        with ExitStack() as undo, ExitStack() as childs_end:
+            self._reports, writes = os.pipe()
+            undo.callback(os.close, self._reports)
+            childs_end.callback(os.close, writes)
+            os.set_blocking(self._reports, False)
+            self._guard = undo.enter_context(
+                subprocess.Popen(
+                    [sys.executable, "-I", "-S", "-c", _GUARD],
+                    stdin=subprocess.PIPE,
+                    process_group=0,
+                )
+            )
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", module, str(writes), *arguments],
+                stdin=subprocess.DEVNULL,
+                pass_fds=(writes,),
+                process_group=self._guard.pid,
+            )
+            self._undo = undo.pop_all()
+        self.pid: int = self._process.pid
+
+    def exit_code(self) -> int | None:
+        """Return None while it runs; minus the signal's number if one has ended it."""
+        return self._process.poll()
+
+    def reports(self) -> list[tuple[int, int]]:
+        """Return what it has reported since the last call, without waiting."""
+        try:
+            return list(_REPORT.iter_unpack(os.read(self._reports, _READ_BYTES)))
+        except BlockingIOError:
+            return []
+
+    def stop(self, *, at_once: bool) -> None:
+        """Ask it to end; see Supervision.on_stop()."""
+        self._process.send_signal(signal.SIGINT if at_once else signal.SIGTERM)
+
+    def kill(self) -> None:
+        """Kill it, and the processes that it has started."""
+        # The guard has not been waited for, so no other group has this id.
+        with suppress(ProcessLookupError, PermissionError):  # macOS: if only zombies are left
+            os.killpg(self._guard.pid, signal.SIGKILL)
+        self._process.kill()  # it may have left the group
+
+    def close(self) -> None:
+        """Kill what is left of it, and wait for that. Call this once."""
+        with self._undo:
+            self.kill()
+            self._process.wait()
+
+
+class Supervision:
+    """The child's side. arguments: as its parent has given them."""
+
+    def __init__(self) -> None:
+        self._reports = int(sys.argv[1])
+        os.set_inheritable(self._reports, False)
+        self.arguments: list[str] = sys.argv[2:]
+
+    def report(self, kind: int, number: int) -> None:
+        """Send the parent a kind, which is below 256, and a number."""
+        with suppress(BrokenPipeError):  # the guard is about to end this process
+            os.write(self._reports, _REPORT.pack(kind, number))
+
+    def on_stop(self, stop: Callable[[bool], None]) -> None:
+        """Call stop(at_once) in a signal handler whenever this process is asked to end."""
+        signal.signal(signal.SIGTERM, lambda *_: stop(False))
+        signal.signal(signal.SIGINT, lambda *_: stop(True))

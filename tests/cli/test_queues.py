@@ -1,0 +1,161 @@
+"""`marram queue`: looking at jobs and changing them, on a directory and on servers."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import contextmanager
+
+import pytest
+
+import marram
+from marram.foundation.coding.queue_keys import QueueKeys, root_of
+from marram.foundation.env import posix_env
+from tests.cli.running import Cli
+from tests.server.serving import serving
+from tests.server.two_shards import name_on, two_shards
+
+ESCAPE = "\x1b[2J\n"
+
+
+@pytest.fixture
+def cli(monkeypatch, capfdbinary):
+    return Cli(monkeypatch, capfdbinary)
+
+
+def fill(db, name="mails"):
+    """A job in each state, and one that is stored as delayed but was due 5 minutes ago."""
+    queue, keys, ids = db.queue(name, attempts=1, lease=600), QueueKeys(root_of(name)), {}
+    now_ms = posix_env().wall_ms()
+    for state in ("dead", "lost", "taken"):
+        ids[state] = queue.put({"is": state})
+        job = queue.take(0)
+        lease = keys.lease(job.id.encode(), 1)
+        if state == "dead":
+            job.retry(reason=f"no route {ESCAPE}")
+        elif state == "lost":
+            db.delete(lease)
+        else:
+            db.put(lease, b"0123456789abcdef web1:77 %d" % (now_ms - 200_000), 600)
+        if state == "lost":  # so that the next take() does not requeue it
+            queue._waited._requeue_at_ns = 2**62
+    ids["ready"] = queue.put(ESCAPE)
+    ids["delayed"] = queue.put({"is": "delayed"}, delay=3 * 3600)
+    ids["due"] = queue.put({"is": "due"})
+    db.delete(keys.ready + ids["due"].encode())
+    db.put(keys.waiting(ids["due"].encode(), now_ms - 300_000), b"0")
+    db.put(keys.schedule + b"every%20night", b"%d %s" % (now_ms - 600_000, b"gone"))
+    return ids
+
+
+@contextmanager
+def filled(kind, path):
+    """Yield the options that name a store with the jobs of fill(), and their ids."""
+    if kind in ("memory", "lsm"):
+        with marram.open(path / "data", engine=kind, durability="none") as db:
+            ids = fill(db)
+        yield ("--dir", path / "data"), ids
+    else:
+        with serving(path, durability="none") as running:
+            address = "{}:{}".format(*running.address())
+            with marram.connect(f"marram://{address}") as db:
+                ids = fill(db)
+            yield ("--connect", address), ids
+
+
+@pytest.fixture(params=["memory", "lsm", "server"])
+def store(request, tmp_path):
+    with filled(request.param, tmp_path) as found:
+        yield found
+
+
+def counts(cli, where):
+    (queue,) = json.loads(cli.ok("queue", "list", "--json", *where))["queues"]
+    return list(queue["jobs"].values())
+
+
+def listed(cli, where, *options):
+    lines = cli.ok("queue", "jobs", "mails", "--json", *options, *where).splitlines()
+    return [json.loads(line) for line in lines]
+
+
+def test_list_counts_due_jobs_as_ready_and_expired_leases_as_lost(cli, store):
+    where, _ = store
+    assert re.fullmatch(
+        r"QUEUE  READY  DELAYED  TAKEN  LOST  DEAD  OLDEST WAIT  LONGEST RUN\n"
+        r"mails  2      1        1      1     1     5 min        [34] min on web1:77\n\n"
+        r"QUEUE  SCHEDULE     LAST FIRED\nmails  every night  10 min ago\n",
+        cli.ok("queue", "list", *where),
+    )
+    gauges = cli.ok("queue", "list", "--prometheus", *where)
+    assert 'marram_queue_jobs{queue="mails",state="lost"} 1\n' in gauges
+    assert re.search(r'^marram_queue_oldest_ready_seconds{queue="mails"} 3[0-2]\d\.', gauges, re.M)
+
+
+def test_jobs_and_show_have_each_state_and_print_no_control_characters(cli, store):
+    where, ids = store
+    jobs = listed(cli, where)
+    order = ["ready", "due", "delayed", "taken", "lost", "dead"]
+    assert [job["id"] for job in jobs] == [ids[each] for each in order]
+    assert [job["state"] for job in jobs] == ["ready", "ready", *order[2:]]
+    assert (jobs[5]["reason"], jobs[5]["value"]) == (f"no route {ESCAPE}", '{"is":"dead"}')
+    assert [job["worker"] for job in listed(cli, where, "--longer-than", 100)] == ["web1:77"]
+    assert listed(cli, where, "--longer-than", 1000) == []
+    for job in jobs:
+        shown = json.loads(cli.ok("queue", "show", "mails", job["id"], "--json", *where))
+        assert shown | {"running_s": 0} == job | {"running_s": 0}
+    table = cli.ok("queue", "jobs", "mails", *where)
+    assert (len(table.splitlines()), "\x1b" in table) == (7, False)
+    assert r'"no route \x1b[2J\n"' in cli.ok("queue", "show", "mails", ids["dead"], *where)
+    assert "more jobs" in cli("queue", "jobs", "mails", "--limit", 1, *where).error
+    assert "has no job" in cli("queue", "show", "mails", ids["dead"][:-1], *where).error
+
+
+def test_put_revive_and_drop(cli, store):
+    where, ids = store
+    put = ("queue", "put", "mails", '{"n": 1.10}', "--unique", "n", "--delay", 60, *where)
+    id_ = cli.ok(*put).strip()
+    assert json.loads(cli.ok(*put, "--json")) == {"id": id_}
+    assert '{"n": 1.10}' in cli.ok("queue", "show", "mails", id_, *where)
+    partly = cli("queue", "revive", "mails", ids["ready"], ids["dead"], *where)
+    assert (partly.code, partly.text) == (1, "Revived 1 job.\n")
+    assert f"no dead job '{ids['ready']}'" in partly.error
+    assert counts(cli, where) == [3, 2, 1, 1, 0]
+    assert cli.ok("queue", "drop", "mails", ids["taken"], id_, *where) == "Dropped 2 jobs.\n"
+    assert "no worker is running one" in cli.ok("queue", "list", *where)
+    for state, count in (("ready", 3), ("lost", 1), ("delayed", 1)):
+        dropped = cli.ok("queue", "drop", "mails", "--state", state, "--yes", "--json", *where)
+        assert json.loads(dropped) == {"dropped": count}
+    assert counts(cli, where) == [0] * 5
+
+
+def test_mistakes_are_refused_and_change_nothing(cli, tmp_path):
+    with filled("memory", tmp_path) as (where, _):
+        for arguments, code, message in [
+            (("put", "mails", "ada"), 2, "not JSON"),
+            (("put", "mails", "NaN"), 2, "not JSON"),
+            (("put", "mails", "1", "--delay", "-1"), 1, "delay must be"),
+            (("jobs", ""), 2, "not empty"),
+            (("jobs", "\udcff"), 2, "UTF-8"),
+            (("jobs", "mails", "--state", "dead", "--longer-than", 1), 2, "are taken"),
+            (("revive", "mails"), 2, "--all"),
+            (("drop", "mails"), 2, "--state"),
+            (("drop", "mails", "--state", "dead"), 2, "--yes"),
+        ]:
+            done = cli("queue", *arguments, *where)
+            assert (done.code, message in done.error) == (code, True), done
+        assert counts(cli, where) == [2, 1, 1, 1, 1]
+        assert cli.ok("queue", "revive", "mails", "--all", *where) == "Revived 1 job.\n"
+        cli.ok("put", "marram-queues/{mails}/dead/x", "y", *where)
+        assert "no queue has written" in cli("queue", "jobs", "mails", *where).error
+
+
+@pytest.mark.slow
+def test_list_has_the_queues_of_all_shards(cli, tmp_path):
+    with two_shards(tmp_path) as (first, second):
+        address = "{}:{}".format(*first.address())
+        with marram.connect(f"marram://{address}") as db:
+            for node in (first, second):
+                fill(db, name_on(node))
+        queues = json.loads(cli.ok("queue", "list", "--json", "--connect", address))["queues"]
+    assert [list(queue["jobs"].values()) for queue in queues] == [[2, 1, 1, 1, 1]] * 2
