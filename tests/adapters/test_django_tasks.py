@@ -15,6 +15,7 @@ import pytest
 
 pytest.importorskip("django")
 
+from importlib import import_module
 from importlib.util import find_spec
 
 import django
@@ -31,12 +32,13 @@ USE_TZ = True
 DATABASES = {}
 TASKS = {"default": {
     "BACKEND": "marram.adapters.django_tasks.MarramBackend",
+    "QUEUES": ["default", "other"],
     "OPTIONS": {"location": os.environ["MARRAM_PLACE"], "lease": 1.0, "attempts": 2},
 }}
 """
 
 WORK = f"""
-import os, signal
+import os, signal, sys
 from {TASKS} import task
 
 @task
@@ -50,6 +52,15 @@ async def fail():
 @task(takes_context=True)
 def fall(context):
     os.kill(os.getpid(), signal.SIGKILL)
+
+@task
+def leave():
+    sys.exit(3)
+
+@task
+def stop_the_worker():
+    os.kill(os.getpid(), signal.SIGTERM)
+    return "finished"
 """
 
 
@@ -127,3 +138,59 @@ def test_a_task_that_kills_its_workers_fails_in_the_end(site: Any) -> None:
     assert site.fall.get_backend().work("default", 60.0)
     result.refresh()
     assert (result.status, result.attempts) == ("FAILED", 2)
+
+
+def test_tasks_run_in_the_order_of_their_priorities(site: Any) -> None:
+    results = [site.add.using(priority=each).enqueue(each) for each in (-100, 0, 100, 1)]
+    site.add.get_backend().worker().run(until_empty=True)
+    for result in results:
+        result.refresh()
+        assert len(result.id) < 64  # Django's limit
+    results.sort(key=lambda result: result.started_at)
+    assert [result.return_value for result in results] == [100, 1, 0, -100]
+    assert site.add.get_result(results[0].id).task.priority == 100
+
+
+def test_a_task_that_was_stored_without_a_priority_runs(site: Any) -> None:
+    result, backend = site.add.enqueue(4), site.add.get_backend()
+    record = json.loads(backend._location.view[result.id])
+    del record["priority"]
+    backend._location.view[result.id] = json.dumps(record).encode()
+    backend.worker().run(until_empty=True)
+    assert site.add.get_result(result.id).return_value == 4
+
+
+def test_receivers_see_the_exception_of_a_task_also_if_it_exits(site: Any) -> None:
+    finished, seen = import_module(f"{TASKS}.signals").task_finished, []
+
+    def receive(task_result: Any, **_: Any) -> None:
+        seen.append((task_result.status, sys.exc_info()[0]))
+
+    site.leave.enqueue()
+    site.fail.enqueue()
+    site.add.enqueue(1)
+    finished.connect(receive)
+    try:
+        site.add.get_backend().worker().run(until_empty=True)
+    finally:
+        finished.disconnect(receive)
+    assert seen == [("FAILED", SystemExit), ("FAILED", LookupError), ("SUCCESSFUL", None)]
+
+
+def test_a_task_that_was_released_keeps_its_attempts(site: Any) -> None:
+    result, backend = site.add.enqueue(5), site.add.get_backend()
+    for _ in range(3):
+        backend.queue("default").take(30).release()
+    assert backend.work("default", 30.0)
+    assert site.add.get_result(result.id).return_value == 5
+
+
+def test_the_worker_serves_several_queues_and_finishes_its_task_on_sigterm(site: Any) -> None:
+    first = site.add.enqueue(1)
+    site.add.enqueue(2)
+    last = site.stop_the_worker.using(queue_name="other").enqueue()
+    worker = [sys.executable, "-m", "marram.adapters.django_tasks"]
+    subprocess.run([*worker, "--queue", "default", "--queue", "other"], check=True, timeout=60)
+    assert site.add.get_result(first.id).return_value == 1
+    assert site.stop_the_worker.get_result(last.id).return_value == "finished"
+    site.add.get_backend().worker().run(until_empty=True)

@@ -15,8 +15,9 @@ OPTIONS, besides those of marram.open():
   storing its outcome.
 * A task runs again if its worker dies before it has recorded the outcome. A task that raises has
   failed, and does not run again.
+* Each step of priority orders a task as if it had been enqueued an hour earlier.
 
-Threading: any thread; a worker is a single thread.
+Threading: any thread. A worker runs its tasks on threads of its own, and work() on the caller's.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ PREFIX = "django-tasks/"
 _TIMES = ("enqueued_at", "started_at", "finished_at", "last_attempted_at")
 _PLAIN = ("args", "kwargs", "worker_ids")
 _WEEK_S = 7 * 86400.0
+_PRIORITY_STEP_S = 3600
 
 
 class MarramBackend(BaseTaskBackend):
@@ -64,6 +66,7 @@ class MarramBackend(BaseTaskBackend):
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
+    supports_priority = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         """Django calls this with the backend's name and its settings."""
@@ -78,12 +81,13 @@ class MarramBackend(BaseTaskBackend):
         self.validate_task(task)
         now = timezone.now()
         delay = 0.0 if task.run_after is None else (task.run_after - now).total_seconds()
+        ahead_s = task.priority * _PRIORITY_STEP_S
         queue, view = self.queue(task.queue_name), self._location.view
 
         def put(transaction: marram.Transaction) -> Any:
             found = _base.TaskResult(
                 task=task,
-                id=queue.put(None, max(0.0, delay), on=transaction),
+                id=queue.put(None, max(0.0, delay), on=transaction, ahead=ahead_s),
                 args=[*args],
                 kwargs=kwargs,
                 status=_Status.READY,
@@ -110,7 +114,7 @@ class MarramBackend(BaseTaskBackend):
 
     def queue(self, name: str) -> marram.Queue[None]:
         """Return the db.queue() behind a task queue. A job's id is the key of its task's record."""
-        # work() counts the attempts itself, so that a task that kills its workers gets a result.
+        # _handle() counts the attempts itself, so that a task that kills its workers gets a result.
         return self._location.db.queue(
             f"{PREFIX}{self.alias}/{name}", "json", lease=self._lease_s, attempts=10**6
         )
@@ -121,34 +125,57 @@ class MarramBackend(BaseTaskBackend):
         if job is None:
             return False
         with job:
-            data = self._location.view.get(job.id)
-            try:
-                if data is None:
-                    raise _Missing(job.id)
-                result = _read(job.id, data)
-            except Exception as error:  # its record is missing, or its function was renamed
-                self._fail(job, error)
-                return True
-            worker = f"{socket.gethostname()}/{os.getpid()}"  # noqa: TID251 - for people to find it
-            if job.attempt > self._attempts:
-                _set(result, status=_Status.FAILED, finished_at=timezone.now())
-                result.errors.append(_error(RuntimeError("its workers died")))
-            else:
-                now = timezone.now()
-                _set(result, status=_Status.RUNNING, last_attempted_at=now)
-                _set(result, started_at=result.started_at or now)
-                result.worker_ids.append(worker)
-                self._location.view[job.id] = _written(result)
-                _signals.task_started.send(type(self), task_result=result)
-                _run(result)
-
-            def end(transaction: marram.Transaction) -> None:
-                self._location.view.on(transaction).put(job.id, _written(result), self._keep_s)
-                job.done(on=transaction)
-
-            self._location.db.run(end)
-        _signals.task_finished.send(type(self), task_result=result)
+            self._handle(job)
         return True
+
+    def worker(self, *names: str, concurrency: int = 1, grace: float = 25.0) -> marram.Worker:
+        """Return a Worker for these task queues, or for "default"; see marram.Worker."""
+        queues = [self.queue(name) for name in dict.fromkeys(names or ["default"])]
+        handlers = dict.fromkeys(queues, self._handle)
+        return marram.Worker(handlers, concurrency=concurrency, grace=grace)
+
+    def _handle(self, job: marram.Job[None]) -> None:
+        """Run a job's task, and complete the job."""
+        data = self._location.view.get(job.id)
+        try:
+            if data is None:
+                raise _Missing(job.id)
+            result = _read(job.id, data)
+        except Exception as error:  # its record is missing, or its function was renamed
+            self._fail(job, error)
+            return
+        has_attempts = job.attempt - job.releases <= self._attempts
+        if has_attempts:
+            self._start(result)
+        try:
+            if not has_attempts:
+                raise RuntimeError("its workers died")
+            value = _call(result)
+        except (Exception, SystemExit) as error:
+            result.errors.append(_error(error))
+            # In this block, because receivers of task_finished log the exception being handled.
+            self._finish(job, result, _Status.FAILED)
+        else:
+            _set(result, _return_value=value)
+            self._finish(job, result, _Status.SUCCESSFUL)
+
+    def _start(self, result: Any) -> None:
+        now = timezone.now()
+        _set(result, status=_Status.RUNNING, last_attempted_at=now)
+        _set(result, started_at=result.started_at or now)
+        result.worker_ids.append(f"{socket.gethostname()}/{os.getpid()}")  # noqa: TID251 - a label
+        self._location.view[result.id] = _written(result)
+        _signals.task_started.send(type(self), task_result=result)
+
+    def _finish(self, job: marram.Job[None], result: Any, status: Any) -> None:
+        _set(result, status=status, finished_at=timezone.now())
+
+        def end(transaction: marram.Transaction) -> None:
+            self._location.view.on(transaction).put(job.id, _written(result), self._keep_s)
+            job.done(on=transaction)
+
+        self._location.db.run(end)
+        _signals.task_finished.send(type(self), task_result=result)
 
     def _fail(self, job: marram.Job[None], error: Exception) -> None:
         """Mark a task that cannot be loaded as failed, so that no other worker takes it."""
@@ -173,19 +200,14 @@ class MarramBackend(BaseTaskBackend):
         self._location.db.run(end)
 
 
-def _run(result: Any) -> None:
-    """Call the task's function, and record the outcome in `result`."""
+def _call(result: Any) -> Any:
+    """Call the task's function, and return its value as it will be stored."""
     context = [_base.TaskContext(task_result=result)] if result.task.takes_context else []
     close_old_connections()
     try:
-        value = result.task.call(*context, *result.args, **result.kwargs)
-        _set(result, _return_value=json.loads(json.dumps(value)), status=_Status.SUCCESSFUL)
-    except Exception as error:
-        result.errors.append(_error(error))
-        _set(result, status=_Status.FAILED)
+        return json.loads(json.dumps(result.task.call(*context, *result.args, **result.kwargs)))
     finally:
         close_old_connections()
-    _set(result, finished_at=timezone.now())
 
 
 def _set(result: Any, **values: Any) -> None:
@@ -194,7 +216,7 @@ def _set(result: Any, **values: Any) -> None:
         object.__setattr__(result, name, value)
 
 
-def _error(error: Exception) -> Any:
+def _error(error: BaseException) -> Any:
     kind = type(error)
     return _base.TaskError(
         exception_class_path=f"{kind.__module__}.{kind.__qualname__}",
@@ -208,6 +230,7 @@ def _written(result: Any) -> bytes:
     record = {
         "function": f"{task.func.__module__}.{task.func.__qualname__}",
         "queue_name": task.queue_name,
+        "priority": task.priority,
         "backend": result.backend,
         "status": result.status.value,
         "value": result._return_value,
@@ -222,7 +245,10 @@ def _read(id_: str, data: bytes) -> Any:
     record = json.loads(data)
     times = {name: time and datetime.fromisoformat(time) for name, time in record["times"].items()}
     task = import_string(record["function"]).using(
-        queue_name=record["queue_name"], backend=record["backend"], run_after=times.pop("run_after")
+        priority=record.get("priority", 0),  # 0.4 stored none
+        queue_name=record["queue_name"],
+        backend=record["backend"],
+        run_after=times.pop("run_after"),
     )
     found = _base.TaskResult(
         task=task,
@@ -241,17 +267,18 @@ def _read(id_: str, data: bytes) -> Any:
 
 
 def main() -> None:
-    """Run the tasks of a queue for ever."""
+    """Run tasks until SIGTERM or Ctrl-C."""
     import django
 
     parser = argparse.ArgumentParser(prog="python -m marram.adapters.django_tasks")
     parser.add_argument("--backend", default="default", help="its name in TASKS (%(default)s)")
-    parser.add_argument("--queue", default="default", help="the queue to work on (%(default)s)")
+    parser.add_argument(
+        "--queue", action="append", default=[], help="a queue to work on; repeatable (default)"
+    )
     arguments = parser.parse_args()
     django.setup()
     backend = import_module(_TASKS).task_backends[arguments.backend]
-    while backend.work(arguments.queue):
-        pass
+    backend.worker(*arguments.queue).run()
 
 
 if __name__ == "__main__":
