@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import multiprocessing
 import os
 import signal
 import sys
@@ -143,6 +144,21 @@ def test_a_signal_begins_the_grace_and_a_second_one_ends_it(db, number):
     is_over.set()
     assert signal.getsignal(number) is before
     assert states(jobs) == [("ready", 1, "")]
+
+
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+def test_sigterm_ends_a_process_that_a_handler_has_forked(db):
+    jobs, codes, forks = db.queue("x"), [], multiprocessing.get_context("fork")
+    jobs.put(1)
+
+    def handle(job):
+        child = forks.Process(target=signal.raise_signal, args=(signal.SIGTERM,))
+        child.start()
+        child.join()
+        codes.append(child.exitcode)
+
+    marram.Worker({jobs: handle}).run(until_empty=True)
+    assert codes == [-signal.SIGTERM]
 
 
 def test_a_handler_that_returns_soon_after_its_time_limit_keeps_its_outcome(db, caplog):

@@ -20,6 +20,7 @@ from marram.api.workers.schedules import Schedule
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import handle_signal
 
 
 class Route(NamedTuple):
@@ -85,10 +86,10 @@ class Plan:
             if signals and threading.current_thread() is threading.main_thread():
                 for number in (signal.SIGTERM, signal.SIGINT):
                     if signal.getsignal(number) is not None:  # else C code has it, for good
-                        undo.callback(signal.signal, number, signal.signal(number, self._signal))
+                        undo.callback(handle_signal(number, self._signal))
             yield
 
-    def _signal(self, *_: object) -> None:
+    def _signal(self) -> None:
         """The first signal begins the grace period, and the second one ends it."""
         self.stop(at_once=self.stop_at_ns is not None)
 

@@ -17,10 +17,12 @@ Threading: any thread. While one thread runs the functions, the others wait in n
 from __future__ import annotations
 
 import os
+import signal
 import threading
 from _thread import RLock
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -54,6 +56,25 @@ def reset_in_child(owner: T, reset: Callable[[T], None]) -> None:
     """Like in_child(), for reset(owner) while `owner` lives. These calls come before the others."""
     notice_fork()
     _object_resets[owner] = reset
+
+
+def handle_signal(number: int, handler: Callable[[], None]) -> Callable[[], object]:
+    """Install a signal handler for this process only; return a function that removes it.
+
+    In a forked child the signal has its former effect. A pool of processes relies on that when it
+    terminates them. Call this on the main thread.
+    """
+    pid, restore = os.getpid(), partial(signal.signal, number, signal.getsignal(number))
+
+    def handle(*_: object) -> None:
+        if os.getpid() == pid:
+            handler()
+        else:
+            restore()
+            signal.raise_signal(number)
+
+    signal.signal(number, handle)
+    return restore
 
 
 def fork_count() -> int:

@@ -21,6 +21,8 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from typing import Final
 
+from marram.foundation.env.forks import handle_signal
+
 _REPORT: Final = struct.Struct("=Bq")  # so short that a pipe never splits it
 _READ_BYTES: Final = _REPORT.size * 8192
 
@@ -104,5 +106,5 @@ class Supervision:
 
     def on_stop(self, stop: Callable[[bool], None]) -> None:
         """Call stop(at_once) in a signal handler whenever this process is asked to end."""
-        signal.signal(signal.SIGTERM, lambda *_: stop(False))
-        signal.signal(signal.SIGINT, lambda *_: stop(True))
+        handle_signal(signal.SIGTERM, lambda: stop(False))
+        handle_signal(signal.SIGINT, lambda: stop(True))
