@@ -7,7 +7,7 @@ then runs here, and starts again whenever it needs something more (commands/fetc
 A server parks a step that has to wait. Otherwise the caller waits on the change feed.
 
 Not here: the steps (commands/steps.py).
-Threading: as the handle; the coroutines run on both kinds (coroutines.py).
+Threading: as the handle; the coroutines run on both kinds (steps.py).
 """
 
 from __future__ import annotations
