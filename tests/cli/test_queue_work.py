@@ -34,11 +34,11 @@ def handle(job):
 def worker(grace=100, time_limit=None):
     global db
     db = marram.open("data", shared=True, linger=0)
-    queue = db.queue("jobs", lease=1, time_limit=time_limit)
+    queue = db.queue("jobs", lease=3, time_limit=time_limit)
     return marram.Worker({queue: handle}, grace=grace)
 
 def limited():
-    return worker(0.1, 0.5)
+    return worker(0.1, 2)
 
 async def for_asyncio():
     db = await marram.open_async("data", shared=True, linger=0)

@@ -34,6 +34,7 @@ COMMANDS_LEFT_OUT = {
     "follow": "it sends REPLICAOF; the event failover restarts the old primary as a replica",
     "diverged": "its writes were never acknowledged, so no model has them",
     "run": "it only sets variables for another program",
+    "queue": "it is a queue's methods on a command line, and workers that tests/wear runs",
     "bench": "it is a test itself",
     "prove": "it is a test itself",
 }

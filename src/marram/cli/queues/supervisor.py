@@ -19,6 +19,7 @@ from enum import IntEnum
 from typing import Final
 
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import handle_signal
 from marram.foundation.env.supervised import Supervised
 
 UNTIL_EMPTY: Final = "--until-empty"
@@ -66,6 +67,7 @@ class _Child:
     def stop(self, now_ns: int, *, at_once: bool) -> None:
         """Begin its grace period, or end it."""
         self.process.stop(at_once=at_once)
+        self.watch(now_ns)  # it may only just have reported its grace period
         self._deadlines_ns["does not stop"] = now_ns + (0 if at_once else self.grace_ns or 0)
 
 
@@ -96,13 +98,13 @@ class Supervisor:
         with ExitStack() as undo:
             undo.callback(self._close)
             for number in (signal.SIGTERM, signal.SIGINT):
-                undo.callback(signal.signal, number, signal.signal(number, self._ask_to_stop))
+                undo.callback(handle_signal(number, self._ask_to_stop))
             while self._places:
                 self._tick(posix_env().monotonic_ns())
                 posix_env().wait(_TICK_S)
         return self._exit_code
 
-    def _ask_to_stop(self, *_: object) -> None:
+    def _ask_to_stop(self) -> None:
         self._stops_asked += 1
 
     def _tick(self, now_ns: int) -> None:
