@@ -14,6 +14,7 @@ import math
 import shutil
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -80,6 +81,26 @@ def keep_busy(db: marram.Handle) -> None:
         time.sleep(0.05)
 
 
+def fill_queues(db: marram.Handle) -> list[marram.Job[Any]]:
+    """Return the jobs that are running."""
+    mails, reports = db.queue("mails", attempts=1), db.queue("reports")
+    failures = ("SMTPRecipientsRefused: 550 no such user", "TimeoutError: timed out")
+    for order, (name, reason) in enumerate(zip(NAMES, failures, strict=False), 1041):
+        mails.put({"to": f"{name}@example.com", "order": order})
+        mails.take().retry(reason=reason)
+    mails.put_many({"to": f"{name}@example.com"} for name in NAMES * 3)
+    mails.put_many([{"to": "ada@example.com"}] * 5, delay=3600)
+    db.queue("thumbnails").put_many(range(1280))
+    worker = marram.Worker({})
+    worker.schedule(reports, "sales", "today", every=1)
+    scheduler = threading.Thread(target=worker.run)
+    scheduler.start()
+    report = reports.take()
+    worker.stop()
+    scheduler.join()
+    return [report, *(mails.take() for _ in range(4))]
+
+
 def take(page: Any, db: marram.Handle) -> None:
     def save(name: str, height: int) -> None:
         page.set_viewport_size({"width": 1200, "height": height})
@@ -98,6 +119,13 @@ def take(page: Any, db: marram.Handle) -> None:
     for command in COMMANDS:
         typed(page, command)
     save("console", 560)
+    running = fill_queues(db)
+    keep_busy(db)
+    page.goto("/#/queues")
+    page.get_by_role("link", name="thumbnails", exact=True).wait_for()
+    save("queues", 440)
+    for job in running:
+        job.done()
 
 
 def main() -> None:

@@ -6,7 +6,8 @@ in docs/metrics.md is generated from them.
 * Metrics are read from plain counters at each scrape. No code here runs while a command does.
 * No name or label contains a key.
 
-Not here: the counters, which belong to the parts that count.
+Not here: the counters, which belong to the parts that count, and the gauges of job queues
+(listeners/http/queues.py).
 Threading: the event loop's thread.
 """
 

@@ -70,7 +70,7 @@ export function Keys({ params, stats }) {
 }
 
 /** The databases that hold anything; with database 0 alone there is nothing to choose. */
-function Databases({ now, stats, onChoose }) {
+export function Databases({ now, stats, onChoose }) {
   const used = stats ? databasesOf(stats).map(([number]) => number) : [];
   const numbers = [...new Set(["0", now, ...used])].sort((a, b) => a - b);
   return numbers.length > 1 && html`<select aria-label="Database" value=${now}

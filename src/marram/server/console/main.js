@@ -13,16 +13,18 @@ import { Keys, search } from "./keys.js";
 import { Nodes } from "./nodes.js";
 import { Overview } from "./overview.js";
 import { Dialog, Field, Notice, Problem, useLive } from "./parts.js";
+import { Queues } from "./queues.js";
 import { go, here } from "./route.js";
 import { Storage } from "./storage.js";
 
 const VIEWS = [
-  ["overview", "Overview", Overview], ["keys", "Keys", Keys], ["activity", "Activity", Activity],
-  ["nodes", "Nodes", Nodes], ["storage", "Storage", Storage], ["console", "Console", Console],
+  ["overview", "Overview", Overview], ["keys", "Keys", Keys], ["queues", "Queues", Queues],
+  ["activity", "Activity", Activity], ["nodes", "Nodes", Nodes], ["storage", "Storage", Storage],
+  ["console", "Console", Console],
 ];
 const THEMES = { auto: "light", light: "dark", dark: "auto" };
 const KEYS = [
-  ["1 … 6", "switch the view"], ["/", "search keys"], ["↑ ↓ PgUp PgDn", "select a key"],
+  ["1 … 7", "switch the view"], ["/", "search keys"], ["↑ ↓ PgUp PgDn", "select a key"],
   ["Enter", "focus the value"], ["e", "edit the value"], ["r", "reload it"], ["c", "copy its name"],
   ["n", "new key"], ["Escape", "close, or back to the list"], ["?", "this help"],
 ];
@@ -34,7 +36,7 @@ function App() {
   const [login, setLogin] = useState(0);  // counts logins: each one reloads everything
   const known = VIEWS.find(([name]) => name === place.view) ?? VIEWS[0];
   const [view, title, View] = known;
-  const isCalm = view === "keys" || view === "console";
+  const isCalm = ["keys", "queues", "console"].includes(view);
   const stats = useLive(() => request("GET", "/v1/stats"), isCalm ? 10_000 : 2000, [login]);
   useLayoutEffect(() => {  // useEffect would miss the events before the first frame
     const moved = () => setPlace(here());

@@ -12,11 +12,16 @@ export function here() {
   return { view: path, params: Object.fromEntries(pairs) };
 }
 
-/** Go there. Parameters that are undefined are left out; replace: without a step in the history. */
-export function go(view, params = {}, replace = false) {
+/** The link to a view. Parameters that are undefined are left out. */
+export function linkOf(view, params = {}) {
   const pairs = Object.entries(params).filter(([, value]) => value !== undefined);
   const query = pairs.map(([name, value]) => `${name}=${value}`).join("&");
-  const hash = `#/${view}${query && `?${query}`}`;
+  return `#/${view}${query && `?${query}`}`;
+}
+
+/** Go there. replace: without a step in the history. */
+export function go(view, params = {}, replace = false) {
+  const hash = linkOf(view, params);
   if (!replace) {
     location.hash = hash;
   } else {

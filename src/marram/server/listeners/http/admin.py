@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.query import read_after, read_for_reads
-from marram.server.listeners.http.replies import SAFE_HEADERS, json_response
+from marram.server.listeners.http.replies import PROMETHEUS, SAFE_HEADERS, json_response
 from marram.server.listeners.http.route import (
     DONE,
     ERROR,
@@ -122,8 +122,7 @@ async def _get_recent(api: Api, request: Request) -> Response:
     responses={200: ("Metrics.", "text/plain")},
 )
 async def _get_metrics(api: Api, request: Request) -> Response:
-    media_type = "text/plain; version=0.0.4; charset=utf-8"
-    return Response(api.metrics(), headers=SAFE_HEADERS, media_type=media_type)
+    return Response(api.metrics(), headers=SAFE_HEADERS, media_type=PROMETHEUS)
 
 
 # -- maintenance -----------------------------------------------------------------------------------

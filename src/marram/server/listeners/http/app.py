@@ -26,7 +26,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from marram.server.config import ServerConfig
 from marram.server.listeners.ack_headers import read_ack_headers
-from marram.server.listeners.http import admin, command, console, keys, shards, watch
+from marram.server.listeners.http import admin, command, console, keys, queues, shards, watch
 from marram.server.listeners.http.access import Access
 from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.openapi import document
@@ -55,6 +55,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *command.routes,
     *shards.routes,
     *watch.routes,
+    *queues.routes,
     *admin.routes,
     *_description,
     *console.routes,

@@ -44,6 +44,7 @@ from marram.server.listeners.http.json_steps import Steps
 from marram.server.listeners.refused import Refused
 
 JSON: Final = "application/json"
+PROMETHEUS: Final = "text/plain; version=0.0.4; charset=utf-8"
 POSITION_HEADER: Final = "X-Marram-Position"
 SAFE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 """Keep a response out of caches, and browsers from guessing its type."""

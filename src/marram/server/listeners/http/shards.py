@@ -1,10 +1,10 @@
-"""Lists a cluster's shards, and relays commands to one of them.
+"""Lists a cluster's shards, and relays requests to one of them.
 
 The web console may connect only to the server that it came from, so it reaches the keys of other
 shards through these routes.
 
 * A request is relayed only to a node of the slot map, never to an address that the client names,
-  and only to its POST /v1/command, which relays nothing.
+  and only to its POST /v1/command or GET /v1/queues, which relay nothing.
 * It carries the client's own credentials: the other shard decides what that user may do.
 * It is sent once. The next node is tried only if no connection could be made.
 
@@ -18,13 +18,16 @@ import asyncio
 import re
 import ssl
 from typing import Final
+from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import Response
 
+from marram.server.listeners.http import queues
 from marram.server.listeners.http.api import Api
 from marram.server.listeners.http.command import BODY, RESPONSES, until_disconnect
 from marram.server.listeners.http.listener import TLS
+from marram.server.listeners.http.query import read_query
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER, SAFE_HEADERS, json_response
 from marram.server.listeners.http.route import ERROR, NamedSchema, Routes, closed_object
 from marram.server.listeners.refused import Refused
@@ -34,6 +37,7 @@ from marram.server.replication.figures import shards
 
 routes: Final = Routes()
 
+_COMMAND_LINE: Final = "POST /v1/command"
 _CONNECT_S: Final = 3.0
 _ANSWER_S: Final = 30.0
 _RELAYED_HEADERS: Final = (b"authorization", b"x-marram-")  # how their names begin
@@ -52,6 +56,13 @@ _SHARD: Final = {
 _SHARDS: Final = closed_object(
     {"shards": {"type": "array", "items": closed_object(_SHARD, *_SHARD)}}, "shards"
 )
+_SHARD_PARAMETER: Final = {
+    "name": "shard",
+    "in": "path",
+    "required": True,
+    "schema": {"type": "string"},
+}
+_NO_SUCH_SHARD: Final = ("There is no such shard.", ERROR)
 
 
 @routes.add(
@@ -79,19 +90,35 @@ async def _get_shards(api: Api, request: Request) -> Response:
     writes=True,
     relays=True,
     body=BODY,
-    parameters=[{"name": "shard", "in": "path", "required": True, "schema": {"type": "string"}}],
-    responses={**RESPONSES, 404: ("There is no such shard.", ERROR)},
+    parameters=[_SHARD_PARAMETER],
+    responses={**RESPONSES, 404: _NO_SUCH_SHARD},
 )
 async def _post_command(api: Api, request: Request) -> Response:
+    shard = _named_shard(api, request)
+    body = b"".join(await api.read_json_bytes(request))
+    return await _relay_for(request, shard, _COMMAND_LINE, body)
+
+
+@routes.add(
+    "GET",
+    "/v1/shards/{shard}/queues",
+    name="shard_queues",
+    summary="Relays GET /v1/queues to a shard.",
+    relays=True,
+    parameters=[_SHARD_PARAMETER, *queues.PARAMETERS],
+    responses={**queues.RESPONSES, 404: _NO_SUCH_SHARD},
+)
+async def _get_queues(api: Api, request: Request) -> Response:
+    line = f"GET /v1/queues?{urlencode(read_query(request))}"
+    return await _relay_for(request, _named_shard(api, request), line, b"")
+
+
+def _named_shard(api: Api, request: Request) -> ShardMembers:
     shard_id = request.path_params["shard"]
     shard = next((each for each in _shards(api) if each.group.hex() == shard_id), None)
     if shard is None:
         raise Refused(404, "not_found", "there is no such shard; see GET /v1/shards")
-    body = b"".join(await api.read_json_bytes(request))
-    headers = [pair for pair in request.headers.raw if pair[0].startswith(_RELAYED_HEADERS)]
-    tls = request.scope[TLS]
-    relay = _relay(shard, headers, body, None if tls is None else tls.link)
-    return await until_disconnect(request, relay)
+    return shard
 
 
 def _shards(api: Api) -> list[ShardMembers]:
@@ -104,10 +131,25 @@ def _addresses(shard: ShardMembers) -> list[str]:
     return [address for address in found if address]
 
 
+async def _relay_for(request: Request, shard: ShardMembers, line: str, body: bytes) -> Response:
+    """Relay a request with the client's credentials, for as long as the client waits."""
+    headers = [pair for pair in request.headers.raw if pair[0].startswith(_RELAYED_HEADERS)]
+    tls = request.scope[TLS]
+    relay = _relay(shard, headers, body, None if tls is None else tls.link, line)
+    return await until_disconnect(request, relay)
+
+
 async def _relay(
-    shard: ShardMembers, headers: list[tuple[bytes, bytes]], body: bytes, tls: ssl.SSLContext | None
+    shard: ShardMembers,
+    headers: list[tuple[bytes, bytes]],
+    body: bytes,
+    tls: ssl.SSLContext | None,
+    line: str = _COMMAND_LINE,
 ) -> Response:
-    """Return the response of the shard's first node that accepts a connection. Raises Refused."""
+    """Return the response of the shard's first node that accepts a connection. Raises Refused.
+
+    line: the method and the target of the request.
+    """
     name, why = f"shard {shard.group.hex()[:8]}", "none of its nodes serves HTTP; see --http-port"
     for address in _addresses(shard):
         host, _, port = address.rpartition(":")
@@ -118,11 +160,14 @@ async def _relay(
             why = f"{address}: {str(error) or 'timed out'}"
             continue
         try:
-            writer.write(_head(address, headers, len(body)) + body)
+            writer.write(_head(line, address, headers, len(body)) + body)
             async with asyncio.timeout(_ANSWER_S):
                 response = await _read_response(reader)
         except (OSError, EOFError, ValueError, asyncio.LimitOverrunError):
-            message = f"{name} did not answer at {address}; the commands may or may not have run"
+            message = f"{name} did not answer at {address}"
+            if line != _COMMAND_LINE:
+                raise Refused(503, "not_ready", message) from None
+            message += "; the commands may or may not have run"
             raise Refused(500, "outcome_unknown", message) from None
         finally:
             writer.transport.abort()
@@ -133,9 +178,9 @@ async def _relay(
     raise Refused(503, "not_ready", f"{name} cannot be reached: {why}")
 
 
-def _head(address: str, headers: list[tuple[bytes, bytes]], size_bytes: int) -> bytes:
+def _head(line: str, address: str, headers: list[tuple[bytes, bytes]], size_bytes: int) -> bytes:
     start = (
-        f"POST /v1/command HTTP/1.1\r\nHost: {address}\r\n"
+        f"{line} HTTP/1.1\r\nHost: {address}\r\n"
         f"Content-Type: {JSON}\r\nContent-Length: {size_bytes}\r\n"
     )
     return start.encode() + b"".join(b"%b: %b\r\n" % pair for pair in headers) + b"\r\n"
