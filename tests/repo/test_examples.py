@@ -26,6 +26,8 @@ EXPECTED = {
     "web_app.py": "sessions: 2 orders: 1\nwanted: 2\nmails: ['ada ordered tea, tea']\n",
     "feature_store.py": "loaded: 2000\nserved: [(64,), (64,), None]\nsample: (256, 64)\n"
     "as of: 2026-01-05 6.0\nmean: 0.5\nleft: 3 1000\n",
+    "thumbnails.py": "waiting: 2\nto alan: alan/dog.png is online\nto ada: ada/cat.png is online\n"
+    "thumbnails: 2\n",
     "agent_memory.py": "tokens: [4, 9, 12]\nrecent: ['Book a flight']\n"
     "recalled: My cat is called Tom 1\nexpiring: 2\nleft: 0\n",
 }
