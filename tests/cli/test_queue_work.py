@@ -12,6 +12,7 @@ import pytest
 
 import marram
 from tests.e2e.cluster import until
+from tests.e2e.process import ServerProcess
 
 pytestmark = pytest.mark.slow
 
@@ -62,8 +63,10 @@ def faulty(): return 1 / 0
 
 @pytest.fixture
 def db(tmp_path):
+    """A server owns the directory, so that no worker waits for the store to move, and logs that."""
     (tmp_path / "app.py").write_text(APP)
-    with marram.open(tmp_path / "data", shared=True, durability="none", linger=0) as db:
+    directory = tmp_path / "data"
+    with ServerProcess(directory), marram.open(directory, shared=True, linger=0) as db:
         yield db
 
 
