@@ -7,7 +7,7 @@ new family's ROWS are also listed in server/control/table.py.
 
 Not here: sessions, sockets, the log, the clock, and the commands that control the server
 (server/control/). A .pxd file declares the C types for the compiled module of the same name.
-Threading: each file says what holds for it.
+Threading: a handler runs on the thread that may change the store.
 
 What all commands share:
 
