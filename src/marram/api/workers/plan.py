@@ -20,6 +20,7 @@ from marram.api.workers.schedules import Schedule
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import handle_signal
 
 
 class Route(NamedTuple):
@@ -62,16 +63,22 @@ class Plan:
                 raise InvalidArgument(f"this worker already has a schedule {what}")
         self.schedules.append(schedule)
 
-    def stop(self) -> None:
-        """Begin the grace period, unless it has begun."""
-        if self.stop_at_ns is None:
+    def check(self) -> None:
+        """Raise InvalidArgument if a run would have nothing to do."""
+        if not (self.routes or self.schedules):
+            raise InvalidArgument("this worker has no queue and no schedule")
+
+    def stop(self, at_once: bool = False) -> None:
+        """Begin the grace period, unless it has begun. at_once: end it."""
+        if at_once:
+            self.stop_at_ns = 0
+        elif self.stop_at_ns is None:
             self.stop_at_ns = posix_env().monotonic_ns() + self.grace_ns
 
     @contextmanager
     def running(self, signals: bool) -> Iterator[None]:
         """The time of one run. signals: on the main thread, SIGTERM and SIGINT stop it."""
-        if not (self.routes or self.schedules):
-            raise InvalidArgument("this worker has no queue and no schedule")
+        self.check()
         if not self._is_running.acquire(blocking=False):
             raise InvalidArgument("this worker is already running; raise its concurrency instead")
         with ExitStack() as undo:
@@ -79,15 +86,12 @@ class Plan:
             if signals and threading.current_thread() is threading.main_thread():
                 for number in (signal.SIGTERM, signal.SIGINT):
                     if signal.getsignal(number) is not None:  # else C code has it, for good
-                        undo.callback(signal.signal, number, signal.signal(number, self._signal))
+                        undo.callback(handle_signal(number, self._signal))
             yield
 
-    def _signal(self, *_: object) -> None:
+    def _signal(self) -> None:
         """The first signal begins the grace period, and the second one ends it."""
-        if self.stop_at_ns is None:
-            self.stop()
-        else:
-            self.stop_at_ns = 0
+        self.stop(at_once=self.stop_at_ns is not None)
 
     def _end(self) -> None:
         self.stop_at_ns = None
