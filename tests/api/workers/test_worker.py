@@ -343,3 +343,20 @@ def test_handlers_clean_up_before_their_jobs_are_released(tmp_path, how):
         assert running.cancelled() == (how == "cancel")
 
     on_a_loop(tmp_path, main)
+
+
+def test_a_run_that_is_cancelled_at_any_turn_of_the_loop_leaves_no_job_taken(tmp_path):
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            for turns in range(1, 12):
+                jobs = db.queue(f"x{turns}")
+                await jobs.put_many(range(20))
+                worker = marram.AsyncWorker({jobs: lambda _: asyncio.sleep(0)}, concurrency=4)
+                running = asyncio.create_task(worker.run(signals=False))
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                running.cancel()
+                await asyncio.wait([running])
+                assert (await jobs.counts()).taken == 0
+
+    asyncio.run(main())

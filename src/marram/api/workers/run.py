@@ -63,13 +63,15 @@ class Slot:
     """A place for one job.
 
     job: while its handler runs. runner: the Shell's, to interrupt that handler or show its stack.
+    handed: a job that is still in the inbox.
     interrupted: the last job whose handler was asked to end at its time limit.
     """
 
-    __slots__ = ("inbox", "interrupted", "job", "runner")
+    __slots__ = ("handed", "inbox", "interrupted", "job", "runner")
 
     def __init__(self) -> None:
         self.inbox: Inbox[tuple[_Source, AsyncJob[Any]] | None] | None = None
+        self.handed: AsyncJob[Any] | None = None
         self.job: AsyncJob[Any] | None = None
         self.interrupted: AsyncJob[Any] | None = None
         self.runner: object = None
@@ -174,6 +176,7 @@ class Run:
         """Stop claiming, and give back the jobs that still run."""
         self._is_over = True
         self._slots.pause(True)
+        handed = [job for slot in self._all if (job := slot.handed) is not None]
         running = self._running()
         for slot, job in running:
             job._is_asked_to_stop = True
@@ -188,6 +191,8 @@ class Run:
             for _, job in running:
                 with suppress(JobLost):
                     await (job.retry(None, _late(job)) if job._is_overdue() else job.release())
+            for job in handed:
+                await _give_back(job)
         except Error as error:
             _logger.warning("jobs stay taken until their leases expire: %s", error)
         finally:
@@ -268,6 +273,7 @@ class Run:
                 self._slots.free(slot)
                 raise
             slot.inbox = inbox
+        slot.handed = job
         slot.inbox.put_nowait((source, job))
         if self._is_over:  # _end() has not seen this inbox
             slot.inbox.put_nowait(None)
@@ -289,6 +295,7 @@ class Run:
         """Run a job and end it; return the next one for this slot, if there is one."""
         job._lease.lift_limit()
         self._set_job(slot, job, job)
+        slot.handed = None
         try:
             if self._is_over:
                 await _give_back(job)
