@@ -163,6 +163,14 @@ def test_a_queue_can_be_looked_at_during_an_exclusive_transaction(tmp_path, face
         locker.close()
 
 
+def test_a_queue_can_be_looked_at_while_too_few_replicas_are_connected(tmp_path):
+    with serving(tmp_path, min_acks=1) as running, marram.connect(url_of(running)) as db:
+        assert db.queue("x").counts() == (0, 0, 0, 0)
+        assert db.queue("x").take(timeout=0) is None
+        with pytest.raises(marram.NoReplicas):
+            db.lock("x").acquire(timeout=0)
+
+
 def test_a_read_only_store_counts_its_jobs(tmp_path):
     with marram.open(tmp_path) as db:
         db.queue("x").put(1)

@@ -14,7 +14,15 @@ from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.shards import Shards
 from marram.commands.call import Call, Parking
 from marram.commands.steps import Argument, Result, Step, Wait
-from marram.errors import Error, InvalidArgument, Locked, ProtocolError, ReadOnly, ServerError
+from marram.errors import (
+    Error,
+    InvalidArgument,
+    Locked,
+    NoReplicas,
+    ProtocolError,
+    ReadOnly,
+    ServerError,
+)
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
@@ -49,7 +57,7 @@ def is_declined(error: Error, shards: Shards) -> bool:
     if is_replica or text.startswith("ERR unknown command") or (is_denied and "'step'" in text):
         shards.no_steps_until_ns = posix_env().monotonic_ns() + _ASK_AGAIN_NS
         return True
-    return is_denied or isinstance(error, Locked)
+    return is_denied or isinstance(error, Locked | NoReplicas)  # the step may only read
 
 
 def _read(replies: list[Reply]) -> Result | None:
