@@ -1,0 +1,154 @@
+"""The rights that each of marram's own commands, HTTP routes and gRPC methods needs.
+
+A new one fails these tests until it has a line in COMMANDS, REQUESTS or CALLS below. That line is
+the decision on who may use it.
+"""
+
+from __future__ import annotations
+
+import base64
+import http.client
+
+import pytest
+
+from marram.commands.spec import Support
+from marram.server.control.table import TABLE
+from marram.server.listeners.http.app import ROUTES
+from marram.server.node.access.categories import categories
+from tests.server.serving import serving
+
+ADMIN = "admin dangerous"  # it changes the server or the cluster, or works on its files
+ANYONE = ""  # it changes only its own connection, and reveals no data
+
+# Each command that Redis lacks, with its categories other than @fast and @slow. The row's flags
+# "readonly", "write", "admin" and "blocking" give them.
+COMMANDS = {
+    "acks": ANYONE,
+    "backup": ADMIN,
+    "cas": "write",
+    "changes": "read blocking",
+    "checkpoint": ADMIN,
+    "cluster|feed": "read",
+    "cluster|give": ADMIN,
+    "cluster|handover": ADMIN,
+    "cluster|hear": ADMIN,
+    "cluster|remove": ADMIN,
+    "cluster|replace": ADMIN,
+    "cluster|share": ANYONE,  # like CLUSTER SLOTS
+    "cluster|status": ANYONE,  # like CLUSTER NODES
+    "cluster|take": ADMIN,
+    "commitat": "write",
+    "commitif": "write",
+    "compact": ADMIN,
+    "compact|pause": ADMIN,
+    "compact|range": ADMIN,
+    "compact|resume": ADMIN,
+    "compact|status": ADMIN,
+    "getahead": "read",
+    "incrat": "write",
+    "position": ANYONE,
+    "scanrange": "read",
+    "snapshot": ANYONE,  # only its subcommands run
+    "snapshot|changed": "read",
+    "snapshot|close": "read",
+    "snapshot|count": "read",
+    "snapshot|get": "read",
+    "snapshot|keys": "read",
+    "snapshot|lock": "write dangerous",
+    "snapshot|open": "read",
+    "snapshot|scan": "read",
+    "verify": ADMIN,
+    "waitpos": "blocking",
+}
+
+PUBLIC = "public"  # it needs no login
+LOGIN = "login"  # every user may ask; a command that it runs is checked by itself
+
+# Each HTTP route by its name: PUBLIC, LOGIN, or the category that it needs and a valid request.
+REQUESTS = {
+    "health": PUBLIC,
+    "livez": PUBLIC,
+    "readyz": PUBLIC,
+    "page": PUBLIC,
+    "page_file": PUBLIC,
+    "openapi": LOGIN,
+    "command": LOGIN,
+    "shard_command": LOGIN,
+    "shards": LOGIN,  # it has the addresses that a redirection shows too
+    "get": ("read", "/v1/kv/k", None),
+    "put": ("write", "/v1/kv/k", '{"value": ""}'),
+    "delete": ("write", "/v1/kv/k", None),
+    "scan": ("read", "/v1/kv", None),
+    "batch": ("write", "/v1/batch", '{"ops": [{"op": "delete", "key": "k"}]}'),
+    "watch": ("read", "/v1/watch", None),
+    "stats": ("dangerous", "/v1/stats", None),
+    "recent": ("dangerous", "/v1/recent", None),
+    "metrics": ("dangerous", "/metrics", None),
+    "checkpoint": ("admin", "/v1/checkpoint", "{}"),
+    "compact": ("admin", "/v1/compact", "{}"),
+}
+
+# Each gRPC method: the category that it needs, and the fields of a valid request.
+CALLS = {
+    "Get": ("read", {"key": b"k"}),
+    "Put": ("write", {"key": b"k"}),
+    "Delete": ("write", {"key": b"k"}),
+    "Scan": ("read", {}),
+    "Batch": ("write", {"changes": [{"delete": {"key": b"k"}}]}),
+    "Watch": ("read", {}),
+}
+
+
+def login_without(running, category):
+    """The header of a user that may do everything but this category."""
+    with running.connect() as client:
+        rules = f"ACL SETUSER {category} on >pw ~* &* +@all -@{category}"
+        assert client.ask(*rules.encode().split()).text == "OK"
+    return "Basic " + base64.b64encode(f"{category}:pw".encode()).decode()
+
+
+def test_every_command_of_marrams_own_has_the_categories_that_were_decided():
+    rows = [row for each in TABLE.values() for row in (each, *each.subcommands)]
+    own = [row for row in rows if row.support is Support.OWN or row.group == "marram"]
+    found = {
+        row.name: set(categories(row)) - {"fast", "slow"}
+        for row in own
+        if not row.name.endswith("|help")
+    }
+    assert found == {name: set(words.split()) for name, words in COMMANDS.items()}
+
+
+def test_every_http_route_refuses_a_user_without_its_category(tmp_path):
+    assert {route.name for route in ROUTES} == set(REQUESTS)
+    with serving(tmp_path, http_port=0) as running:
+        for route in ROUTES:
+            decided = REQUESTS[route.name]
+            assert route.is_public == (decided == PUBLIC), route.name
+            if decided not in (PUBLIC, LOGIN):
+                category, path, body = decided
+                login = login_without(running, category)
+                headers = {"Authorization": login, "Content-Type": "application/json"}
+                connection = http.client.HTTPConnection(*running.address("http"))
+                connection.request(route.method, path, body, headers)
+                status = connection.getresponse().status
+                connection.close()
+                assert status == 403, route.name
+
+
+def test_every_grpc_method_refuses_a_user_without_its_category(tmp_path):
+    grpc = pytest.importorskip("grpc")
+    from marram.grpc import KVStub, marram_pb2
+
+    methods = marram_pb2.DESCRIPTOR.services_by_name["KV"].methods
+    assert {method.name for method in methods} == set(CALLS)
+    with (
+        serving(tmp_path, grpc_port=0) as running,
+        grpc.insecure_channel("{}:{}".format(*running.address("grpc"))) as channel,
+    ):
+        for method in methods:
+            category, fields = CALLS[method.name]
+            request = getattr(marram_pb2, method.input_type.name)(**fields)
+            metadata = [("authorization", login_without(running, category))]
+            with pytest.raises(grpc.RpcError) as refused:
+                next(getattr(KVStub(channel), method.name)(request, metadata=metadata))
+            assert refused.value.code() == grpc.StatusCode.PERMISSION_DENIED, method.name
