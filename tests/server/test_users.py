@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import http.client
 from collections.abc import Iterator
@@ -257,6 +258,47 @@ def test_a_file_of_redis_is_read_and_written(tmp_path: Path) -> None:
         assert client.ask(b"ACL", b"USERS") == [b"ann", b"bob", b"default"]
     with pytest.raises(InvalidArgument, match="users_file"):
         serving(tmp_path, users_file=str(tmp_path / "none")).__enter__()
+
+
+def test_an_error_in_the_file_names_the_word_and_quotes_no_password(tmp_path: Path) -> None:
+    path = tmp_path / "users.acl"
+    path.write_text("")
+    with serving(tmp_path, users_file=str(path)) as running, running.connect() as client:
+        for line, place in (
+            ("user w on >correct hunter2 ~* +@all", "1: word 5: Syntax error; a password"),
+            ("user w on hunter2", "1: word 4: Syntax"),
+            ("user w (+get ~a) >correct +hunter2", "1: word 6: Unknown command"),
+            ("user w >correct (hunter2 x", "1: word 4: Unmatched"),
+            ("user w on (~* >hunter2)", "1: word 4: Syntax"),
+            ("user w <hunter2", "1: word 3: The password"),
+            ("user w #hunter2", "1: word 3: The password hash"),
+            ("user >hunter2\nuser >hunter2", "2: this user"),
+            ("hunter2", "1: line should"),
+        ):
+            path.write_text(line)
+            said = client.ask(b"ACL", b"LOAD").text
+            assert f"users.acl:{place}" in said and "hunter2" not in said, said
+
+
+def test_marrams_own_client_causes_no_error_replies(running: Running, client: Client) -> None:
+    url = "marram://{}:{}".format(*running.address())
+
+    async def use_async() -> None:
+        async with await marram.connect_async(url) as db:
+            await db.get(b"k")
+            assert [event async for event in db.watch(snapshot=True, timeout=0)]
+
+    with marram.connect(url) as db:
+        db.put(b"k", b"v")
+        with db.transaction() as writing:
+            writing.put(b"k", writing[b"k"] * 2)
+        with db.lock("lock"):
+            assert list(db.scan(b"k")) == [(b"k", b"vv")]
+        assert list(db.watch(snapshot=True, timeout=0))
+        assert list(db.watch(timeout=0)) == []
+        db.stats()
+    asyncio.run(use_async())
+    assert b"errorstat" not in client.ask(b"INFO", b"errorstats")
 
 
 def test_a_rule_that_could_not_be_read_again_is_refused(client: Client) -> None:

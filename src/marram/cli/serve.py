@@ -119,7 +119,7 @@ def serve(arguments: Sequence[str]) -> int:
             return 0
         values = {option.name: getattr(flags, option.name) for option in OPTIONS}
         if unknown:
-            values |= _unknown_flag(unknown[0])
+            values |= _unknown_flag(unknown[0], arguments)
         config = load(values, os.environ, flags.config)
     except InvalidArgument as error:
         return _refused(" ".join(str(error).split()))
@@ -211,9 +211,11 @@ class _Parser(ArgumentParser):
         raise InvalidArgument(message)
 
 
-def _unknown_flag(word: str) -> dict[str, str]:
+def _unknown_flag(word: str, arguments: Sequence[str]) -> dict[str, str]:
     """Return an unknown flag as a value for load(), whose error suggests the closest name."""
     if not word.startswith("--"):
+        if any(each.partition("=")[0].endswith("-password") for each in arguments):
+            raise InvalidArgument("unexpected argument; put a password with blanks in quotes")
         raise InvalidArgument(f"unexpected argument {word!r}")
     return {word[2:].partition("=")[0].replace("-", "_"): ""}
 

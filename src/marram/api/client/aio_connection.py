@@ -18,7 +18,13 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import cast
 
-from marram.api.client.connection import Unsent, explain_handshake, handshake, read_handshake
+from marram.api.client.connection import (
+    Unsent,
+    ask_topology,
+    explain_handshake,
+    handshake,
+    read_handshake,
+)
 from marram.api.client.leader import Topology
 from marram.api.client.target import Connector, Target
 from marram.api.client.tls import arguments, reason
@@ -89,7 +95,9 @@ class Stream(asyncio.Protocol):
             raise ConnectionLost(f"cannot connect to {target.address}: {reason(error)}") from error
         try:
             greeting, count = handshake(target)
-            stream.topology = read_handshake(await stream.exchange(greeting, count), leads=leads)
+            replies = await stream.exchange(greeting, count)
+            cluster = await stream.exchange(*asked) if (asked := ask_topology(replies)) else []
+            stream.topology = read_handshake(replies, cluster, leads=leads)
         except BaseException as error:
             explain_handshake(error, target)
             stream.close()

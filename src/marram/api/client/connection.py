@@ -54,8 +54,6 @@ def handshake(target: Target) -> tuple[bytes, int]:
         hello,
         [b"CLIENT", b"SETINFO", b"LIB-NAME", library],
         [b"CLIENT", b"SETINFO", b"LIB-VER", __version__.encode()],
-        [b"CLUSTER", b"MYID"],
-        [b"CLUSTER", b"SLOTS"],
         [b"POSITION"],  # every release of marram has it, and no other server
     ]
     if target.keyspace:  # a new connection is in keyspace 0, and an ACL may forbid SELECT
@@ -63,14 +61,27 @@ def handshake(target: Target) -> tuple[bytes, int]:
     return b"".join(map(encode_command, commands)), len(commands)
 
 
-def read_handshake(replies: list[Reply], *, leads: bool) -> Topology | None:
+def ask_topology(replies: list[Reply]) -> tuple[bytes, int] | None:
+    """Return the handshake's second request, given the replies to the first; None if it has none.
+
+    Only a cluster node is asked, because any other server would count its refusals as errors.
+    """
+    hello = replies[0]
+    if not isinstance(hello, dict) or hello.get(b"mode") != b"cluster":
+        return None
+    commands = [[b"CLUSTER", b"MYID"], [b"CLUSTER", b"SLOTS"]]
+    return b"".join(map(encode_command, commands)), len(commands)
+
+
+def read_handshake(replies: list[Reply], cluster: list[Reply], *, leads: bool) -> Topology | None:
     """Return the topology that the server knows; None if it is not a cluster node.
 
+    cluster: the replies to ask_topology(), if it had a request.
     leads: raise Redirected if the server is a cluster node, but not its shard's leader.
     Raises the error with which the server refused HELLO or SELECT, and Unsupported if it is not
     marram's. The other commands of the handshake are optional, and their errors are ignored.
     """
-    hello, _, _, node, slots, position, *selected = replies
+    hello, _, _, position, *selected = replies
     for reply in (hello, *selected):
         if isinstance(reply, ErrorReply):
             raise refusal(reply)
@@ -79,7 +90,7 @@ def read_handshake(replies: list[Reply], *, leads: bool) -> Topology | None:
             "this is not a marram server, but Redis or one like it: use redis-py for it, or copy "
             "its data with `marram import`"
         )
-    topology = read_topology(hello, node, slots)
+    topology = read_topology(hello, *cluster) if cluster else None
     if leads:
         check_leads(hello, topology)
     return topology
@@ -170,9 +181,9 @@ class Connection:
         self._is_closing = False  # the server has sent CLOSING_PUSH
         greeting, count = handshake(target)
         try:
-            self.topology: Topology | None = read_handshake(
-                self.exchange(greeting, count), leads=leads
-            )
+            replies = self.exchange(greeting, count)
+            cluster = self.exchange(*asked) if (asked := ask_topology(replies)) else []
+            self.topology: Topology | None = read_handshake(replies, cluster, leads=leads)
         except BaseException as error:
             explain_handshake(error, target)
             self.close()

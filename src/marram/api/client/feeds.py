@@ -329,14 +329,28 @@ class Feeds:
         A URL may name nodes of several shards, and a position means nothing to another shard. So
         each status also removes the foreign nodes from the routes of the shards that it names.
         """
+        asked = self._status_call()
 
         def read(replies: list[Reply]) -> ShardStatus:
-            status = _read_status(replies)
+            status = asked.read(replies)
             if route in [self._shards.meet(nodes) for nodes in status.others.values() if nodes]:
                 raise Redirected("a node of another shard has answered")
             return status
 
-        return Call(_status_commands(self._prefix), read)
+        return Call(asked.commands, read)
+
+    def _status_call(self) -> Call[ShardStatus]:
+        """Return the call for a status. The user may have rights for only the feed's prefix."""
+        now = (b"CHANGES", calls.NOW, b"PREFIX", self._prefix)
+        if self._shards.is_clustered or not self._shards.is_known:
+            return Call([(b"CLUSTER", b"FEED"), now], _read_status)
+
+        def read(replies: list[Reply]) -> ShardStatus:
+            if self._shards.is_clustered:
+                raise Redirected("the server has become a node of a cluster", None)
+            return _standalone_status(replies[0])
+
+        return Call([now], read)  # the server would count its refusal of CLUSTER as an error
 
     def _on_status(self, route: Route, status: ShardStatus) -> None:
         """Record a shard's status, and ask the new shards that it names for theirs."""
@@ -398,8 +412,9 @@ class Feeds:
     def _begin_copy(self) -> Call[tuple[calls.Changes, ShardStatus]]:
         """Return the call for the first part of a copy, and for the shard's status after it."""
         changes = calls.changes(b"", self._prefix, self._wait_ms, copies=True)
-        commands = [*changes.commands, *_status_commands(self._prefix)]
-        return Call(commands, lambda r: (changes.read(r[:1]), _read_status(r[1:])))
+        status = self._status_call()
+        commands = [*changes.commands, *status.commands]
+        return Call(commands, lambda r: (changes.read(r[:1]), status.read(r[1:])))
 
     def _check_copy(self, after: Mapping[str, ShardStatus]) -> None:
         """All copies have started: accept them if they fit together, or else start again."""
@@ -532,8 +547,7 @@ def _read_status(replies: list[Reply]) -> ShardStatus:
     if isinstance(reply, ErrorReply):
         if "cluster support disabled" not in reply.text:
             raise refusal(reply)
-        now = calls.read_changes(replies[1]).onward
-        return ShardStatus((), read_feed_position(now.decode()), ALL_SLOTS, _FIRST, {}, {})
+        return _standalone_status(replies[1])
     try:
         ids, position, slots, origin, newest, others = reply
         return ShardStatus(
@@ -556,9 +570,10 @@ def _read_status(replies: list[Reply]) -> ShardStatus:
         raise ProtocolError(f"the reply to CLUSTER FEED is malformed: {error}") from None
 
 
-def _status_commands(prefix: bytes) -> list[tuple[bytes, ...]]:
-    """Return the commands that ask for a status. The user may have rights for only `prefix`."""
-    return [(b"CLUSTER", b"FEED"), (b"CHANGES", calls.NOW, b"PREFIX", prefix)]
+def _standalone_status(reply: Reply) -> ShardStatus:
+    """Read the reply to `CHANGES $` from a server that is not a cluster node."""
+    now = calls.read_changes(reply).onward
+    return ShardStatus((), read_feed_position(now.decode()), ALL_SLOTS, _FIRST, {}, {})
 
 
 # -- positions -------------------------------------------------------------------------------------

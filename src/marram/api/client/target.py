@@ -138,7 +138,8 @@ def host_and_port(text: str, default_port: int = DEFAULT_PORT) -> tuple[str, int
     """Parse HOST[:PORT]. Raises InvalidArgument."""
     match = re.fullmatch(_ADDRESS, text)
     if match is None:
-        raise InvalidArgument(f"{text!r} is not HOST:PORT")
+        shown = re.sub(r"(?s).*@", "...@", text)  # it may have a password
+        raise InvalidArgument(f"{shown!r} is not HOST:PORT")
     return match["literal"] or match["host"], int(match["port"] or default_port)
 
 

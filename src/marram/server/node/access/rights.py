@@ -36,7 +36,7 @@ from marram.server.node.access.categories import CATEGORIES, READ, WRITE, catego
 _BOTH: Final = READ | WRITE
 
 _OTHER_NAMES: Final = """
-    failover pfdebug pfselftest restore-asking module|load module|loadex module|unload
+    failover pfdebug pfselftest module|load module|loadex module|unload
     digest hotkeys increx msetex sflush trimslots xackdel xcfgset xdelex xidmprecord xnack
     cluster|migration cluster|slot-stats cluster|syncslots
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
@@ -82,7 +82,15 @@ Find = Callable[[bytes], Command | None]
 
 
 class RuleError(Error):
-    """A rule is invalid. The text is Redis's."""
+    """A rule is invalid. The text is Redis's, and may quote a password.
+
+    why: the reason alone, which quotes nothing. at: the index of the rule's first word.
+    """
+
+    def __init__(self, text: str, why: str = "", at: int = 0) -> None:
+        super().__init__(text)
+        self.why: str = why or text
+        self.at: int = at
 
 
 class Denied(NamedTuple):
@@ -289,11 +297,12 @@ class User:
     def set(self, rules: Sequence[str], find: Find) -> User:
         """Return a copy with all these rules applied, or raise RuleError, naming the bad one."""
         draft = _UserDraft(self, find)
-        for rule in _joined(rules):
+        for at, rule in _joined(rules):
             try:
                 draft.apply(rule)
             except RuleError as error:
-                raise RuleError(f"Error in ACL SETUSER modifier '{rule}': {error}") from None
+                text = f"Error in ACL SETUSER modifier '{rule}': {error}"
+                raise RuleError(text, error.why, at) from None
         return draft.build()
 
 
@@ -307,12 +316,18 @@ def digest_of(password: bytes) -> str:
 
 
 def read_user(line: str, find: Find) -> User:
-    """Parse a line of an ACL file: "user NAME rule ...". Raises RuleError."""
+    """Parse a line of an ACL file: "user NAME rule ...".
+
+    Raises RuleError. It quotes nothing of the line, because any word may be a part of a password.
+    """
     words = line.split()
     if len(words) < 2 or words[0] != "user":
-        # The line is not quoted, because it may have a password.
         raise RuleError("line should start with user keyword and have a name")
-    return User(words[1]).set(words[2:], find)
+    try:
+        return User(words[1]).set(words[2:], find)
+    except RuleError as error:
+        hint = "; a password begins with > and has no blanks" if error.why == SYNTAX else ""
+        raise RuleError(f"word {error.at + 3}: {error.why}{hint}") from None
 
 
 # -- applying rules --------------------------------------------------------------------------------
@@ -449,20 +464,24 @@ def _raw(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _joined(rules: Sequence[str]) -> list[str]:
-    """Join the words of each selector in parentheses. Raises RuleError if one is not closed."""
-    joined: list[str] = []
+def _joined(rules: Sequence[str]) -> list[tuple[int, str]]:
+    """Join the words of each selector in parentheses. Raises RuleError if one is not closed.
+
+    Each rule comes with the index of its first word.
+    """
+    joined: list[tuple[int, str]] = []
     open_: list[str] = []
-    for rule in rules:
+    for at, rule in enumerate(rules):
         if open_ or (rule.startswith("(") and not rule.endswith(")")):
             open_.append(rule)
             if rule.endswith(")"):
-                joined.append(" ".join(open_))
+                joined.append((at + 1 - len(open_), " ".join(open_)))
                 open_ = []
         else:
-            joined.append(rule)
+            joined.append((at, rule))
     if open_:
-        raise RuleError(f"Unmatched parenthesis in acl selector starting at '{open_[0]}'.")
+        why = "Unmatched parenthesis in acl selector"
+        raise RuleError(f"{why} starting at '{open_[0]}'.", why, len(rules) - len(open_))
     return joined
 
 

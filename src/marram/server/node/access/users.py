@@ -366,7 +366,7 @@ class Users:
                 continue
             user = self._read(line, f"{self._path}:{number}: ")
             if user.name in found:
-                raise InvalidArgument(f"{self._path}:{number}: user {user.name} is there twice")
+                raise InvalidArgument(f"{self._path}:{number}: this user is there twice")
             found[user.name] = user
         return found
 
