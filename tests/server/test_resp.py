@@ -19,6 +19,7 @@ from marram.foundation.protocol.resp import encode
 from marram.server.app import Server
 from marram.server.listeners.connection import (
     DRAIN_IDLE_S,
+    DRAIN_MAX_S,
     HELD_HIGH_BYTES,
     OUT_HIGH_BYTES,
     WRITE_HIGH_BYTES,
@@ -643,6 +644,17 @@ def test_a_client_can_finish_sending_a_value_that_is_refused(running: Running) -
             fence(running)
             running.tick(DRAIN_IDLE_S + 1)  # it neither sends nor closes
             while running.call(lambda server: len(server.clients.connections)) > 1:
+                running.tick(1)
+
+
+def test_a_client_that_goes_on_sending_after_a_protocol_error_is_cut_off(running: Running) -> None:
+    with running.connect() as client:
+        client.send(b"*1\r\n$x\r\n")
+        assert client.rest().startswith(b"-ERR Protocol error")
+        with pytest.raises(ConnectionError):
+            for _ in range(DRAIN_MAX_S + 5):
+                client.send(wire(b"SET", b"k", b"v"))
+                fence(running)
                 running.tick(1)
 
 
