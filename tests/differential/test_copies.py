@@ -13,8 +13,10 @@ import pytest
 from marram import Unsupported
 from marram import connect as connect_handle
 from marram.foundation.protocol.replies import ErrorReply, Simple
+from tests.cli.redis_process import redis_process
 from tests.cli.running import Cli
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
+from tests.e2e.cluster import until
 from tests.ports import free_port
 from tests.server.serving import Running, serving
 
@@ -92,6 +94,17 @@ def test_connect_says_that_a_redis_is_no_marram_server(tmp_path: Path) -> None:
     port = free_port()
     with redis_server(tmp_path, port=str(port)), pytest.raises(Unsupported, match="not a marram"):
         connect_handle(f"marram://127.0.0.1:{port}")
+
+
+@pytest.mark.slow
+def test_migrate_comes_from_a_node_of_a_redis_cluster(running: Running, tmp_path: Path) -> None:
+    cluster = ("--cluster-enabled", "yes", "--cluster-port", str(free_port()))
+    with redis_process(tmp_path, *cluster) as node, connect(*running.address()) as marram:
+        node.client.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        until(lambda: node.client.cluster("info")["cluster_state"] == "ok", "the cluster")
+        node.client.set("moved", "v")
+        node.client.migrate(*running.address(), "moved", 0, 20_000)
+        assert marram.ask(b"GET", b"moved") == b"v"
 
 
 def test_migrate_goes_to_redis_and_back(running: Running, tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ Threading: DUMP is a pure handler, RESTORE a control handler (spec.py).
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -115,6 +116,20 @@ def _decoded(payload: bytes) -> tuple[int, bytes]:
 
 _row: Final = partial(row, "generic", since="2.6.0")
 
+_RESTORE: Final = _row(
+    "restore",
+    restore,
+    -4,
+    "denyoom write",
+    "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+    "Stores a value from DUMP, marram's or Redis's.",
+    access="OW update",
+    events=Events(key_added="restore"),
+    categories="keyspace dangerous",
+    control=True,
+    complexity="O(N)",
+)
+
 ROWS: Final[tuple[Command, ...]] = (
     _row(
         "dump",
@@ -125,17 +140,12 @@ ROWS: Final[tuple[Command, ...]] = (
         "Gives a value as bytes that RESTORE takes.",
         tips="nondeterministic_output",
     ),
-    _row(
-        "restore",
-        restore,
-        -4,
-        "denyoom write",
-        "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-        "Stores a value from DUMP, marram's or Redis's.",
-        access="OW update",
-        events=Events(key_added="restore"),
-        categories="keyspace dangerous",
-        control=True,
-        complexity="O(N)",
+    _RESTORE,
+    replace(
+        _RESTORE,
+        name="restore-asking",
+        flags=_RESTORE.flags | {"asking"},
+        summary="The RESTORE that MIGRATE sends from a node of a Redis Cluster.",
+        since="3.0.0",
     ),
 )

@@ -44,6 +44,18 @@ def test_a_file_comes_back_and_is_made_in_pieces() -> None:
     assert list(read_file(io.BytesIO(b"".join(pieces)))) == [Library(b"#!lua name=x"), *ROWS]
 
 
+def test_a_file_from_before_checksums_is_read() -> None:
+    zipmap = b"\x02\x01f\x02\x01v1?\x01g\x01\x00w\xff"  # the first value has an unused byte
+    parts = b"\xfe\x00\x00\x01k\x01v\x09\x01h" + bytes([len(zipmap)]) + zipmap
+    fields = made_by(HASH, step(ADD, [b"f", b"v1", b"g", b"w"]))
+    for version in range(1, 5):
+        rows = read_file(io.BytesIO(b"REDIS%04d%b\xff" % (version, parts)))
+        assert list(rows) == [(0, b"k", b"v", 0, TYPE_STRING), (0, b"h", fields, 0, HASH)]
+    for cut_short in (b"REDIS0004" + parts, b"REDIS0005" + parts + b"\xff"):
+        with pytest.raises(InvalidArgument, match="cut short"):
+            list(read_file(io.BytesIO(cut_short)))
+
+
 def test_damage_is_told_with_its_place() -> None:
     whole = b"".join(pieces_of_file([], ROWS))
     for damaged in (

@@ -1,6 +1,7 @@
 """Redis's RDB files: many keys with their deadlines, and function libraries.
 
     file        "REDIS" or "VALKEY" and the version, parts, ff and the CRC-64 of all before it
+                (before version 5 without the CRC)
     part        fe database | fb two counts | fa name value | f5 text of a library | key
     key         [fc deadline, ms since 1970, u64] form, key, value
 
@@ -42,6 +43,7 @@ PIECE_BYTES: Final = knob("interchange.rdb_file.piece_bytes", 64 << 10)
 
 _HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)([0-9]{3,4})")
 _HEAD_BYTES: Final = 9
+_CHECKSUM_VERSION: Final = 5
 _READ_BYTES: Final = knob("interchange.rdb_file.read_bytes", 1 << 20)
 _LIBRARY, _AUX, _COUNTS, _UNTIL_MS, _UNTIL_S, _DATABASE, _END = (
     0xF5,
@@ -218,6 +220,8 @@ def _read(reader: _FileReader) -> Iterator[Row | Library | OtherKey]:
             else:
                 yield database, key, value, deadline_ms, type_
             deadline_ms = 0
+    if reader.version < _CHECKSUM_VERSION:
+        return
     computed = reader.checksum()
     stated = int.from_bytes(reader.take(8), "little")
     if stated not in (0, computed):  # 0: the writer had checksums turned off

@@ -207,6 +207,18 @@ def _from_ziplist(data: bytes) -> Iterator[bytes]:
             yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
 
 
+def _from_zipmap(data: bytes) -> Iterator[bytes]:
+    """Yield the fields and values of a small hash, as Redis stored it before 2.6."""
+    reader, is_value = Reader(data), False
+    reader.take(1)
+    while (size := reader.take(1)[0]) != 0xFF:
+        if size == 0xFE:
+            size = int.from_bytes(reader.take(4), "little")
+        unused = reader.take(1)[0] if is_value else 0
+        yield reader.take(size + unused)[:size]
+        is_value = not is_value
+
+
 def _from_intset(data: bytes) -> Iterator[bytes]:
     reader = Reader(data)
     width, count = struct.unpack("<II", reader.take(8))
@@ -460,6 +472,7 @@ _FORMS: Final[dict[int, _Form]] = {
     4: (HASH, lambda r: step(ADD, r.strings(2))),
     5: (SORTED_SET, _with_doubles),
     7: ("of a module", skip_module),
+    9: (HASH, lambda r: step(ADD, list(_from_zipmap(r.string())))),
     10: (LIST, lambda r: step(PUSH_TAIL, list(_from_ziplist(r.string())))),
     11: (SET, lambda r: step(ADD, list(_from_intset(r.string())))),
     12: (SORTED_SET, lambda r: _scored(list(_from_ziplist(r.string())))),
