@@ -21,6 +21,7 @@ they continue with the owner that new processes find.
 * If the starter is killed, the owner starts all the same, since other processes may wait for it.
 * Whatever happens, the process exits in the end, which releases the directory.
 * owner.log stays below LOG_MAX bytes.
+* A deploy may remove the files of the owner's release, so it imports what it needs at the start.
 
 Not here: how an owner is started (connect.py), and serving requests (marram.server).
 Threading: the event loop's thread.
@@ -32,7 +33,8 @@ import asyncio
 import json
 import os
 import socket
-from collections.abc import Callable, Iterator
+import traceback
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict, replace
 from importlib import import_module
@@ -73,6 +75,14 @@ _NOTICE_S: Final = 1.5  # an unreachable owner has noticed that by then
 # How long to wait if LOCK names no owner: its holder may be an owner that is starting or exiting.
 _OTHER_HOLDER_S: Final = 1.0
 _LINGER_OPENINGS: Final = 10
+# What a server imports only when a request needs it.
+_LATE_MODULES: Final = (
+    "decimal",
+    "lupa.lua51",
+    "marram.storage.tools.backup",
+    "marram.storage.tools.verify",
+)
+_LATE_LSM_MODULES: Final = ("marram.storage.engines.lsm.verify",)
 
 
 def main(text: str) -> None:
@@ -81,6 +91,8 @@ def main(text: str) -> None:
     try:
         owner = Owner(**json.loads(text))
         code = owner.run()
+    except BaseException:
+        traceback.print_exc()  # into owner.log; os._exit() would drop it
     finally:
         os._exit(code)
 
@@ -137,8 +149,11 @@ class Owner:
 
     async def _serve(self, config: ServerConfig) -> int:
         try:
+            _preload(_LATE_MODULES)
             lock_holder = self._wait_for_starter()
             server = await self._start_server(config)
+            if server.store.engine.name == LSM:
+                _preload(_LATE_LSM_MODULES)
             if lock_holder is not None:
                 await _take_over_lock(server, lock_holder)
         except Exception as error:
@@ -262,6 +277,12 @@ class Owner:
         with suppress(BrokenPipeError):  # the starter was killed
             os.write(self._status_fd, text)
         os.close(self._status_fd)
+
+
+def _preload(modules: Iterable[str]) -> None:
+    for name in modules:
+        with suppress(ImportError):  # the request that needs a missing extra reports that
+            import_module(name)
 
 
 async def _take_over_lock(server: Server, sock: socket.socket) -> None:

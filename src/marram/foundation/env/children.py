@@ -35,8 +35,12 @@ _KILL_S = 10.0
 ISOLATED: Final = ("-P", "-S")
 """A child's Python imports nothing from its directory, and needs no `site`: see module_paths()."""
 
-# Python may be unable to start without the first. The others say where it may write.
-_KEPT_VARIABLES: Final = ("PYTHONHOME", "PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX")
+_KEPT_VARIABLES: Final = (
+    "PYTHONHOME",  # Python may be unable to start without it
+    "PYTHON_GIL",  # marram needs the GIL
+    "PYTHONDONTWRITEBYTECODE",  # these two say where Python may write
+    "PYTHONPYCACHEPREFIX",
+)
 
 # Not `python -m`, which would search the current directory and PYTHONPATH first. The standard
 # library comes first here, so that no module installed next to marram can shadow it.
@@ -158,11 +162,14 @@ def is_python(path: str | None) -> bool:
 def isolated_variables() -> dict[str, str]:
     """A child's environment: this process's, without what would change how its Python runs."""
     kept = () if sys.flags.ignore_environment else _KEPT_VARIABLES
-    return {
+    variables = {
         name: text
         for name, text in os.environ.items()
         if not name.startswith("PYTHON") or name in kept
     }
+    if sys._xoptions.get("gil") == "1":
+        variables["PYTHON_GIL"] = "1"
+    return variables
 
 
 def module_paths() -> list[str]:

@@ -107,10 +107,10 @@ class Lua(Interpreter):
         self._host = host
         self._registered: list[Function] = []  # by the library that is being loaded
         self._compile, self._start, self._load = self.begin(
-            _source("sandbox"),
+            _SOURCES["sandbox"],
             b"=sandbox",
-            _source("cjson"),
-            _source("cmsgpack"),
+            _SOURCES["cjson"],
+            _SOURCES["cmsgpack"],
             max_bytes >> 10,
             version.encode(),
         )
@@ -257,6 +257,10 @@ class Lua(Interpreter):
 def _source(name: str) -> bytes:
     with open(os.path.join(os.path.dirname(__file__), f"{name}.lua"), "rb") as file:
         return file.read()
+
+
+# Read now, because a server may outlive the files of its release.
+_SOURCES: Final = {name: _source(name) for name in ("sandbox", "cjson", "cmsgpack")}
 
 
 def _make_words(given: list[Any]) -> str:

@@ -1,0 +1,71 @@
+"""The background owner as a process: what it starts with, and what it leaves in its log."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+import pytest
+
+import marram
+from marram.foundation.env.children import isolated_variables
+from marram.foundation.env.processes import start_detached
+from tests.shared.crowd import owners
+from tests.shared.test_processes import PATIENCE_S, kill, until
+
+OLD_RELEASE = """
+import sys
+sys.path[:] = [*sys.argv[3:], *sys.path]
+import marram
+marram.open(sys.argv[1], engine=sys.argv[2]).close()
+client = marram.redis(sys.argv[1])
+print(client.ping(), flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+def test_an_owner_outlives_the_files_of_its_release(tmp_path, engine):
+    data, source, packages = tmp_path / "data", tmp_path / "source", tmp_path / "packages"
+    source.symlink_to(Path(marram.__file__).parents[1])
+    packages.symlink_to(sysconfig.get_path("platlib"))
+    command = [sys.executable, "-S", "-c", OLD_RELEASE, data, engine, source, packages]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as old:
+        assert old.stdout.readline() == b"True\n"
+        (owner,) = owners(str(data))
+        source.unlink()
+        packages.unlink()
+        try:
+            with marram.redis(data) as new, marram.open(data, shared=True) as db:
+                assert new.eval("return cjson.encode({1})", 0) == b"[1]"
+                assert new.incrbyfloat("number", 0.1) == 0.1
+                assert new.info("everything")["process_id"] == owner
+                for _ in range(2):
+                    db.put(b"k", b"v")
+                    db.checkpoint()
+                db.compact()
+                db.verify()
+                db.backup(tmp_path / "backup")
+            assert owners(str(data)) == [owner]
+        finally:
+            old.communicate(timeout=PATIENCE_S)
+            kill(owner)
+
+
+def test_an_unexpected_exception_is_in_the_owners_log(tmp_path):
+    log = tmp_path / "owner.log"
+    start_detached("marram.shared.owner", "{}", [], str(log))
+    until(lambda: "TypeError" in log.read_text())
+    assert "Traceback" in log.read_text()
+
+
+def test_a_child_keeps_the_gil_that_its_parent_asked_for(monkeypatch):
+    monkeypatch.setenv("PYTHON_GIL", "1")
+    assert isolated_variables()["PYTHON_GIL"] == "1"
+    monkeypatch.delenv("PYTHON_GIL")
+    assert "PYTHON_GIL" not in isolated_variables()
+    monkeypatch.setattr(sys, "_xoptions", {"gil": "1"})
+    assert isolated_variables()["PYTHON_GIL"] == "1"
