@@ -69,6 +69,30 @@ def test_an_edit_keeps_the_formatting_of_json(page: Any, server: Client) -> None
     assert server.ask(b"PEXPIRETIME", b"k") == int(LATER)
 
 
+def test_an_edit_that_breaks_json_is_saved_only_at_the_second_try(
+    page: Any, server: Client
+) -> None:
+    server.ask(b"SET", b"k", b'{"a":1}')
+    show(page, b"k")
+    button(page, "Edit").click()
+    page.locator("textarea.value").fill('{"a":2,}')
+    button(page, "Save").click()
+    page.get_by_text("The value was JSON").wait_for()
+    assert server.ask(b"GET", b"k") == b'{"a":1}'
+    button(page, "Save anyway").click()
+    page.locator("pre.value").wait_for()
+    assert server.ask(b"GET", b"k") == b'{"a":2,}'
+
+    server.ask(b"HSET", b"h", b"f", b"[1]")
+    show(page, b"h")
+    button(page, "Edit").click()
+    page.locator("dialog textarea").fill("[1,")
+    assert "The value was JSON" in refusal(page, "Save")
+    assert server.ask(b"HGET", b"h", b"f") == b"[1]"
+    submit(page, "Save anyway")
+    assert server.ask(b"HGET", b"h", b"f") == b"[1,"
+
+
 def test_a_value_that_the_form_would_alter_cannot_be_edited(page: Any, server: Client) -> None:
     server.ask(b"RPUSH", b"k", b"a\r\nb\n", b"a\rb", b"\xff")
     show(page, b"k")

@@ -106,7 +106,7 @@ function Form({ act, row, name, type, onDone, onClose }) {
   const text = kind.edited(row), ends = lineEnds(text), edited = kind.fields.at(-1);
   function plan(form) {
     const typed = form(edited[0]).replaceAll("\n", ends);
-    return guarded(typed === text ? { commands: [] } : kind.edit(name, row, typed));
+    return typed === text ? { commands: [] } : { ...guarded(kind.edit(name, row, typed)), edited: [text, typed] };
   }
   return html`<${ChangeDialog} ...${about} title="Edit the element" plan=${plan}>
     ${kind.fields.length > 1 && html`<p class="field"><span>${kind.fields[0][1]}</span><code>${cell(row[0])}</code></p>`}

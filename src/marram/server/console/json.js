@@ -23,3 +23,17 @@ export function indentedJson(text) {
   }
   return lines;
 }
+
+/** Why an edit has broken a JSON object, array or string; null if it has not. A number may be any text. */
+export function brokenJson(before, after) {
+  return /^\s*[[{"]/.test(before) && !jsonError(before) ? jsonError(after) : null;
+}
+
+function jsonError(text) {
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return error.message;
+  }
+}

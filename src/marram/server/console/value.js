@@ -87,13 +87,15 @@ function Text({ name, value, total, onChange }) {
   const ends = total <= SHOWN_MAX ? lineEnds(value) : null;
   const [draft, setDraft] = useState(null);
   const [error, setError] = useState(null);
-  const { save, lost } = useChange();
+  const { save, lost, isWarned } = useChange();
   const editor = useRef(null);
   useEffect(() => { uncorrected(editor.current); editor.current?.focus(); }, [draft === null]);
   async function submit() {
     const text = draft.replaceAll("\n", ends);
     try {
-      await save({ checks: [[["GET", name], value]], commands: [["SET", name, text, "KEEPTTL"]] });
+      await save({
+        checks: [[["GET", name], value]], commands: [["SET", name, text, "KEEPTTL"]], edited: [value, text],
+      });
       onChange();
     } catch (refused) {
       setError(refused);
@@ -105,7 +107,7 @@ function Text({ name, value, total, onChange }) {
   }
   return html`<div class="part"><div class="bar"><span class="note">Ctrl+Enter saves, Escape stops</span>
       <button onClick=${() => (lost ? onChange() : setDraft(null))}>Cancel</button>
-      <button class="main" onClick=${submit}>${lost ? "Save anyway" : "Save"}</button></div>
+      <button class="main" onClick=${submit}>${isWarned ? "Save anyway" : "Save"}</button></div>
     <${Problem} error=${error} /><${Lost} lost=${lost} />
     <textarea ref=${editor} class="value" aria-label="Value" autocapitalize="off"
       value=${draft} onInput=${(event) => setDraft(event.target.value)}
