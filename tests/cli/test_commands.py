@@ -91,6 +91,8 @@ def test_the_version_is_printed(cli):
         (["get", "--dir", "d", "--connect", "h", "a"], "--dir or --connect, not both"),
         (["get", "--ask-password", "a"], "--ask-password needs --connect"),
         (["get", "--connect", "a:b:c", "a"], "'a:b:c' is not HOST:PORT"),
+        (["get", "--connect", ":secret@a:1", "a"], " '...@a:1' is not HOST:PORT"),
+        (["serve", "--password", "two", "words"], "unexpected argument; put a password"),
         (["put", "a"], "give VALUE, or --stdin"),
         (["put", "a", "b", "--stdin"], "give VALUE, or --stdin"),
         (["put", "a", "b", "--ttl", "0"], "--ttl"),
@@ -201,6 +203,38 @@ def test_delete_of_a_missing_key_succeeds(cli, store):
         "ok": True,
         "deleted": 0,
     }
+
+
+def test_scan_says_that_it_leaves_out_the_collections_in_its_range(cli, tmp_path):
+    with marram.open(tmp_path) as db:
+        db.put_many({b"a": b"", b"z": b""})
+        db.hash(b"m")[b"field"] = b""
+    for options, keys, is_noted in (
+        ([], "a z", True),
+        (["--limit", 2, "--reverse"], "z a", True),
+        (["--limit", 1], "a", False),
+        (["--limit", 1, "--reverse"], "z", False),
+        (["--limit", 0], "", False),
+        (["--prefix", "z"], "z", False),
+    ):
+        done = cli("scan", "--keys", "--dir", tmp_path, *options)
+        assert (done.code, done.text.split()) == (0, keys.split())
+        assert ("such as m;" in done.error) == is_noted, options
+
+
+def test_a_directory_with_only_markers_becomes_a_store_and_keeps_them(cli, tmp_path):
+    markers = {".gitkeep", ".keep", ".gitignore", "CACHEDIR.TAG"}
+    new, copy = tmp_path / "new", tmp_path / "copy"
+    for directory in (new, copy):
+        directory.mkdir()
+        for name in markers:
+            (directory / name).touch()
+    cli.ok("put", "k", "v", "--dir", new)
+    cli.ok("backup", copy, "--dir", new)
+    for directory in (new, copy):
+        assert cli.ok("get", "k", "--dir", directory) == "v"
+        cli.ok("verify", "--dir", directory)
+        assert markers < {path.name for path in directory.iterdir()}
 
 
 def test_keyspaces_are_chosen_by_number(cli, store):

@@ -112,6 +112,55 @@ def test_files_with_byte_order_marks_may_be_concatenated(cli, form):
     assert stored() == {key: {"id": key, "n": "x"} for key in "ab"}
 
 
+@pytest.mark.parametrize("delimiter", "\t|")
+def test_quotes_that_may_be_ordinary_characters_swallow_no_rows(cli, delimiter):
+    table = 'id,title\n1,"Heroes\n2,Low\n3,Single 12"\n4,Lodger\n'.replace(",", delimiter)
+    for text in (table, table.replace('12"', "12")):
+        Path("songs").write_text(text)
+        done = cli("load", "songs", "--key", "id", "--dir", "data")
+        assert done.code == 1 and "nothing was loaded" in done.error
+        cli.ok(*shlex.split(done.error.partition("Try: marram ")[2]))
+        assert (list(stored()), stored()["1"]["title"]) == (["1", "2", "3", "4"], '"Heroes')
+    quoted = cli.ok("load", "--key", "id", "--quotes", "--dir", "other", stdin=table.encode())
+    assert quoted == "OK (2 records)\n"
+
+
+def test_a_cell_that_may_have_swallowed_rows_is_noted(cli):
+    for table in (b'id,a\n1,"x\n2,y"\n3,"x\n4,y"\n', b'id\ta\tb\n1\t"x\ty\n2\tz"\n3\t\t\n'):
+        done = cli("load", "--key", "id", "--dir", "data", stdin=table)
+        assert done.text == "OK (2 records)\n" and "lines 2 to 3 are one row" in done.error
+
+
+def test_a_later_header_is_followed(cli):
+    for number, (more, record) in enumerate(
+        (
+            ("name,city,id\nBob,Bonn,2", {"id": "2", "name": "Bob", "city": "Bonn"}),
+            ("City, ID,Name,\nBonn,2,Bob,", {"id": "2", "name": "Bob", "city": "Bonn"}),
+            ("\ufeffid,city\n2,Bonn", {"id": "2", "city": "Bonn"}),
+            ("n,id,name,city\n9,2,Bob,", {"n": "9", "id": "2", "name": "Bob", "city": ""}),
+        )
+    ):
+        table = f"id,name,city\n1,Ada,Kiel\n\n{more}".encode()
+        done = cli("load", "--key", "id", "--dir", number, stdin=table)
+        assert done.text == "OK (2 records)\n" and "line 4 is another header" in done.error, more
+        assert stored(str(number))["2"] == record
+
+
+def test_a_row_that_may_be_a_header_with_other_names_is_noted(cli):
+    done = cli("load", "--key", "id", "--dir", "data", stdin=b"id,name\n1,Ada\n\nid,city\n2,Bonn")
+    assert "line 4 looks like another header" in done.error
+
+
+def test_the_ids_of_mongoexport_are_keys(cli):
+    records = [{"_id": {"$oid": "65a1"}, "status": "new"}, {"_id": {"$numberLong": "7"}}]
+    lines = "\n".join(map(json.dumps, records)).encode()
+    assert "--key _id" in cli("load", "--dir", "data", stdin=lines).error
+    cli.ok("load", "--key", "_id", "--dir", "data", stdin=lines)
+    assert stored() == {"65a1": records[0], "7": records[1]}
+    compound = cli("load", "--key", "_id", "--dir", "data", stdin=b'[{"_id": {"a": 1}, "b": "x"}]')
+    assert compound.code == 1 and "Try" not in compound.error
+
+
 def test_json_is_stored_with_its_digits(cli):
     cli.ok("load", "--key", "id", stdin=b'[{"id": 1.10,\n  "n": [12345678901234567890, 1e400]}]')
     assert cli.ok("get", "1.10") == '{"id": 1.10,"n": [12345678901234567890, 1e400]}'

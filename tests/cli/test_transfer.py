@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import io
 import itertools
 import json
@@ -152,6 +153,23 @@ def test_a_dump_whose_feed_ends_early_fails(cli, tmp_path, monkeypatch):
         done = cli("dump", "--connect", ":".join(map(str, running.address())), tmp_path / "file")
     assert "ended early" in done.error
     assert not (tmp_path / "file").exists()
+
+
+def test_only_its_owner_can_read_a_dump(cli, store, tmp_path):
+    (tmp_path / "resumed.part").touch(0o644)
+    for name in ("new", "resumed"):
+        cli.ok("dump", "--dir", store, tmp_path / name)
+        assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
+
+
+def test_a_dump_is_what_its_name_says_or_says_what_it_is(cli, store, tmp_path):
+    lines = cli("dump", "--dir", store).out
+    cli.ok("dump", "--dir", store, tmp_path / "all.jsonl.GZ")
+    assert gzip.decompress((tmp_path / "all.jsonl.GZ").read_bytes()) == lines
+    for name in ("all.csv", "all.csv.gz", "all.jsonl.xz"):
+        done = cli("dump", "--dir", store, tmp_path / name)
+        assert (done.code, done.out) == (0, b"") and "has JSON Lines" in done.error
+    assert (tmp_path / "all.csv").read_bytes() == lines
 
 
 def test_a_dump_replaces_no_file(cli, store, tmp_path):

@@ -70,6 +70,7 @@ class _Plan:
     within: str | None
     prefix: bytes
     keyspace: int
+    quotes: bool | None
 
 
 class _Report:
@@ -146,6 +147,11 @@ def _encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | 
     help="The file's encoding [UTF-8, UTF-16, or for records Windows-1252].",
 )
 @click.option(
+    "--quotes/--no-quotes",
+    default=None,
+    help="Whether a table's cells may be quoted [yes, but stop where that is in doubt].",
+)
+@click.option(
     "-n",
     "--keyspace",
     "into",
@@ -163,6 +169,7 @@ def load(
     prefix: str,
     within: str | None,
     encoding: str | None,
+    quotes: bool | None,
     into: int | None,
     no_create: bool,
     engine: str | None,
@@ -186,7 +193,7 @@ def load(
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
     if key is not None and (by_name or not key):
         raise click.UsageError("give --key with the name of a field, or --by-name")
-    plan = _Plan(key, within, os.fsencode(prefix), into or 0) if key or by_name else None
+    plan = _Plan(key, within, os.fsencode(prefix), into or 0, quotes) if key or by_name else None
     if plan is None and (prefix or within is not None or into is not None):
         raise click.UsageError("--prefix, --in and --keyspace need --key or --by-name")
     report = _Report()
@@ -295,7 +302,7 @@ def _load_records(
     elif plan.key is None or plan.within is not None:
         raise NeedsOptions("--by-name and --in are for a JSON object", csv_options(head))
     else:
-        records = csv_records(text, head, plan.key, report)
+        records = csv_records(text, head, plan.key, report, plan.quotes)
     slices = unique_slices(records, report)
     try:
         first = list(islice(slices, 1))  # a refusal does not wait for a large store to open

@@ -9,6 +9,7 @@ Threading: the main thread.
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 
 import click
 
@@ -22,6 +23,7 @@ from marram.cli.options import (
     print_json,
     write_bytes,
 )
+from marram.errors import Error
 
 EXIT_MISSING = 1
 
@@ -134,7 +136,7 @@ def scan(
     """Print keys and values in key order.
 
     Each line has the key, a tab and the value. Anything but plain text is quoted with escapes.
-    --json prints one JSON object per line.
+    --json prints one JSON object per line. Collections are left out, with a note on stderr.
     """
     from marram.cli.shell.parse import quote
 
@@ -142,14 +144,12 @@ def scan(
         return quote(data) if coding.name == "text" else coding.write(data).decode("ascii")
 
     with location.open(read_only=True) as db:
-        pairs = db.scan(
-            coding.read(prefix),
-            None if start is None else coding.read(start),
-            None if stop is None else coding.read(stop),
-            reverse,
-            limit,
-        )
-        for key, value in pairs:
+        low = None if start is None else coding.read(start)
+        high = None if stop is None else coding.read(stop)
+        pairs = db.scan(coding.read(prefix), low, high, reverse, limit)
+        for count, (key, value) in enumerate(pairs, 1):
+            if count == limit:  # what lies beyond was not asked for
+                low, high = (key, high) if reverse else (low, key)
             if as_json:
                 record = _record(key, value)
                 print_json(
@@ -159,6 +159,14 @@ def scan(
                 # Not click.echo(), which flushes every line.
                 line = shown(key) if keys_only else f"{shown(key)}\t{shown(value)}"
                 sys.stdout.write(line + "\n")
+        sys.stdout.flush()
+        with suppress(Error):  # a user may have the right to scan, and no other
+            for key in db.keys_of(None, coding.read(prefix), low, high, 0 if limit == 0 else 1):
+                click.echo(
+                    f"Note: scan leaves out hashes, lists, sets and streams, such as {shown(key)}; "
+                    "`marram dump` prints them too",
+                    err=True,
+                )
 
 
 def _record(key: bytes, value: bytes) -> dict[str, str]:

@@ -10,10 +10,12 @@ Threading: the main thread, which also reports the progress.
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from collections.abc import Generator, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, BinaryIO
 
 import click
@@ -41,6 +43,12 @@ if TYPE_CHECKING:
 
 Rows = Generator[list[Row], None, None]
 
+_OTHER_FORMATS = (
+    *(".csv", ".tsv", ".xlsx", ".json", ".xml", ".yaml", ".parquet", ".sql", ".sqlite", ".rdb"),
+    *(".bz2", ".xz", ".zst", ".lz4", ".zip", ".7z", ".tar", ".tgz"),
+)
+_GZIP_LEVEL = 6  # that of the program gzip; Python's default is several times slower
+_FILE_MODE = 0o600
 _PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
 # Rows that are larger in all are converted to lines one by one.
 _JOINED_BYTES = knob("cli.transfer.joined_bytes", 4 << 20)
@@ -61,7 +69,7 @@ def dump(location: Location, only: int | None, file: str) -> None:
 
     {"key": ..., "value": ..., "deadline_ms"?: ..., "keyspace"?: ...}; "key_base64" and
     "value_base64" where the bytes are not UTF-8. Users and functions are left out; a backup has
-    them.
+    them. A FILE that ends with .gz is gzipped. Only its owner can read it.
     """
     with ExitStack() as stack:
         on_progress = stack.enter_context(progress.show("dump"))
@@ -71,8 +79,13 @@ def dump(location: Location, only: int | None, file: str) -> None:
         if file == "-":
             _write(sys.stdout.buffer, rows)
             return
-        with _new_file(file) as target:
-            _write(target, rows)
+        name = file.lower()
+        target = stack.enter_context(_new_file(file))
+        if name.endswith(".gz"):
+            target = stack.enter_context(_gzipped(target))
+        _write(target, rows)
+    if name.removesuffix(".gz").endswith(_OTHER_FORMATS):
+        click.echo(f"Note: {file} has JSON Lines, the only format that dump writes", err=True)
 
 
 def all_rows(db: DB | RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
@@ -146,6 +159,14 @@ def _write(target: BinaryIO, slices: Iterable[list[Row]]) -> None:
 
 
 @contextmanager
+def _gzipped(target: BinaryIO) -> Iterator[BinaryIO]:
+    import gzip
+
+    with gzip.GzipFile("", "wb", _GZIP_LEVEL, target) as file, io.BufferedWriter(file) as buffered:
+        yield buffered
+
+
+@contextmanager
 def _new_file(path: str) -> Iterator[BinaryIO]:
     """Yield PATH.part for writing; on success, sync it and rename it to `path`."""
     import fcntl
@@ -155,7 +176,9 @@ def _new_file(path: str) -> Iterator[BinaryIO]:
     env, part = posix_env(), f"{path}.part"
     if os.path.lexists(part) and (os.path.islink(part) or not os.path.isfile(part)):
         raise click.UsageError(f"{part} is in the way")
-    with open(part, "ab") as file:
+    # Not env.open(), which for root would give the file to the owner of its directory.
+    private = partial(os.open, mode=_FILE_MODE)  # noqa: TID251
+    with open(part, "ab", opener=private) as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -163,7 +186,9 @@ def _new_file(path: str) -> Iterator[BinaryIO]:
         if os.path.lexists(path):  # another process has just finished the same dump
             env.remove(part)
             raise click.UsageError(f"{path} exists; name a new file")
-        file.truncate(0)  # a crash may have left it
+        file.truncate(0)  # a crash may have left it, also one of a release with a wider mode
+        with suppress(OSError):  # some file systems have no modes
+            os.fchmod(file.fileno(), _FILE_MODE)
         try:
             yield file
             file.flush()

@@ -56,8 +56,10 @@ OWNER_LOG = "owner.log"
 OWNER_TOUCHES = "owner.touches"
 LOST_FOUND = "lost+found"
 """A new file system has this in its root, and that root may be a store's directory."""
-LEFT_BY_SYSTEM = frozenset((LOST_FOUND, ".DS_Store"))
-"""A directory that has only these counts as empty. macOS's Finder leaves the second."""
+KEPT = frozenset((LOST_FOUND, ".gitkeep", ".keep", ".gitignore", "CACHEDIR.TAG"))
+"""What marram never removes. Projects and tools mark a directory with these files."""
+LEFT_BY_SYSTEM = KEPT | {".DS_Store"}
+"""A directory that has only these counts as empty. macOS's Finder leaves the last."""
 
 _NAMES = frozenset(
     {

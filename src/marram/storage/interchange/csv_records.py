@@ -14,6 +14,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import re
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -34,6 +35,8 @@ MAX_CHARACTERS: Final = 16 << 20
 """The longest cell, and the longest line. It bounds what a quote that is never closed can cost."""
 
 _DELIMITERS: Final = ",;\t|"
+_OF_DATABASES: Final = "\t|"  # MySQL, PostgreSQL and SQLite export these without quoting cells
+_LINE_BREAK: Final = re.compile(r"[\r\n]")
 _TOTALS: Final = frozenset(("total", "totals", "total:", "grand total", "summe", "gesamt"))
 _SEARCHED_ROWS: Final = 50
 _to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -71,16 +74,27 @@ def csv_options(head: str) -> list[str]:
     return [] if key[0].isdigit() else ["--key", key]  # a number or a date is data
 
 
-def csv_records(text: TextIO, head: str, key: str, report: Report) -> Iterator[Record]:
-    """Yield the rows below the header. head: the beginning of `text`. Raises InvalidArgument."""
+def csv_records(
+    text: TextIO, head: str, key: str, report: Report, quotes: bool | None = None
+) -> Iterator[Record]:
+    """Yield the rows below the header. Raises InvalidArgument.
+
+    head: the beginning of `text`. quotes: whether cells may be quoted; None if that is not known.
+    """
     header, key = _header(head, key)
     if header.has_title:
         report.note(f"the header is on line {header.line}; the text above it is not loaded")
-    names = header.columns
-    unnamed = set(names).difference(header.names)
-    width, named, key_at = len(names), len(header.names), header.names.index(key)
-    for line, cells in _rows(text, header):
-        if len(cells) != width:
+    spellings = {key, key.lower(), key.upper(), key.capitalize()}
+    spellings |= {f" {each}" for each in spellings} | {f"{each} " for each in spellings}
+    names, unnamed, named, key_at = _layout(header, key)
+    for line, cells in _rows(text, header, key, report, quotes):
+        if not spellings.isdisjoint(cells) and (again := _as_header(cells, header, key)):
+            if again.names != header.names:
+                report.note(f"line {line} is another header; the rows below it follow that one")
+                header = again
+                names, unnamed, named, key_at = _layout(header, key)
+            continue
+        if len(cells) != (width := len(names)):
             if any(map(str.strip, cells[named:])) or (len(cells) == 1 < named and cells[0].strip()):
                 report.skip(line, f"the header has {width} cells, and this row {len(cells)}")
                 continue
@@ -92,11 +106,43 @@ def csv_records(text: TextIO, head: str, key: str, report: Report) -> Iterator[R
         elif found != key or list(map(str.strip, cells[:named])) != header.names:
             if found.lower() in _TOTALS:
                 report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
+            elif found in names and not spellings.isdisjoint(cells):
+                report.note(f"line {line} looks like another header, but is loaded as {found!r}")
             record = dict(zip(names, cells, strict=False))
             for name in unnamed:
                 if not record[name]:
                     del record[name]
             yield line, found, _to_json(record)
+
+
+def _layout(header: _Row, key: str) -> tuple[list[str], set[str], int, int]:
+    """Return the columns, those without a name, where the named ones end, and the key's index."""
+    names = header.columns
+    return names, set(names).difference(header.names), len(header.names), header.names.index(key)
+
+
+def _as_header(cells: list[str], header: _Row, key: str) -> _Row | None:
+    """Return a row as the header of a further file; None if it is data.
+
+    Such a header has the same names in any order or case, or has only gained or only lost some.
+    """
+    known = {name.lower(): name for name in header.names}
+    names = [
+        name if name in header.names else known.get(name.lower(), name) for name in _names(cells)
+    ]
+    old, new = set(header.names) - {""}, set(names) - {""}
+    is_related = len(old & new) > 1 and (old < new or new < old) and len(new) == len(cells)
+    if key not in new or len(new) < sum(map(bool, names)) or not (old == new or is_related):
+        return None
+    return header._replace(names=names, cells=len(cells))
+
+
+def _names(cells: list[str]) -> list[str]:
+    """Return the cells without the blanks around them, and without the empty ones at the end."""
+    names = [cell.strip() for cell in cells]
+    while names and not names[-1]:
+        names.pop()
+    return names
 
 
 def _header(head: str, key: str) -> tuple[_Row, str]:
@@ -111,6 +157,9 @@ def _header(head: str, key: str) -> tuple[_Row, str]:
         key=lambda row: (split[row.delimiter] if row.cells > 1 else 0, len(row.names)),
         default=_likely_header(rows),
     )
+    if found:  # a further file may have added columns
+        alike = (row for row in found if row.delimiter == header.delimiter and row.width > 1)
+        header = next((row for row in alike if set(row.names) <= set(header.names)), header)
     try:
         "".join(header.names).encode()
     except UnicodeEncodeError:
@@ -155,9 +204,7 @@ def _first_rows(head: str) -> list[_Row]:
         block = 0
         with suppress(csv.Error):  # it may be the wrong delimiter
             for cells in islice(reader, _SEARCHED_ROWS):
-                names = [cell.strip() for cell in cells]
-                while names and not names[-1]:
-                    names.pop()
+                names = _names(cells)
                 if not names:
                     block += 1
                 elif not names[0].startswith("sep="):
@@ -169,24 +216,52 @@ def _first_rows(head: str) -> list[_Row]:
     return rows
 
 
-def _rows(text: TextIO, header: _Row) -> Iterator[tuple[int, list[str]]]:
+def _rows(
+    text: TextIO, header: _Row, key: str, report: Report, quotes: bool | None
+) -> Iterator[tuple[int, list[str]]]:
     """Yield the rows below the header, each with the line on which it begins."""
-    lines = islice(_lines(text), header.line, None)
     reader = csv.reader(
-        lines, delimiter=header.delimiter, skipinitialspace=header.is_spaced, strict=True
+        islice(_lines(text), header.line, None),
+        delimiter=header.delimiter,
+        skipinitialspace=header.is_spaced,
+        quoting=csv.QUOTE_NONE if quotes is False else csv.QUOTE_MINIMAL,
+        strict=True,
     )
+    is_in_doubt = quotes is None
+    may_lack_quotes = is_in_doubt and header.delimiter in _OF_DATABASES
+    without_quotes = ["--key", key, "--no-quotes"] if may_lack_quotes else []
     line, usual_limit = header.line + 1, csv.field_size_limit(MAX_CHARACTERS)
     try:
         for cells in reader:
+            last = header.line + reader.line_num
+            if last > line and is_in_doubt:
+                problem = f"lines {line} to {last} are one row, because a cell begins with a quote"
+                are_rows = _are_rows(cells, header)
+                if are_rows and may_lack_quotes:
+                    raise NeedsOptions(
+                        f"{problem}, but each looks like a row. Give --quotes if they are one, or "
+                        "--no-quotes if quotes are ordinary characters in this file",
+                        without_quotes,
+                    )
+                if are_rows or (may_lack_quotes and header.delimiter in "".join(cells)):
+                    report.note(f"{problem}; if that is wrong, load again with --no-quotes")
+                    is_in_doubt = may_lack_quotes  # such cells are common in CSV: one note will do
             yield line, cells
-            line = header.line + reader.line_num + 1
+            line = last + 1
     except csv.Error as error:
-        raise InvalidArgument(
+        raise NeedsOptions(
             f"line {line}: not CSV ({error}). A cell that begins with a quote must end with one, "
-            'and a quote within it is doubled, as in "a ""b"" c"'
+            'and a quote within it is doubled, as in "a ""b"" c"',
+            without_quotes,
         ) from None
     finally:
         csv.field_size_limit(usual_limit)
+
+
+def _are_rows(cells: list[str], header: _Row) -> bool:
+    """Whether each line of a row would be a whole row, if quotes were ordinary characters."""
+    lines = filter(None, _LINE_BREAK.split(header.delimiter.join(cells)))
+    return all(each.count(header.delimiter) + 1 == header.cells > 1 for each in lines)
 
 
 def _lines(text: TextIO) -> Iterator[str]:

@@ -29,6 +29,7 @@ MAX_CHARACTERS: Final = 512 << 20
 _PIECE: Final = 64 << 10
 _TOKEN: Final = 16  # characters; a number, a word or an escape that is cut off is no longer
 _SAMPLE_DEPTH: Final = 5
+_MONGO_IDS: Final = ("$oid", "$uuid", "$numberInt", "$numberLong")
 _MANY: Final = 100  # so many records without the key show a wrong name; so many members, a table
 # With a comment or a fence before it, it is still meant as JSON, and is refused as that.
 _BEGINNING: Final = re.compile(r'\s*((//.*|/\*.*|```.*)\n\s*)?(\{|\[\s*([\[\]{"]|-?\d+\s*,))')
@@ -83,8 +84,10 @@ def json_records(
         count += 1
         if key is None and name is None:
             raise NeedsOptions(f"line {line}: an array's items have no names", json_options(head))
-        found = name if key is None else record.get(key) if isinstance(record, dict) else None
-        if found and isinstance(found, str):
+        found = (
+            name if key is None else _text(record.get(key)) if isinstance(record, dict) else None
+        )
+        if found:
             is_found = True
             yield line, found, _INDENTATION.sub("", written)
         else:
@@ -94,9 +97,12 @@ def json_records(
                 break
     if count and not is_found and key is not None:
         fields = f"; line {line} has {listed(record)}" if isinstance(record, dict) else ""
+        problem = f"the records have no field {key!r} with text or a number{fields}"
+        if isinstance(record, dict) and key in record:  # no other field was meant
+            raise InvalidArgument(problem)
         options = _key_option(record)
         raise NeedsOptions(
-            f"the records have no field {key!r} with text or a number{fields}",
+            problem,
             [*options, "--in", within] if options and within else json_options(head),
         )
     if within and not count:
@@ -190,7 +196,14 @@ def _is_of_objects(value: dict[str, object]) -> bool:
 def _texts(record: object) -> list[str]:
     """Return the fields that could be a key."""
     fields = record.items() if isinstance(record, dict) else ()
-    return [name for name, value in fields if isinstance(value, str)]
+    return [name for name, value in fields if _text(value) is not None]
+
+
+def _text(value: object) -> str | None:
+    """Return a field's text or number, also from within MongoDB's {"$oid": "..."} and the like."""
+    if isinstance(value, dict) and len(value) == 1 and next(iter(value)) in _MONGO_IDS:
+        (value,) = value.values()
+    return value if isinstance(value, str) else None
 
 
 def _key_option(record: object) -> list[str]:

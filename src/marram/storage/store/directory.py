@@ -92,7 +92,7 @@ def _marked(env: Env, directory: str) -> Iterator[None]:
 
 def remove_store(env: Env, directory: str) -> None:
     """Remove the files of a store, or of an unfinished copy. Raises OSError."""
-    names = [name for name in env.list_dir(directory) if name != layout.LOST_FOUND]
+    names = [name for name in env.list_dir(directory) if name not in layout.KEPT]
     if layout.VERSION in names:  # first: without it the rest cannot be opened as a store
         env.remove(f"{directory}/{layout.VERSION}")
         env.sync_dir(directory)
