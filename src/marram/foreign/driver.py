@@ -22,6 +22,7 @@ Threading: a driver is used from any thread, and from any event loop.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -47,12 +48,14 @@ class Limits(NamedTuple):
     portion: the size of a commit of load(). checked_keys: how many keys the API reads at once if
     each becomes a precondition. scans_backwards: whether a page in reverse is as cheap as forwards.
     chunks_at_once: how many chunks of a long scan may be read as one page.
+    first_rows: if the driver can't bound a page in bytes, how many of the longest values fit one.
     """
 
     portion: Portion
     checked_keys: int
     scans_backwards: bool
     chunks_at_once: int = 1
+    first_rows: int = sys.maxsize
 
 
 class Row(NamedTuple):
@@ -179,6 +182,10 @@ class Driver(Protocol):
         """As read(), for one key and without the position."""
         return (await self.read([key], at)).rows[0]
 
+    async def values(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """As read() of the newest state, with only the values."""
+        return [None if row is None else row.value for row in (await self.read(keys)).rows]
+
     async def scan(
         self, within: Range, limit: int, *, reverse: bool = False, at: At = None
     ) -> Page:
@@ -201,7 +208,7 @@ class Driver(Protocol):
     async def first(
         self, within: Range, limit: int, reverse: bool
     ) -> list[tuple[bytes, bytes]] | None:
-        """Return the newest first `limit` rows; None if one page can't hold them."""
+        """Return the newest first `limit` rows; None if they may be too large for one page."""
         _, rows, more = await self.pairs(within, limit, reverse=reverse)
         return None if more and len(rows) < limit else rows
 

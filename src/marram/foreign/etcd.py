@@ -5,6 +5,10 @@ r"""The driver for etcd, through its v3 API: Range, Txn, Watch and leases.
   that was read, so that a deletion counts as a change. In a range, no key may be newer.
 * To etcd, a range that ends at b"\0" means all keys from its start on. In marram's API such a range
   is empty, and it never gets here (rule driver-ranges-not-empty).
+* etcd may apply the write that fills its quota, and still answer with an error. So that error is
+  StoreFull only if the revision has not moved, and otherwise OutcomeUnknown.
+* A lease lasts until its time is over, even without keys. So keys whose deadlines are within a
+  thousandth of their time to live share one.
 
 Not here: connections and errors (etcd_channels.py).
 Threading: any thread, any event loop.
@@ -24,7 +28,7 @@ import grpc
 
 from marram.api.client.run_sync import Timeouts, until
 from marram.api.handles.loading import Portion
-from marram.errors import Conflict, Error, LogGone, ServerError
+from marram.errors import Conflict, Error, LogGone, OutcomeUnknown, ServerError, StoreFull
 from marram.foreign import etcd_pb2 as messages
 from marram.foreign.driver import (
     At,
@@ -36,6 +40,7 @@ from marram.foreign.driver import (
     Found,
     Limits,
     Page,
+    Pairs,
     Range,
     Row,
 )
@@ -65,6 +70,8 @@ _READS_AT_ONCE: Final = knob("foreign.etcd.reads_at_once", 128)
 _ANSWERS_WAITING: Final = knob("foreign.etcd.answers_waiting", 16)
 
 _EPOCHS: Final = 2**31
+_LATE_PART: Final = 1000  # a key may outlive its time to live by one in this many parts
+_SHARED_LEASES_MAX: Final = 4096
 
 _Received = list[Change] | Position | Error
 """What a watch reports. A position says how far it has got without a change."""
@@ -79,10 +86,12 @@ class EtcdDriver(Driver):
     name = "etcd"
     lacks: Mapping[str, str] = LACKS
     # etcd takes 128 operations and 1.5 MiB in one commit.
-    limits = Limits(Portion(128, 512 << 10), checked_keys=100, scans_backwards=False)
+    limits = Limits(Portion(128, 512 << 10), checked_keys=100, scans_backwards=False, first_rows=16)
 
     def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
         self._channels = EtcdChannels(target, timeout_s)
+        self._seen: Position | None = None  # that of a recent answer
+        self._leases: dict[int, int] = {}  # by their end, in seconds of the monotonic clock
 
     async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
         revision = 0 if at is None else at.sequence
@@ -106,10 +115,13 @@ class EtcdDriver(Driver):
     async def scan(
         self, within: Range, limit: int, *, reverse: bool = False, at: At = None
     ) -> Page:
-        request = _range_request(within, limit=limit, revision=0 if at is None else at.sequence)
-        if reverse:
-            request.sort_order = messages.RangeRequest.DESCEND
-        return await self._range(request)
+        return await self._range(_scan_request(within, limit, reverse, at, keys_only=False))
+
+    async def keys(
+        self, within: Range, limit: int, *, reverse: bool = False, at: At = None
+    ) -> Pairs:
+        page = await self._range(_scan_request(within, limit, reverse, at, keys_only=True))
+        return Pairs(page.at, [row[:2] for row in page.rows], page.more)
 
     async def count(self, within: Range) -> Count:
         answer = await self._ask_range(_range_request(within, count_only=True))
@@ -140,18 +152,22 @@ class EtcdDriver(Driver):
             for key, value, lease in commit.puts
         ]
         request = messages.TxnRequest(compare=unchanged + quiet, success=deletes + puts)
-        answer = await self._txn(request, writes=True)
+        answer = await self._write(request)
         if not answer.succeeded:
             raise Conflict("something that was read has changed or expired since")
         return sum(each.delete_range.deleted for each in answer.responses)
 
     async def grant(self, ttl_ms: int) -> int:
-        request = messages.LeaseGrantRequest(ttl=-(-ttl_ms // 1000))
-        # This is safe to retry: a lease whose reply was lost just expires.
-        answer = await self._channels.call(
-            f"{_LEASE}/LeaseGrant", request, messages.LeaseGrantResponse
-        )
-        lease: int = answer.id
+        ttl_s = -(-ttl_ms // 1000)
+        if ttl_s < 2 * _LATE_PART:
+            return await self._new_lease(ttl_s)
+        step_s = 1 << (ttl_s // _LATE_PART).bit_length() - 1  # so that similar times agree on it
+        now_s = posix_env().monotonic_ns() // 10**9
+        end_s = ((now_s + ttl_s) // step_s + 1) * step_s
+        if (lease := self._leases.get(end_s)) is None:
+            if len(self._leases) >= _SHARED_LEASES_MAX:
+                self._leases.clear()
+            lease = self._leases[end_s] = await self._new_lease(end_s - now_s)
         return lease
 
     async def left_s(self, lease: int) -> float | None:
@@ -164,9 +180,11 @@ class EtcdDriver(Driver):
 
     async def watch(self, within: Range, after: int, seen: Position) -> EtcdFeed:
         first, end = _bounds(within)
+        # It starts one revision early. etcd accepts a watch from the very revision at which it was
+        # compacted, and older releases then leave out the deletions of that revision.
         asked = messages.WatchRequest(
             create_request=messages.WatchCreate(
-                key=first, range_end=end, start_revision=after + 1, progress_notify=True
+                key=first, range_end=end, start_revision=max(after, 1), progress_notify=True
             )
         )
         over = Event()
@@ -213,15 +231,41 @@ class EtcdDriver(Driver):
         ]
         return position if counts[0] == counts[1] else None
 
+    async def _new_lease(self, ttl_s: int) -> int:
+        # This is safe to retry: a lease whose reply was lost just expires.
+        request, answer = messages.LeaseGrantRequest(ttl=ttl_s), messages.LeaseGrantResponse
+        lease: int = (await self._channels.call(f"{_LEASE}/LeaseGrant", request, answer)).id
+        return lease
+
+    async def _write(self, request: Any) -> Any:
+        before = self._seen
+        try:
+            return await self._txn(request, writes=True)
+        except Conflict:  # a lease has expired, was revoked, or was lost in a restore
+            self._leases.clear()
+            raise
+        except StoreFull as full:
+            is_unwritten = False
+            with suppress(Error):
+                is_unwritten = await self.position() == before
+            if is_unwritten:
+                raise
+            raise OutcomeUnknown(f"{full}; the write may or may not have happened") from None
+
     async def _range(self, request: Any) -> Page:
         answer = await self._ask_range(request)
         return Page(_position(answer), [_row(pair) for pair in answer.kvs], answer.more)
 
     async def _ask_range(self, request: Any) -> Any:
-        return await self._channels.call(f"{_KV}/Range", request, messages.RangeResponse)
+        answer = await self._channels.call(f"{_KV}/Range", request, messages.RangeResponse)
+        self._seen = _position(answer)
+        return answer
 
     async def _txn(self, request: Any, *, writes: bool) -> Any:
-        return await self._channels.call(f"{_KV}/Txn", request, messages.TxnResponse, writes=writes)
+        path = f"{_KV}/Txn"
+        answer = await self._channels.call(path, request, messages.TxnResponse, writes=writes)
+        self._seen = _position(answer)
+        return answer
 
 
 class EtcdFeed(Feed):
@@ -238,6 +282,7 @@ class EtcdFeed(Feed):
         """answers: the gRPC stream. over: set when the watch ends, which ends the request side."""
         self.examined: Position | None = None
         self._unchanged = unchanged
+        self._after = after
         self._equal_at = after  # the range is at this sequence as the returned changes leave it
         self._answers = answers
         self._failure = failure
@@ -296,8 +341,8 @@ class EtcdFeed(Feed):
     def _read(self) -> None:
         try:
             for answer in self._answers:
-                changes = _changes(answer)
-                if not answer.created:
+                changes = [each for each in _changes(answer) if each.at.sequence > self._after]
+                if changes or not (answer.created or answer.events):
                     self._room.acquire()
                     self._enqueue(changes or _position(answer))
             self._enqueue(ServerError("etcd ended the watch"))
@@ -347,6 +392,14 @@ def _bounds(within: Range) -> tuple[bytes, bytes]:
 def _range_request(within: Range, **more: Any) -> Any:
     first, end = _bounds(within)
     return messages.RangeRequest(key=first, range_end=end, **more)
+
+
+def _scan_request(within: Range, limit: int, reverse: bool, at: At, *, keys_only: bool) -> Any:
+    revision = 0 if at is None else at.sequence
+    request = _range_request(within, limit=limit, revision=revision, keys_only=keys_only)
+    if reverse:
+        request.sort_order = messages.RangeRequest.DESCEND
+    return request
 
 
 def _position(answer: Any) -> Position:

@@ -192,6 +192,8 @@ class AsyncForeignDB(AsyncRemoteDB):
         )
 
     async def _get_many(self, keys: list[bytes], at_least: Position | None) -> list[bytes | None]:
+        if at_least is None:
+            return await self._keys.values(keys)
         found = await self._keys.read(keys)
         await _check_reached(self._keys, found.at, at_least)
         return [value_of(row) for row in found.rows]

@@ -39,6 +39,9 @@ from marram.foundation.knobs import knob
 _LONG_SCAN_PAGES: Final = 4
 # A page of several chunks has about this much at most.
 _PAGE_BYTES: Final = knob("foreign.keys.page_bytes", 1 << 20)
+# The same for a page of a driver that can't bound it, going by the rows of the last one.
+_GUESSED_PAGE_BYTES: Final = knob("foreign.keys.guessed_page_bytes", 8 << 20)
+_GROWTH: Final = 16  # a few small rows don't show that the next thousand are small
 _SAMPLE_EVERY: Final = 64  # rows
 
 
@@ -80,6 +83,11 @@ class Keys:
         if not key:
             return (await self.read([key], at)).rows[0]
         return await self.driver.row(self.prefix + key, at)
+
+    async def values(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Driver.values() for this handle's keys."""
+        found = iter(await self.driver.values([self.prefix + key for key in keys if key]))
+        return [next(found) if key else None for key in keys]
 
     async def scan(
         self,
@@ -241,7 +249,9 @@ class OnePage:
             return await self._pages.fetch()
         if slices.done or not has_room(within := keys.within(slices.low, slices.high)):
             return None
-        rows = await keys.driver.first(within, slices.wanted, slices.reverse)
+        rows = None
+        if slices.wanted <= keys.driver.limits.first_rows:
+            rows = await keys.driver.first(within, slices.wanted, slices.reverse)
         if rows is None:
             self._pages = Pages(keys, slices, ReadAt())
             return await self._pages.fetch()
@@ -256,7 +266,8 @@ class Pages:
     out to be long, it is read forwards once, to split the rest into ranges of one page.
 
     The first page is one chunk. If the driver allows it, later pages have several, as long as the
-    rows are small; that saves round trips.
+    rows are small; that saves round trips. If the driver can't bound a page in bytes, the first has
+    only a few rows, and later ones as many as are likely to fit.
     """
 
     __slots__ = (
@@ -265,6 +276,7 @@ class Pages:
         "_fetched",
         "_keys",
         "_keys_only",
+        "_most_rows",
         "_notes",
         "_reader",
         "_slices",
@@ -288,6 +300,7 @@ class Pages:
         self._reader = reader
         self._fetched = 0  # pages
         self._chunks_at_once = 1
+        self._most_rows = sys.maxsize if keys_only else keys.driver.limits.first_rows
         self._ahead: list[list[Pair]] = []  # the other chunks of the last page, in reverse
         self._splits: list[bytes] = []  # ascending keys of the range that is still to be read
         self.changed: dict[bytes, int] = {}
@@ -305,7 +318,9 @@ class Pages:
             self._splits = await self._find_splits()
         low = self._splits[-1] if self._splits else slices.low
         self.changed = {}
-        limit = min(slices.chunk * self._chunks_at_once, slices.left or sys.maxsize)
+        limit = min(
+            slices.chunk * self._chunks_at_once, slices.left or sys.maxsize, self._most_rows
+        )
         noted = self.changed if self._notes else None
         page = await self._keys.scan(slices, low, limit, at, noted, self._keys_only)
         self._fetched += 1
@@ -318,6 +333,9 @@ class Pages:
         slices.taken(Slice(onward, rows))
         if not slices.done and page.more and not self._notes:  # `changed` is of one chunk
             self._chunks_at_once = self._chunks_that_fit(rows)
+        if rows and self._most_rows < sys.maxsize:
+            fitting = _GUESSED_PAGE_BYTES * len(rows) // sum(len(k) + len(v) + 1 for k, v in rows)
+            self._most_rows = max(1, min(fitting, _GROWTH * limit))
         chunk = slices.chunk
         if len(rows) <= chunk:
             return rows

@@ -44,7 +44,7 @@ from marram.foreign.driver import (
     Range,
     Row,
 )
-from marram.foreign.postgres_connection import DECODED_ROWS, Make, rows_of
+from marram.foreign.postgres_connection import DECODED_ROWS, Make, NoIdentity, rows_of
 from marram.foreign.postgres_feed import Listener, PostgresFeed, check_kept
 from marram.foreign.postgres_group import GroupCommit
 from marram.foreign.postgres_jobs import PostgresJobs
@@ -72,23 +72,28 @@ LACKS: Final = {
 """What PostgreSQL cannot do, or does by itself."""
 
 _PAST_ALL_KEYS: Final = b"\xff" * (sql.MAX_KEY_BYTES + 1)
-_AWAIT_ALL: Final[Statement] = sql.AWAIT, (b"", _PAST_ALL_KEYS)
-"""For an answer with the newest position, which stands for every commit up to it."""
 _NEWEST: Final = 2**63 - 1
 # Up to here, reading all their changes beats a range's whole history.
 _RECENT_COMMITS: Final = knob("foreign.postgres.recent_commits", 256)
 _UPKEEP_NS: Final = 200 * 10**6
 _UPKEEP_RETRY_NS: Final = 60 * 10**9
+_SWEEP_NS: Final = 60 * 10**9  # how often upkeep searches from the start of the indexes
 _UPKEEP_ROWS: Final = 2 * PORTION.rows
+
+_KEPT_MARKS: Final = (
+    "old marks are not being removed, because their table is published and can't be altered (%s); "
+    'as its owner, run ALTER TABLE "%s".marram_marks REPLICA IDENTITY FULL'
+)
 
 _row: Final = partial(tuple.__new__, Row)  # HOT: makes a Row without a Python frame
 
 
 class _Head(NamedTuple):
-    """The newest position that a query saw, and the time of that commit."""
+    """The newest position that a query saw, the time of that commit, and the oldest sequence."""
 
     position: Position
     made_ms: int
+    oldest: int
 
 
 class PostgresDriver(Driver):
@@ -104,10 +109,12 @@ class PostgresDriver(Driver):
         self.job_steps = PostgresJobs(self._commit, self.row)
         self._listener = Listener(self._pool)
         self._now_ns = posix_env().monotonic_ns
-        self._upkeep_at_ns = 0
+        self._upkeep_at_ns = self._sweep_at_ns = self._identify_at_ns = 0
+        self._searched = 0, 0  # upkeep has found nothing before this deadline and this sequence
 
     async def position(self) -> Position:
-        return _position((await self._pool.run((sql.POSITION, ()), _AWAIT_ALL))[0])
+        (result,) = await self._pool.run((sql.POSITION, ()))
+        return _head(result.get_value(0, 0)).position
 
     async def has(self, position: Position) -> bool:
         if not all(0 <= number <= _NEWEST for number in position):
@@ -119,8 +126,7 @@ class PostgresDriver(Driver):
         await self.now_ms()
 
     async def sync(self) -> None:
-        await self.ping()
-        if not self._pool.is_distributed:
+        if (await self.stats())["durability"] != "sync" and not self._pool.is_distributed:
             await self._pool.run((sql.SYNC, ()))
 
     async def read(self, keys: Sequence[bytes], at: At = None) -> Found:
@@ -134,10 +140,15 @@ class PostgresDriver(Driver):
     async def row(self, key: bytes, at: At = None) -> Row | None:
         if at is not None:
             return await super().row(key, at)
-        result, _ = await self._pool.run((sql.GET, (key,)), (sql.AWAIT, (key, key + b"\0")))
-        if not result.ntuples:
+        (result,) = await self._pool.run((sql.GET, (key,)))
+        if not (changed := _number(result, 1)):
             return None
-        return _row((key, result.get_value(0, 0), _number(result, 1), _number(result, 2)))
+        return _row((key, result.get_value(0, 0), changed, _number(result, 2)))
+
+    async def values(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        (result,) = await self._pool.run((sql.GET_VALUES, [byteas(keys)]))
+        found = {row[-1]: row[0] for row in rows_of(result)}
+        return [found[key] for key in keys]
 
     async def scan(
         self, within: Range, limit: int, *, reverse: bool = False, at: At = None
@@ -160,11 +171,11 @@ class PostgresDriver(Driver):
         bounds = _bounds(within)
         query = sql.first(reverse), (*bounds, bigint(limit))
         rows = rows_of((await self._pool.run(query, (sql.AWAIT, bounds)))[0])
-        return rows if _fitting(rows, limit) == len(rows) else None
+        return None if None in map(itemgetter(1), rows) else rows
 
     async def count(self, within: Range) -> Count:
-        result, _ = await self._pool.run((sql.COUNT, _bounds(within)), _AWAIT_ALL)
-        return Count(_position(result), _number(result, 2))
+        (result,) = await self._pool.run((sql.COUNT, _bounds(within)))
+        return Count(_head(result.get_value(0, 0)).position, _number(result, 1))
 
     async def commit(self, commit: Commit) -> int:
         puts, deletes, unchanged, quiet, _, seen = commit
@@ -219,7 +230,8 @@ class PostgresDriver(Driver):
     ) -> tuple[Position, list[Any], bool]:
         low, high = _bounds(within)
         rest = bigint(limit + 1), bigint(_NEWEST if at is None else at.sequence)
-        query = sql.scan(reverse, columns, self._pool.is_distributed), (low, high, *rest)
+        text = sql.scan(reverse, columns, self._pool.is_distributed, awaits=at is None)
+        query = text, (low, high, *rest)
         make = None if limit <= DECODED_ROWS else _row if columns == sql.ROWS else tuple
         head, rows = await self._rows(query, at, make)
         count, newest = _fitting(rows, limit), head.position.sequence
@@ -247,8 +259,12 @@ class PostgresDriver(Driver):
         self, query: Statement, at: At, make: Make | None = None
     ) -> tuple[_Head, list[Any]]:
         """Run a query that has the head among its rows. Raises LogGone."""
-        last = _AWAIT_ALL if at is None else sql.check(at)
-        return _with_head((await self._pool.run(query, last, make=make))[0], at)
+        (result,) = await self._pool.run(query, make=make)
+        head, rows = _with_head(result, at)
+        if at is None or (at.epoch == head.position.epoch and at <= head.position):
+            return head, rows
+        # Only the server knows whether a position of another epoch has survived.
+        return _with_head((await self._pool.run(query, sql.check(at), make=make))[0], at)
 
     async def _commit(
         self,
@@ -276,15 +292,22 @@ class PostgresDriver(Driver):
         if self._now_ns() < self._upkeep_at_ns:
             return
         self._upkeep_at_ns = self._now_ns() + _UPKEEP_NS
-        run, most = self._pool.run, [bigint(_UPKEEP_ROWS)]
-        ((has_expired, has_old),) = rows_of((await run((sql.DUE, ())))[0])
+        if self._now_ns() >= self._sweep_at_ns:  # a restore or a slow commit may put rows there
+            self._searched, self._sweep_at_ns = (0, 0), self._now_ns() + _SWEEP_NS
+        run, most = self._pool.run, bigint(_UPKEEP_ROWS)
+        deadline, sequence = map(bigint, self._searched)
+        (result,) = await run((sql.DUE, (deadline, sequence)))
+        ((has_expired, has_old, next_deadline_ms, next_sequence),) = rows_of(result)
+        self._searched = next_deadline_ms, next_sequence
         try:
             if has_expired:
                 with suppress(OutcomeUnknown):  # either outcome will do
-                    await self._pool.commit((), [(sql.EXPIRE, most)])
+                    await self._pool.commit((), [(sql.EXPIRE, (deadline, most))])
             if has_old:
-                await run((sql.RAISE_OLDEST, most))  # by itself, because ROW_LOCK waits for it
-                await run((sql.TRIM, most), (sql.TRIM_MARKS, ()))
+                # By itself, because ROW_LOCK waits for it.
+                await run((sql.RAISE_OLDEST, (sequence, most)))
+                await run((sql.TRIM, (sequence, most)))
+                await self._trim_marks(sequence, warns)
         except (ReadOnly, ServerError, StoreFull) as error:
             self._upkeep_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
             if warns:
@@ -292,6 +315,22 @@ class PostgresDriver(Driver):
         else:
             if has_expired or has_old:
                 self._upkeep_at_ns = 0  # there may be more
+
+    async def _trim_marks(self, sequence: bytes, warns: bool) -> None:
+        """Remove the old marks. If a publication forbids that, give their table an identity."""
+        if self._now_ns() < self._identify_at_ns:
+            return
+        try:
+            await self._pool.run((sql.TRIM_MARKS, [sequence]))
+        except NoIdentity:
+            try:
+                await self._pool.run(
+                    (sql.BRIEF_LOCKS, ()), (sql.IDENTIFY_MARKS, ()), (sql.TRIM_MARKS, [bigint(0)])
+                )
+            except ServerError as error:
+                self._identify_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
+                if warns:
+                    _logger.warning(_KEPT_MARKS, error, self._pool.target.schema)
 
 
 def _with_head(result: PGresult | list[Any], at: At) -> tuple[_Head, list[Any]]:
@@ -301,10 +340,22 @@ def _with_head(result: PGresult | list[Any], at: At) -> tuple[_Head, list[Any]]:
         if isinstance(result, list)
         else rows_of(result, tuple if result.nfields == 2 else _row)
     )
-    epoch, sequence, made_ms, oldest = map(int, rows.pop(-1 if rows[0][0] else 0)[1].split())
+    head = _head(rows.pop(-1 if rows[0][0] else 0)[1])
     if at is not None:
-        check_kept(at.sequence, oldest)
-    return _Head(Position(epoch, sequence), made_ms), rows
+        check_kept(at.sequence, head.oldest)
+    return head, rows
+
+
+def _head(text: bytes | None) -> _Head:
+    """Parse a query's head. Raises ServerError if the history lacks commits that the keys have."""
+    numbers = [*map(int, (text or b"").split()[:5])]
+    if len(numbers) < 5 or numbers[4] > numbers[1]:
+        raise ServerError(
+            "the store's history is incomplete, as after a restore over a store that existed; "
+            "stop its programs, drop the schema, and restore the dump again"
+        )
+    epoch, sequence, made_ms, oldest, _ = numbers
+    return _Head(Position(epoch, sequence), made_ms, oldest)
 
 
 def _fitting(rows: list[Any], limit: int) -> int:
@@ -347,8 +398,3 @@ def _bounds(within: Range) -> tuple[bytes, bytes]:
 def _number(result: PGresult, column: int) -> int:
     """Return a bigint of the first row that is not negative."""
     return int.from_bytes(result.get_value(0, column) or b"")
-
-
-def _position(result: PGresult) -> Position:
-    """Return the position in the first two columns."""
-    return Position(_number(result, 0), _number(result, 1))

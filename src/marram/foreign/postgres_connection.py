@@ -82,6 +82,7 @@ _SESSION_SETTINGS: Final = {
 _COCKROACH_SETTINGS: Final = {"enable_multiple_modifications_of_table": "on"}
 """A commit both puts and deletes in marram_keys. That is safe there, as no row is changed twice."""
 
+_NO_LOG: Final = "this server lacks PostgreSQL's log"
 _GRACE_S: Final = 1.0  # the server's own timeout comes first, because its outcome is known
 _CREATE_TRIES: Final = 10
 _EPOCHS: Final = 2**31
@@ -90,6 +91,7 @@ TOO_MANY: Final = "53300"
 """The SQLSTATE of a login for which the server or the role has no connection left."""
 _RETRIED: Final = ("40001", "40P01")  # serialization failure, deadlock
 _CREATED_MEANWHILE: Final = ("23502", "23505", "42P06", "42P07", "42710", *_RETRIED)
+_UNKNOWN_SETTING: Final = "42704"
 _IN_DOUBT: Final = ("08", "40003", "57P", "58", "XX")
 _REFUSED_LOGIN: Final = ("password", "authentication", "does not exist", "pg_hba", "permission")
 _NO_ROOM: Final = (
@@ -106,6 +108,10 @@ _BINARY: Final = [[1] * count for count in range(3 * sql.FEW_PUTS + 2 * sql.FEW_
 
 class KeyExists(ServerError):
     """A statement has inserted a key that it took to be new. Nothing has changed."""
+
+
+class NoIdentity(ServerError):
+    """A statement has deleted from a published table without a replica identity."""
 
 
 class Refused(Exception):
@@ -131,6 +137,8 @@ class Refused(Exception):
             return ReadOnly(f"{self}; connect to the primary")
         if self.state == "23505":
             return KeyExists(str(self))
+        if self.state == sql.NO_IDENTITY:
+            return NoIdentity(str(self))
         if self.state == "57014":
             return ServerError(f"{self}; nothing has changed; connect with a longer timeout")
         return InvalidArgument(str(self)) if self.state[:2] == "54" else ServerError(str(self))
@@ -157,8 +165,8 @@ class Connection:
     def __init__(self, target: PostgresTarget, timeout_s: float | None) -> None:
         """Connect, and create or migrate the tables. This blocks.
 
-        Raises ConnectionLost, UnsupportedFormat, ServerError for a refused login, and Refused with
-        TOO_MANY.
+        Raises ConnectionLost, Unsupported, UnsupportedFormat, ServerError for a refused login, and
+        Refused with TOO_MANY.
         """
         self._session = _connect(target, timeout_s)
         self._wait_s = None if timeout_s is None else timeout_s + _GRACE_S
@@ -341,6 +349,8 @@ class Connection:
                 self._layout = await self._migrate(" ASC" if is_yugabyte else "")
                 break
             except Refused as refused:
+                if refused.state == _UNKNOWN_SETTING:
+                    raise Unsupported(f"{refused}; marram needs PostgreSQL 12 or newer") from None
                 # IF NOT EXISTS does not wait for another session that creates the same.
                 if not left or refused.state not in _CREATED_MEANWHILE:
                     raise
@@ -372,13 +382,18 @@ class Connection:
                 f"the schema {schema} has layout {found}, and this release knows only {newest}; "
                 "upgrade marram"
             )
+        if found > 1 and (lack := await self._lack(sql.MAY_FLUSH)):
+            raise Unsupported(
+                f"the schema {schema} needs a function that this role can't call ({lack}); "
+                "GRANT EXECUTE on it to the role"
+            )
         if found == newest or (found and not self._target.upgrades):
             return found
-        wanted = newest if await self._has_timelines() else 1
+        lack = _NO_LOG if self.is_distributed else await self._lack(sql.TIMELINE, sql.MAY_FLUSH)
+        wanted = 1 if lack else newest
         if found == wanted:
             raise Unsupported(
-                f"the schema {schema} can't be upgraded: this server does not tell the timeline "
-                "of its log; connect without upgrade=on"
+                f"the schema {schema} can't be upgraded ({lack}); connect without upgrade=on"
             )
         steps = [
             (text.format(ascending=ascending), ())
@@ -388,12 +403,13 @@ class Connection:
         await self.run([(sql.RAISE_LAYOUT, [sql.bigint(found), sql.bigint(wanted)]), *steps])
         return wanted
 
-    async def _has_timelines(self) -> bool:
-        """Return whether the server has PostgreSQL's own log, which layout 2 relies on."""
+    async def _lack(self, *queries: str) -> str:
+        """Return why these uses of PostgreSQL's own log fail, which layout 2 relies on; or ""."""
         try:
-            return not self.is_distributed and bool(await self._rows(sql.TIMELINE))
-        except Refused:
-            return False
+            await self.run([(text, ()) for text in queries])
+        except Refused as refused:
+            return str(refused)
+        return ""
 
 
 def rows_of(result: PGresult, make: Make = tuple) -> list[Any]:

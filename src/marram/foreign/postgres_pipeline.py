@@ -40,7 +40,8 @@ _TABLE: Final = re.compile(r'(?<!")\bmarram_(head|keys|history|marks|epochs)\b')
 _PARAMETER: Final = re.compile(r"\$(\d+)::(\w+(?:\[\])?)")
 _IN_LAYOUT_1: Final = {
     sql.AWAIT: "SELECT $1::bytea, $2::bytea WHERE false",
-    sql.TRIM_MARKS: "SELECT 1 WHERE false",
+    sql.TRIM_MARKS: "SELECT $1::bigint WHERE false",
+    sql.THEN_FLUSH: "false THEN 0",
     sql.MARKED: "(SELECT max(sequence) FROM marram_history)",
     sql.EPOCHS: "FROM (SELECT 0::bigint AS step, 1::bigint AS first) AS one",
 }

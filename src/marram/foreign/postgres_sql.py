@@ -11,7 +11,8 @@ commit, see every earlier commit.
 Rule durable-before-shown: in layout 2 that transaction does not wait for the disk, so that writers
 share syncs. The writer then runs MARK, which does wait, and without the lock. The server's log is
 sequential, and shows a transaction only after its sync; so every commit up to the highest visible
-mark is durable. A read that may have seen a later one ends with AWAIT, which waits in the same way.
+mark is durable. A read that may have seen a later one waits in the same way: by _awaiting(), or
+by AWAIT after it.
 
 All parts of a statement read the tables as they were before it. So a commit finds the rows that it
 replaces, and a read returns a position and rows that are of one point in time.
@@ -37,6 +38,9 @@ Statement = tuple[str, Sequence[bytes]]
 PAGE_BYTES: Final = knob("foreign.postgres_sql.page_bytes", 4 << 20)
 """The values of a page of a scan or a feed, and of a step of upkeep, end once they exceed this."""
 
+MAX_KEY_BYTES: Final = 2048  # an entry of a B-tree has at most 2,704
+MAX_COMMIT_BYTES: Final = 256 << 20  # a message has at most 1 GiB
+
 _CLOCK: Final = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"
 _NEWEST: Final = "(SELECT sequence FROM marram_history ORDER BY sequence DESC LIMIT 1)"
 _TIMELINE: Final = "left(pg_walfile_name(pg_current_wal_lsn()), 8)"
@@ -47,6 +51,9 @@ unless both servers were new; but then the row's xmin is no longer the transacti
 """
 
 # -- the layout ------------------------------------------------------------------------------------
+
+_NO_KEY: Final = f"decode(repeat('ff', {MAX_KEY_BYTES + 1}) || md5(random()::text), 'hex')"
+"""Beyond every range. It is random so that a dump's history can be restored over an empty store."""
 
 CREATE_HEAD: Final = """
 CREATE TABLE IF NOT EXISTS marram_head (
@@ -59,6 +66,12 @@ CREATE TABLE IF NOT EXISTS marram_head (
 INSERT_HEAD: Final = (
     "INSERT INTO marram_head VALUES (1, 0, $1::bigint, 1, 3600) ON CONFLICT DO NOTHING"
 )
+IDENTIFY_MARKS: Final = "ALTER TABLE marram_marks REPLICA IDENTITY FULL"
+"""A published table needs an identity for DELETE. Two writers may insert one mark, so no key."""
+NO_IDENTITY: Final = "55000"
+"""The SQLSTATE of that DELETE, in a store that 0.4 has made."""
+BRIEF_LOCKS: Final = "SELECT set_config('lock_timeout', '20ms', true)"
+"""While ALTER TABLE waits for a lock, as for that of pg_dump, all readers wait behind it."""
 MIGRATIONS: Final = (
     (
         """
@@ -85,10 +98,11 @@ CREATE TABLE IF NOT EXISTS marram_history (
 )""",
         """
 CREATE INDEX IF NOT EXISTS marram_history_sequence ON marram_history (sequence ASC)""",
-        f"INSERT INTO marram_history VALUES ('', 1, {_CLOCK}, true)",  # the empty store's sequence
+        f"INSERT INTO marram_history VALUES ({_NO_KEY}, 1, {_CLOCK}, true)",  # the first sequence
     ),
     (
         "CREATE TABLE marram_marks (sequence bigint NOT NULL)",
+        IDENTIFY_MARKS,
         "CREATE INDEX marram_marks_sequence ON marram_marks (sequence)",
         f"INSERT INTO marram_marks SELECT {_NEWEST}",
         """
@@ -139,6 +153,13 @@ _RECENT_IN_RANGE: Final = f"{_RECENT_KEY} >= $1::bytea AND {_RECENT_KEY} < $2::b
 MARKED: Final = "(SELECT coalesce(max(sequence), 0) FROM marram_marks)"
 """The sequence up to which all commits are known to be durable."""
 EPOCHS: Final = "FROM marram_epochs"
+_FLUSH: Final = "pg_logical_emit_message(true, 'marram', '')"  # by default any role may call it
+THEN_FLUSH: Final = f"NOT pg_is_in_recovery() THEN {_FLUSH}"
+
+
+def _awaiting(sequence: str, marked: str = MARKED) -> str:
+    """A column that makes the transaction wait for a sync, unless that commit is marked."""
+    return f"CASE WHEN {sequence} > {marked} AND {THEN_FLUSH} END"
 
 
 def _epoch_of(sequence: str) -> str:
@@ -166,35 +187,51 @@ def _page(order: str, columns: Columns) -> str:
     return f"key, {value}" if columns == PAIRS else f"key, {value}, changed, deadline_ms"
 
 
-def _with_head(rows: str, order: str | None = "", *, is_bare: bool = False) -> str:
-    """Add the head to a query's rows: one with the empty key, and "epoch sequence made_ms oldest".
+def _head(*, awaits: bool) -> str:
+    """The text "epoch sequence made_ms oldest marked", of the newest commit.
+
+    awaits: wait until that commit is durable. Then the text may end with a further word.
+    """
+    return f"""(SELECT concat_ws(' ', {_epoch_of("sequence")}, sequence, made_ms, oldest, marked,
+            {_awaiting("sequence", "marked") if awaits else "NULL"})
+        FROM marram_head, (SELECT sequence, made_ms, {MARKED} AS marked FROM marram_history
+            ORDER BY sequence DESC LIMIT 1) AS last WHERE id = 1)::bytea"""
+
+
+def _with_head(rows: str, order: str | None = "", *, is_bare: bool = False, awaits: bool) -> str:
+    """Add the head to a query's rows: one with the empty key, and _head() for its value.
 
     order: None to rely on the order of the query.
     """
-    last = f"""(SELECT {_epoch_of("sequence")}::text || ' ' || sequence::text || ' ' ||
-        made_ms::text FROM marram_history ORDER BY sequence DESC LIMIT 1)"""
-    numbers = f"({last} || ' ' || oldest::text)::bytea"
-    head = f"SELECT ''::bytea AS key, {numbers}{'' if is_bare else ', 0, 0'} {_HEAD}"
+    head = f"SELECT ''::bytea AS key, {_head(awaits=awaits)}{'' if is_bare else ', 0, 0'}"
     return f"{head} UNION ALL ({rows})" + ("" if order is None else f" ORDER BY key {order}")
 
 
 def _next_change(key: str, after: str) -> str:
-    """The history's first row after a key and sequence. The caller checks that it has that key."""
+    """A key's first row in the history after a sequence. Only the index by key fits this form."""
     return f"""SELECT * FROM marram_history WHERE (key, sequence) > ({key}, {after})
-        ORDER BY key, sequence LIMIT 1"""
+        AND key <= {key} ORDER BY key, sequence LIMIT 1"""
+
+
+def _durable(key: str) -> str:
+    """The columns of a key's row, or NULLs; it waits until the key's last change is durable."""
+    last = f"""coalesce(changed, (SELECT sequence FROM marram_history
+        WHERE key BETWEEN {key} AND {key} ORDER BY key DESC, sequence DESC LIMIT 1))"""
+    return f"value, changed, deadline_ms, {_awaiting(last)} IS NULL"
 
 
 # -- reads of the newest state ---------------------------------------------------------------------
 
 NOW: Final = f"SELECT {_NOW}"
-POSITION: Final = f"SELECT {_epoch_of(_NEWEST)}, {_NEWEST} {_HEAD}"
-GET: Final = f"""SELECT value, changed, deadline_ms FROM marram_keys
-    WHERE key = $1::bytea AND {_ONE_ALIVE}"""
+POSITION: Final = f"SELECT {_head(awaits=True)}"
+GET: Final = f"""SELECT {_durable("$1::bytea")} FROM (SELECT) AS asked
+    LEFT JOIN marram_keys ON key = $1::bytea AND {_ONE_ALIVE}"""
+GET_VALUES: Final = f"""SELECT {_durable("name")}, name FROM unnest($1::bytea[]) AS asked (name)
+    LEFT JOIN marram_keys ON key = name AND {_ALIVE}"""
 GET_MANY: Final = _with_head(
-    f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}"
+    f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}", awaits=True
 )
-COUNT: Final = f"""SELECT {_epoch_of(_NEWEST)}, {_NEWEST},
-    (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE}) {_HEAD}"""
+COUNT: Final = f"{POSITION}, (SELECT count(*) FROM marram_keys WHERE {_IN_RANGE} AND {_ALIVE})"
 STATS: Final = f"SELECT oldest, history_s, current_setting('synchronous_commit'), layout {_HEAD}"
 
 # -- reads of the history --------------------------------------------------------------------------
@@ -204,7 +241,8 @@ GET_AT: Final = _with_head(
         WHERE key = ANY($1::bytea[]) AND changed <= $2::bigint AND {_ALIVE}
     UNION ALL SELECT {_ROW} FROM unnest($1::bytea[]) AS asked (name),
         LATERAL ({_next_change("name", "$2::bigint")}) AS replaced
-        WHERE key = name AND {_WAS_ALIVE}"""
+        WHERE {_WAS_ALIVE}""",
+    awaits=False,
 )
 """The rows that these keys had at the sequence $2: those that they still have, and the others."""
 CHANGES: Final = f"""
@@ -215,8 +253,7 @@ CHANGES: Final = f"""
         {_HEAD}),
     found AS (SELECT made.sequence, made.key, made.is_delete,
         CASE WHEN NOT made.is_delete THEN coalesce(
-        (SELECT value FROM ({_next_change("made.key", "made.sequence")}) AS replaced
-            WHERE key = made.key),
+        (SELECT value FROM ({_next_change("made.key", "made.sequence")}) AS replaced),
         (SELECT value FROM marram_keys WHERE key = made.key)) END AS value
         FROM marram_history AS made WHERE sequence > $3::bigint
         AND sequence <= (SELECT last FROM part) AND {_RECENT_IN_RANGE}),
@@ -241,17 +278,17 @@ STILL_MADE: Final = """SELECT made_ms = $2::bigint FROM marram_history
 
 # -- durability and epochs -------------------------------------------------------------------------
 
-_FLUSH: Final = "pg_logical_emit_message(true, 'marram', '')"  # any role may write this to the log
-
-MARK: Final = f"INSERT INTO marram_marks SELECT {_NEWEST} WHERE {_NEWEST} > {MARKED}"
+MARK: Final = f"INSERT INTO marram_marks SELECT * FROM {_NEWEST} AS last WHERE sequence > {MARKED}"
 WROTE: Final = "SELECT WHERE txid_current_if_assigned() IS NOT NULL"
 FLUSH: Final = f"SELECT {_FLUSH}"
 """For a commit that another session has marked: its synchronous_commit may ask for less."""
+MAY_FLUSH: Final = f"{FLUSH} WHERE false"
+"""Fails unless the server has that function, and the role may call it."""
 AWAIT: Final = f"""SELECT {_FLUSH} WHERE NOT pg_is_in_recovery() AND EXISTS
     (SELECT 1 FROM marram_history WHERE sequence > {MARKED} AND {_RECENT_IN_RANGE})"""
 """Make this transaction wait for a sync, if a commit that is not marked has changed the range."""
 SYNC: Final = f"""SELECT set_config('synchronous_commit', 'on', true), {_FLUSH}
-    WHERE current_setting('synchronous_commit') = 'off' AND NOT pg_is_in_recovery()"""
+    WHERE NOT pg_is_in_recovery()"""
 BEGIN_EPOCH: Final = f"""INSERT INTO marram_epochs
     SELECT step + 1 + (random() * 65535)::bigint, {_NEWEST} + 1, {_ORIGIN}
     FROM (SELECT *, xmin AS writer FROM marram_epochs ORDER BY step DESC LIMIT 1) AS last
@@ -277,14 +314,19 @@ def check(position: Position) -> Statement:
 
 @cache
 def first(reverse: bool) -> str:
-    """Return the query for the newest pairs of a range, without the head."""
+    """Return the query for the newest pairs of a range, without the head.
+
+    A value that exceeds its share of PAGE_BYTES is NULL. A running sum, as in _page(), would double
+    the server's work.
+    """
     order = "key DESC" if reverse else "key ASC"
-    return f"""SELECT {_page(order, PAIRS)} FROM marram_keys
+    value = f"CASE WHEN octet_length(value) <= (SELECT {PAGE_BYTES} / $3::bigint) THEN value END"
+    return f"""SELECT key, {value} FROM marram_keys
         WHERE {_IN_RANGE} AND {_ALIVE} ORDER BY {order} LIMIT $3::bigint"""
 
 
 @cache
-def scan(reverse: bool, columns: Columns, is_distributed: bool) -> str:
+def scan(reverse: bool, columns: Columns, is_distributed: bool, awaits: bool) -> str:
     """Return the query for the rows that a range had at $4, and still has.
 
     In PostgreSQL's serial plans UNION ALL returns one part after the other. A distributed server
@@ -294,7 +336,9 @@ def scan(reverse: bool, columns: Columns, is_distributed: bool) -> str:
     rows = f"""SELECT {_page(f"key {order}", columns)} FROM marram_keys
         WHERE {_IN_RANGE} AND changed <= $4::bigint AND {_ALIVE}
         ORDER BY key {order} LIMIT $3::bigint"""
-    return _with_head(rows, order if is_distributed else None, is_bare=columns != ROWS)
+    return _with_head(
+        rows, order if is_distributed else None, is_bare=columns != ROWS, awaits=awaits
+    )
 
 
 @cache
@@ -306,7 +350,7 @@ def scan_past(reverse: bool, columns: Columns, is_recent: bool) -> str:
         WHERE {in_range} AND changed <= $4::bigint AND {_WAS_ALIVE}
         AND sequence > $4::bigint AND sequence <= $5::bigint
         ORDER BY {key} {order} LIMIT $3::bigint"""
-    return _with_head(rows, order, is_bare=columns != ROWS)
+    return _with_head(rows, order, is_bare=columns != ROWS, awaits=False)
 
 
 # -- commits ---------------------------------------------------------------------------------------
@@ -451,16 +495,26 @@ COMPLETE: Final = f"""WITH removed AS (
     {_NOTE} {_NOTE_REMOVED}"""
 """Delete three keys, if the first has the value $4."""
 
-# -- upkeep: $1 is the most rows to remove, which have about PAGE_BYTES at most --------------------
+# -- upkeep ----------------------------------------------------------------------------------------
 
-_EXPIRED: Final = f"FROM marram_keys WHERE deadline_ms > 0 AND deadline_ms <= {_NOW}"
+# $1 is the deadline or sequence at which a search begins. While any session holds a snapshot, as
+# pg_dump does, the indexes keep all deleted rows, and a search from their start reads each of them.
+# $2 is the most rows to remove, which have about PAGE_BYTES at most.
 
-DUE: Final = f"""SELECT
-    (SELECT deadline_ms + 200 <= {_NOW} {_EXPIRED} ORDER BY deadline_ms LIMIT 1),
-    (SELECT abs({_NOW} - made_ms) >= 1010 * history_s AND sequence < {_NEWEST}
-        FROM marram_history ORDER BY sequence LIMIT 1)
-    {_HEAD}"""
-"""Whether a key is 200 ms overdue, and whether the history is 1 % too long.
+_EXPIRED: Final = f"""FROM marram_keys
+    WHERE deadline_ms > 0 AND deadline_ms >= $1::bigint AND deadline_ms <= {_NOW}"""
+
+DUE: Final = f"""SELECT deadline_ms + 200 <= {_NOW},
+        abs({_NOW} - made_ms) >= 1010 * history_s AND sequence < {_NEWEST},
+        least(deadline_ms, {_NOW} - 2000), coalesce(sequence, 0)
+    FROM marram_head
+    LEFT JOIN (SELECT deadline_ms {_EXPIRED} ORDER BY deadline_ms LIMIT 1) AS expired ON true
+    LEFT JOIN (SELECT sequence, made_ms FROM marram_history WHERE sequence >= $2::bigint
+        ORDER BY sequence LIMIT 1) AS earliest ON true
+    WHERE id = 1"""
+"""Whether a key is 200 ms overdue, whether the history is 1 % too long, and the next $1 and $2.
+
+Here $1 is a deadline and $2 a sequence. The next $1 leaves two seconds for commits in flight.
 
 Without these margins every handle of a busy store would find a little to do each time it looks,
 and their upkeep would compete with the commits for the lock. A time that is far ahead counts as
@@ -468,31 +522,29 @@ old, because a clock that was wrong must not keep the history for ever.
 """
 EXPIRE: Final = f"""WITH removed AS (DELETE FROM marram_keys
         WHERE key IN (SELECT key FROM (SELECT key, {_bytes_before("value", "deadline_ms")} AS size
-            {_EXPIRED} ORDER BY deadline_ms LIMIT $1::bigint) AS due WHERE size < {PAGE_BYTES})
+            {_EXPIRED} ORDER BY deadline_ms LIMIT $2::bigint) AS due WHERE size < {PAGE_BYTES})
         RETURNING {_ROW})
     {_NOTE} {_NOTE_REMOVED}"""
 RAISE_OLDEST: Final = f"""UPDATE marram_head SET oldest = greatest(oldest, (
-    SELECT max(sequence) FROM
-    (SELECT sequence, made_ms FROM marram_history ORDER BY sequence LIMIT $1::bigint) AS earliest
+    SELECT max(sequence) FROM (SELECT sequence, made_ms FROM marram_history
+        WHERE sequence >= $1::bigint ORDER BY sequence LIMIT $2::bigint) AS earliest
     WHERE abs({_NOW} - made_ms) >= 1000 * history_s)) WHERE id = 1"""
 TRIM: Final = f"""DELETE FROM marram_history AS old USING (
         SELECT key, max(sequence) AS last FROM (
             SELECT key, sequence, {_bytes_before("value", "sequence")} AS size FROM marram_history
-            WHERE sequence <= least((SELECT oldest {_HEAD}), {_NEWEST} - 1)
-            ORDER BY sequence LIMIT $1::bigint) AS earliest
+            WHERE sequence BETWEEN $1::bigint AND least((SELECT oldest {_HEAD}), {_NEWEST} - 1)
+            ORDER BY sequence LIMIT $2::bigint) AS earliest
         WHERE size < {PAGE_BYTES} GROUP BY key) AS due
     WHERE old.key = due.key AND old.sequence <= due.last"""
 """The last commit stays, because the next one counts on from its sequence.
 
 With "sequence =" the planner would find each row by its sequence, among all of its commit.
 """
-TRIM_MARKS: Final = f"""DELETE FROM marram_marks WHERE sequence < {MARKED}
-    AND sequence < (SELECT min(sequence) FROM marram_history)"""
+TRIM_MARKS: Final = f"""DELETE FROM marram_marks WHERE sequence >= $1::bigint
+    AND sequence < {MARKED}
+    AND sequence < (SELECT min(sequence) FROM marram_history WHERE sequence >= $1::bigint)"""
 
 # -- parameters, in PostgreSQL's binary format -----------------------------------------------------
-
-MAX_KEY_BYTES: Final = 2048  # an entry of a B-tree has at most 2,704
-MAX_COMMIT_BYTES: Final = 256 << 20  # a message has at most 1 GiB
 
 bigint: Final = Struct("!q").pack
 _length: Final = Struct("!i").pack

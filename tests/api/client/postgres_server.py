@@ -87,9 +87,9 @@ class Postgres:
         """Its database as SQL, from pg_dump."""
         return self._client("pg_dump")
 
-    def restore(self, dump: bytes) -> None:
-        """Run the SQL of a dump."""
-        self._client("psql", "-Xq", "-v", "ON_ERROR_STOP=1", given=dump)
+    def restore(self, dump: bytes, *, stops: bool = True) -> None:
+        """Run the SQL of a dump. stops: at the first error, which psql does not do by default."""
+        self._client("psql", "-Xq", "-v", f"ON_ERROR_STOP={int(stops)}", given=dump)
 
     def _client(self, program: str, *options: str, given: bytes = b"") -> bytes:
         where = ["-h", str(self._directory), "-p", str(self._port), "-U", "marram", "postgres"]

@@ -21,10 +21,11 @@ from hypothesis import strategies as st
 
 import marram
 from marram.api.client import calls
+from marram.api.client.run_sync import block_on
 from marram.api.client.sync import ConnectedDB
 from marram.api.handles.writes import Write
 from marram.foreign import etcd_pb2 as messages
-from marram.foreign.etcd import LACKS
+from marram.foreign.etcd import LACKS, EtcdDriver
 from marram.foreign.etcd_channels import refusal
 from marram.foreign.handle import AsyncForeignDB
 from marram.foreign.keys import Changes
@@ -33,6 +34,7 @@ from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT
 from marram.lab.prove.relay import Relay
 from tests.api.client.dict_driver import DictDriver
 from tests.api.client.etcd_server import Etcd, Members, etcd, shared, shared_url
+from tests.api.client.faces import driver_of
 from tests.depth import DEPTH
 from tests.hookless import HOOKLESS
 from tests.server.serving import DEADLINE_S
@@ -88,6 +90,61 @@ def test_a_batch_beyond_etcds_limits_is_refused_whole_and_the_limit_is_named(db)
     with pytest.raises(marram.InvalidArgument, match=r"ttl of 9,000,000,000 seconds"):
         db.put(b"long", b"", ttl=9_900_000_000)
     assert len(db) == 128
+
+
+@pytest.mark.slow
+def test_a_put_that_raises_store_full_was_not_written(tmp_path):
+    def fill(name):
+        with pytest.raises(marram.StoreFull):
+            for number in range(1000):
+                with suppress(marram.OutcomeUnknown):
+                    db.put(key := b"%d-%d" % (name, number), bytes(200_000))
+        return key
+
+    with (
+        etcd(tmp_path, "--quota-backend-bytes", str(8 << 20)) as server,
+        marram.connect(f"etcd://{server.address}", timeout=DEADLINE_S) as db,
+        ThreadPoolExecutor(8) as threads,
+    ):
+        assert db.get_many(list(threads.map(fill, range(8)))) == [None] * 8
+        with marram.connect(f"etcd://{server.address}") as new, pytest.raises(marram.StoreFull):
+            new.put(b"k", b"v")
+
+
+def test_a_scan_reads_few_long_values_at_once_and_keys_reads_none(db, monkeypatch):
+    pairs = {b"%02d" % number: bytes(10_000) for number in range(60)}
+    db.put_many(pairs)
+    ask, sizes = EtcdDriver._ask_range, []
+
+    async def measured(driver, request):
+        answer = await ask(driver, request)
+        sizes.append(answer.ByteSize())
+        return answer
+
+    monkeypatch.setattr(EtcdDriver, "_ask_range", measured)
+    monkeypatch.setattr("marram.foreign.keys._GUESSED_PAGE_BYTES", 100_000)
+    assert list(db.keys()) == list(pairs) and max(sizes) < 10_000
+    assert dict(db.scan()) == dict(db.scan(reverse=True)) == dict(db.scan(limit=60)) == pairs
+    assert max(sizes) < 170_000
+
+
+def test_keys_with_a_long_ttl_share_leases_and_never_expire_early(db):
+    month_s, driver, leases = 30 * 86400, driver_of(db), set()
+
+    def lease():
+        return block_on(driver.scan(db._db._keys.within(b"", None), 1)).rows[0].lease
+
+    for ttl in range(month_s, month_s + 30):
+        db.put(b"session", b"", ttl=ttl)
+        assert ttl - DEADLINE_S < db.ttl(b"session") <= 1.001 * ttl
+        leases.add(lease())
+    assert len(leases) <= 2
+    for each in leases:
+        shared().ask("/etcdserverpb.Lease/LeaseRevoke", messages.LeaseRevokeRequest(id=each))
+    with suppress(marram.Conflict):  # once, and nothing is written
+        db.put(b"session", b"new", ttl=month_s)
+    db.put(b"session", b"new", ttl=month_s)
+    assert db.get(b"session") == b"new"
 
 
 def test_a_transaction_checks_only_the_rows_that_it_was_shown(db):
@@ -208,6 +265,18 @@ def test_a_compacted_snapshot_says_so_and_a_feed_restarts_if_it_may(db):
     events = list(db.watch(after=begin, snapshot=True, timeout_s=0))
     assert [event[:3] for event in events] == [("delete_range", b"", None), ("put", b"b", b"3")]
     assert events[-1].position == str(db.position)
+
+
+def test_a_feed_does_not_skip_a_deletion_at_the_revision_of_a_compaction(db):
+    db.put(b"a", b"1")
+    before = db.position
+    db.delete(b"a")
+    deleted = db.position
+    compact(shared(), deleted.sequence)
+    db.put(b"b", b"2")
+    with pytest.raises(marram.LogGone, match="compacted"):
+        list(db.watch(after=before, timeout=0))
+    assert [event.key for event in db.watch(after=deleted, timeout=0)] == [b"b"]
 
 
 def test_a_feed_reports_puts_and_deletes_and_resumes_after_any_of_them(db):

@@ -193,7 +193,7 @@ def test_trimming_a_large_commit_reads_each_row_a_few_times(db, sql):
         sql.execute("SELECT set_config(%s, %s, false)", (name, value))
     with sql.transaction():
         sql.execute(f"PREPARE trim AS {postgres_sql.TRIM}")
-        assert sql.execute("EXECUTE trim(1000)").rowcount == 301
+        assert sql.execute("EXECUTE trim(0, 1000)").rowcount == 301
         fetched = "SELECT idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relid = %s::regclass"
         assert 300 < sql.execute(fetched, ["marram_history"]).fetchone()[0] < 1000
 

@@ -43,12 +43,12 @@ def connect(url):
 
 def test_no_answer_shows_a_commit_that_the_synchronous_standby_lacks():
     with (
-        ThreadPoolExecutor(12) as threads,
+        ThreadPoolExecutor(13) as threads,
         replicated(is_synchronous=True) as (primary, standby, url),
         primary.session() as sql,
         ExitStack() as stack,
     ):
-        db, *others = (stack.enter_context(connect(url)) for _ in range(12))
+        db, *others = (stack.enter_context(connect(url)) for _ in range(13))
         db.put_many({b"deleted": b"old", b"untouched": b"old"})
         before, feed, idle = db.snapshot(), db.watch(), db.watch(b"quiet", timeout=0)
         standby.kill()
@@ -57,6 +57,7 @@ def test_no_answer_shows_a_commit_that_the_synchronous_standby_lacks():
             lambda it: it.get(b"new") == b"new",
             lambda it: it.get(b"deleted") is None,
             lambda it: it.get_many([b"new"]) == [b"new"],
+            lambda it: it.get_many([b"untouched", b"deleted"]) == [b"old", None],
             lambda it: len(list(it.scan())) == 2,
             lambda it: next(it.scan(limit=1))[0] == b"new",
             lambda it: it.count(b"new") == 1,
@@ -73,6 +74,7 @@ def test_no_answer_shows_a_commit_that_the_synchronous_standby_lacks():
 
         connect(url).close()
         assert (db.get(b"untouched"), list(idle)) == (b"old", [])
+        assert db.get_many([b"untouched", b"never"]) == [b"old", None]
         assert dict(before.scan()) == {b"deleted": b"old", b"untouched": b"old"}
         standby.start()
         assert [future.result(DEADLINE_S) for future in futures] == [True] * len(calls)
@@ -283,3 +285,33 @@ def test_each_restore_of_a_dump_on_a_new_server_begins_an_epoch():
                 sql.execute("VACUUM (FULL, FREEZE) app.marram_epochs, app.marram_history")
             db.put(b"later", b"")
             assert db.position.epoch == begun.epoch
+
+
+@pytest.mark.parametrize("is_of_0_4", [False, True])
+def test_a_dump_that_is_restored_over_an_empty_store_hides_no_keys(is_of_0_4):
+    pairs = {b"%04d" % number: b"v" for number in range(3000)}
+
+    def new_store(server):
+        db = connect(server.url("app"))
+        with server.session() as sql:  # 0.4 gave the first row of every history the same key
+            sql.execute("UPDATE app.marram_history SET key = '' WHERE %s", [is_of_0_4])
+        return db
+
+    with postgres(*SETTINGS) as server:
+        with new_store(server) as db:
+            db.put_many(pairs)
+            before = db.position
+        dump = server.dump()
+        with server.session() as sql:
+            sql.execute("DROP SCHEMA app CASCADE")
+        with new_store(server) as db:
+            server.restore(dump, stops=False)
+            if is_of_0_4:
+                for call in (db.snapshot, db.transaction, db.scan().__next__, db.__len__):
+                    with pytest.raises(marram.ServerError, match="restore the dump again"):
+                        call()
+                return
+            assert dict(db.scan()) == dict(db.snapshot().scan()) == pairs
+            assert db.increment(b"count") == 1
+            with pytest.raises(marram.LogGone):
+                db.watch(after=before)

@@ -8,11 +8,12 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+import psycopg
 import pytest
 
 import marram
 from marram.foreign import postgres_sql
-from marram.foreign.postgres_connection import Connection
+from marram.foreign.postgres_connection import _SETTINGS, Connection
 from tests.api.client.faces import driver_of
 from tests.api.client.postgres_server import new_schema, postgres, shared
 from tests.api.client.test_postgres import db, eventually, schema, sql, url  # noqa: F401
@@ -21,6 +22,7 @@ from tests.server.serving import DEADLINE_S
 
 # ruff: noqa: F811 - the fixtures are imported
 MIB = 1 << 20
+EXPIRE_ALL = "UPDATE marram_keys SET deadline_ms = extract(epoch FROM now()) * 1000 - 300"
 PAGE_VALUES = postgres_sql.PAGE_BYTES // MIB
 
 
@@ -160,7 +162,7 @@ def test_a_feed_reads_whole_commits_up_to_a_size(db):
 
 def test_a_step_of_upkeep_is_bounded_in_bytes(db, sql):
     db.put_many({b"%d" % number: bytes(MIB) for number in range(3 * PAGE_VALUES)}, ttl=3600)
-    sql.execute("UPDATE marram_keys SET deadline_ms = 1")
+    sql.execute(EXPIRE_ALL)
     driver_of(db)._upkeep_at_ns = 0
     left = []
     for _ in range(3):
@@ -182,7 +184,7 @@ def test_upkeep_keeps_up_with_commits_that_are_larger_than_its_steps(
     for turn in range(6):
         keys = [b"%d/%d" % (turn * expires, number) for number in range(count)]
         db.put_many(dict.fromkeys(keys, bytes(size_bytes)), ttl=3600)
-        sql.execute("UPDATE marram_keys SET deadline_ms = 1 WHERE %s", [expires])
+        sql.execute(f"{EXPIRE_ALL} WHERE %s", [expires])
     assert sql.execute("SELECT FROM marram_keys").rowcount == count
     assert sql.execute("SELECT FROM marram_history").rowcount <= 2 * count
 
@@ -212,6 +214,87 @@ def test_a_writer_that_may_not_trim_the_history_says_so_once(role, sql, schema, 
     (record,) = caplog.records
     assert "not being removed" in record.message
     assert "permission denied for table marram_history" in record.message
+
+
+@pytest.mark.slow
+def test_history_and_marks_are_trimmed_in_a_database_that_publishes_all_tables(caplog):
+    def rows_after_upkeep(login):
+        with marram.connect(server.url("app", login)) as writer:
+            for _ in range(5):
+                driver_of(writer)._upkeep_at_ns = 0
+                writer.put(b"k", b"")
+        return [sql.execute(f"TABLE app.marram_{name}").rowcount for name in ("history", "marks")]
+
+    with postgres("fsync=off", "wal_level=logical") as server, server.session() as sql:
+        marram.connect(server.url("app")).close()
+        sql.execute("""CREATE PUBLICATION everything FOR ALL TABLES;
+            UPDATE app.marram_head SET history_s = 0;
+            CREATE ROLE writer LOGIN PASSWORD 'secret'; GRANT USAGE ON SCHEMA app TO writer;
+            GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA app TO writer""")
+        assert (rows_after_upkeep("writer:secret"), caplog.records) == ([2, 2], [])
+
+        sql.execute("ALTER TABLE app.marram_marks REPLICA IDENTITY DEFAULT")  # as 0.4 made it
+        assert rows_after_upkeep("writer:secret") == [2, 7]
+        (record,) = caplog.records
+        assert 'ALTER TABLE "app".marram_marks REPLICA IDENTITY FULL' in record.message
+        assert rows_after_upkeep("marram") == [2, 2]
+
+
+def test_upkeep_does_not_read_the_deleted_rows_that_a_long_snapshot_keeps(db, sql, schema):
+    def entries_read():
+        """By upkeep in the indexes, if it runs in this session."""
+        query = """SELECT sum(pg_stat_get_xact_tuples_returned(indexrelid)) FROM pg_index
+            WHERE indrelid = ANY('{marram_keys, marram_history, marram_marks}'::regclass[])"""
+        deadline, sequence = driver_of(db)._searched
+        with sql.transaction():
+            before = sql.execute(query).fetchone()[0]
+            for name, value in _SETTINGS.items():
+                sql.execute("SELECT set_config(%s, %s, true)", (name, value))
+            for text, *numbers in (
+                (postgres_sql.DUE, deadline, sequence),
+                (postgres_sql.EXPIRE, deadline, 100),
+                (postgres_sql.RAISE_OLDEST, sequence, 100),
+                (postgres_sql.TRIM, sequence, 100),
+                (postgres_sql.TRIM_MARKS, sequence),
+            ):
+                psycopg.RawCursor(sql).execute(text, numbers)
+            return sql.execute(query).fetchone()[0] - before
+
+    sql.execute("""INSERT INTO marram_keys SELECT n::text::bytea, '', 1, n
+        FROM generate_series(1, 2000) AS n; UPDATE marram_head SET history_s = 0""")
+    with shared().session() as report:
+        report.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        for _ in range(5):
+            driver_of(db)._upkeep_at_ns = 0
+            db.put(b"k", b"")
+        assert len(db) == 1
+        assert entries_read() < 200
+
+
+@pytest.mark.slow
+def test_a_role_that_may_not_write_to_the_log_gets_layout_1_or_a_clear_error():
+    with postgres("fsync=off") as server, server.session() as sql:
+        marram.connect(server.url("theirs")).close()
+        sql.execute("""CREATE ROLE app LOGIN PASSWORD 'secret';
+            GRANT CREATE ON DATABASE postgres TO app; GRANT USAGE ON SCHEMA theirs TO app;
+            GRANT SELECT ON ALL TABLES IN SCHEMA theirs TO app""")
+        found = "SELECT oid::regprocedure FROM pg_proc WHERE proname = 'pg_logical_emit_message'"
+        for (function,) in sql.execute(found).fetchall():
+            sql.execute(f"REVOKE EXECUTE ON FUNCTION {function} FROM PUBLIC")
+        with marram.connect(server.url("own", "app:secret")) as db:
+            db.put(b"k", b"v")
+            db.sync()
+            assert (db.get(b"k"), db.get_many([b"k"]), len(db)) == (b"v", [b"v"], 1)
+            assert list(db.scan()) == list(db.scan(limit=1)) == [(b"k", b"v")]
+            assert (list(db.watch(timeout=0)), db.stats()["layout"]) == ([], 1)
+        with pytest.raises(marram.Unsupported, match=r"pg_logical_emit_message.*GRANT EXECUTE"):
+            marram.connect(server.url("theirs", "app:secret"))
+
+
+def test_a_server_that_lacks_a_setting_is_refused_with_its_name(url, monkeypatch):
+    monkeypatch.setitem(_SETTINGS, "from_the_future", "on")
+    with pytest.raises(marram.Unsupported, match=r"from_the_future.*PostgreSQL 12"):
+        marram.connect(url)
 
 
 def test_a_write_whose_mark_fails_is_in_doubt_and_readers_still_see_it(role, db, sql, schema):
