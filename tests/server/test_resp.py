@@ -18,8 +18,8 @@ from marram.foundation.protocol.replies import ErrorReply, Simple
 from marram.foundation.protocol.resp import encode
 from marram.server.app import Server
 from marram.server.listeners.connection import (
+    CLOSE_GRACE_S,
     DRAIN_IDLE_S,
-    DRAIN_MAX_S,
     HELD_HIGH_BYTES,
     OUT_HIGH_BYTES,
     WRITE_HIGH_BYTES,
@@ -652,7 +652,7 @@ def test_a_client_that_goes_on_sending_after_a_protocol_error_is_cut_off(running
         client.send(b"*1\r\n$x\r\n")
         assert client.rest().startswith(b"-ERR Protocol error")
         with pytest.raises(ConnectionError):
-            for _ in range(DRAIN_MAX_S + 5):
+            for _ in range(CLOSE_GRACE_S + 5):
                 client.send(wire(b"SET", b"k", b"v"))
                 fence(running)
                 running.tick(1)

@@ -51,7 +51,7 @@ both sides would wait for each other, so the connection reads on, up to a hard l
     _eof            all requests have run, and all replies are out      closed
     _eof            a command blocks; it gets no reply, as in Redis     CLOSING
     DRAINING        the client closes, or is silent for DRAIN_IDLE_S    CLOSING
-    DRAINING        DRAIN_MAX_S passed; CLOSE_GRACE_S without a login   closed
+    DRAINING        CLOSE_GRACE_S passed                                closed
     CLOSING         all replies are out, or CLOSE_GRACE_S passed        closed
     any             abort(), or the socket fails                        closed
 
@@ -107,9 +107,8 @@ LOG_FAILED: Final = (
 _UNREAD_OUTPUT: Final = "its unread output exceeded the limit"
 _UNREAD_REPLIES: Final = "it did not read its last replies"
 _STILL_SENDING: Final = "it went on sending after a protocol error"
-CLOSE_GRACE_S: Final = 10  # for the client to read its last replies
+CLOSE_GRACE_S: Final = 10  # for the client to read its last replies, or to finish sending
 DRAIN_IDLE_S: Final = 2  # a client that is silent for this long has sent all of its request
-DRAIN_MAX_S: Final = 20  # for the rest of a value that is too large, over a slow link
 LAST_REQUEST_S: Final = 0.02  # for a request that was in flight when the server began to stop
 DEADLOCK_CHECK_S: Final = 0.05  # a client that reads no byte for this long counts as not reading
 _CUT_OFF_S: Final = 2.0  # the same before a client is cut off, which a short pause must not cause
@@ -507,8 +506,7 @@ class Connection(PendingReplies):
             self._stop_draining()
         elif self.stalled & CLOSING:
             self._slow_s += 1
-            may_drain = self.stalled & DRAINING and self.session.authenticated
-            if self._slow_s > (DRAIN_MAX_S if may_drain else CLOSE_GRACE_S):
+            if self._slow_s > CLOSE_GRACE_S:
                 self.abort(_STILL_SENDING if self.stalled & DRAINING else _UNREAD_REPLIES)
         elif not self.session.authenticated and 0 < config.handshake_timeout_s < self._age_s:
             self._registry.timed_out += 1
