@@ -37,7 +37,7 @@ from marram.server.node.features.snapshots import Snapshots
 from tests.api.client.faces import url_of
 from tests.server.serving import DEADLINE_S, Running, config_for, serving
 
-GREETING = b"%1\r\n+server\r\n+x\r\n+OK\r\n+OK\r\n" + b"-ERR no cluster\r\n" * 2 + b"+1-1\r\n"
+GREETING = b"%1\r\n+server\r\n+x\r\n+OK\r\n+OK\r\n+1-1\r\n"
 """Answers to the commands that a client begins with."""
 
 
