@@ -111,6 +111,7 @@ class PostgresDriver(Driver):
         self._now_ns = posix_env().monotonic_ns
         self._upkeep_at_ns = self._sweep_at_ns = self._identify_at_ns = 0
         self._searched = 0, 0  # upkeep has found nothing before this deadline and this sequence
+        self._marks_from = 0  # this handle has removed the marks before this sequence
 
     async def position(self) -> Position:
         (result,) = await self._pool.run((sql.POSITION, ()))
@@ -293,7 +294,8 @@ class PostgresDriver(Driver):
             return
         self._upkeep_at_ns = self._now_ns() + _UPKEEP_NS
         if self._now_ns() >= self._sweep_at_ns:  # a restore or a slow commit may put rows there
-            self._searched, self._sweep_at_ns = (0, 0), self._now_ns() + _SWEEP_NS
+            self._searched, self._marks_from = (0, 0), 0
+            self._sweep_at_ns = self._now_ns() + _SWEEP_NS
         run, most = self._pool.run, bigint(_UPKEEP_ROWS)
         deadline, sequence = map(bigint, self._searched)
         (result,) = await run((sql.DUE, (deadline, sequence)))
@@ -307,7 +309,7 @@ class PostgresDriver(Driver):
                 # By itself, because ROW_LOCK waits for it.
                 await run((sql.RAISE_OLDEST, (sequence, most)))
                 await run((sql.TRIM, (sequence, most)))
-                await self._trim_marks(sequence, warns)
+                await self._trim_marks(next_sequence, warns)
         except (ReadOnly, ServerError, StoreFull) as error:
             self._upkeep_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
             if warns:
@@ -316,17 +318,17 @@ class PostgresDriver(Driver):
             if has_expired or has_old:
                 self._upkeep_at_ns = 0  # there may be more
 
-    async def _trim_marks(self, sequence: bytes, warns: bool) -> None:
+    async def _trim_marks(self, sequence: int, warns: bool) -> None:
         """Remove the old marks. If a publication forbids that, give their table an identity."""
         if self._now_ns() < self._identify_at_ns:
             return
+        trim = sql.TRIM_MARKS, [bigint(self._marks_from)]
         try:
-            await self._pool.run((sql.TRIM_MARKS, [sequence]))
+            await self._pool.run(trim)
+            self._marks_from = sequence
         except NoIdentity:
             try:
-                await self._pool.run(
-                    (sql.BRIEF_LOCKS, ()), (sql.IDENTIFY_MARKS, ()), (sql.TRIM_MARKS, [bigint(0)])
-                )
+                await self._pool.run((sql.BRIEF_LOCKS, ()), (sql.IDENTIFY_MARKS, ()), trim)
             except ServerError as error:
                 self._identify_at_ns = self._now_ns() + _UPKEEP_RETRY_NS
                 if warns:

@@ -198,7 +198,9 @@ def _head(*, awaits: bool) -> str:
             ORDER BY sequence DESC LIMIT 1) AS last WHERE id = 1)::bytea"""
 
 
-def _with_head(rows: str, order: str | None = "", *, is_bare: bool = False, awaits: bool) -> str:
+def _with_head(
+    rows: str, order: str | None = "", *, is_bare: bool = False, awaits: bool = False
+) -> str:
     """Add the head to a query's rows: one with the empty key, and _head() for its value.
 
     order: None to rely on the order of the query.
@@ -241,8 +243,7 @@ GET_AT: Final = _with_head(
         WHERE key = ANY($1::bytea[]) AND changed <= $2::bigint AND {_ALIVE}
     UNION ALL SELECT {_ROW} FROM unnest($1::bytea[]) AS asked (name),
         LATERAL ({_next_change("name", "$2::bigint")}) AS replaced
-        WHERE {_WAS_ALIVE}""",
-    awaits=False,
+        WHERE {_WAS_ALIVE}"""
 )
 """The rows that these keys had at the sequence $2: those that they still have, and the others."""
 CHANGES: Final = f"""
@@ -350,7 +351,7 @@ def scan_past(reverse: bool, columns: Columns, is_recent: bool) -> str:
         WHERE {in_range} AND changed <= $4::bigint AND {_WAS_ALIVE}
         AND sequence > $4::bigint AND sequence <= $5::bigint
         ORDER BY {key} {order} LIMIT $3::bigint"""
-    return _with_head(rows, order, is_bare=columns != ROWS, awaits=False)
+    return _with_head(rows, order, is_bare=columns != ROWS)
 
 
 # -- commits ---------------------------------------------------------------------------------------

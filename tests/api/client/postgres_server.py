@@ -106,6 +106,7 @@ class Postgres:
     def start(self) -> None:
         """Start it, and wait until it accepts connections."""
         command = [str(self._programs / "postgres"), "-D", "data", "-k", str(self._directory)]
+        command += ["-c", "password_encryption=scram-sha-256"]  # the default only from 14 on
         for setting in (f"listen_addresses={self._address}", f"port={self._port}", *self._settings):
             command += ["-c", setting]
         with (self._directory / "log").open("ab") as log:

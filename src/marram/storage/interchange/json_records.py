@@ -84,9 +84,8 @@ def json_records(
         count += 1
         if key is None and name is None:
             raise NeedsOptions(f"line {line}: an array's items have no names", json_options(head))
-        found = (
-            name if key is None else _text(record.get(key)) if isinstance(record, dict) else None
-        )
+        field = record.get(key) if isinstance(record, dict) else None
+        found = name if key is None else _text(field)
         if found:
             is_found = True
             yield line, found, _INDENTATION.sub("", written)
