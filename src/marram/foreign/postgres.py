@@ -141,14 +141,14 @@ class PostgresDriver(Driver):
     async def row(self, key: bytes, at: At = None) -> Row | None:
         if at is not None:
             return await super().row(key, at)
-        (result,) = await self._pool.run((sql.GET, (key,)))
-        if not (changed := _number(result, 1)):
+        result, _ = await self._pool.run((sql.GET, (key,)), (sql.AWAIT, (key, key + b"\0")))
+        if not result.ntuples:
             return None
-        return _row((key, result.get_value(0, 0), changed, _number(result, 2)))
+        return _row((key, result.get_value(0, 0), _number(result, 1), _number(result, 2)))
 
     async def values(self, keys: Sequence[bytes]) -> list[bytes | None]:
         (result,) = await self._pool.run((sql.GET_VALUES, [byteas(keys)]))
-        found = {row[-1]: row[0] for row in rows_of(result)}
+        found = {key: value for key, value, _ in rows_of(result)}
         return [found[key] for key in keys]
 
     async def scan(

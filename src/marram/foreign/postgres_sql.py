@@ -215,21 +215,17 @@ def _next_change(key: str, after: str) -> str:
         AND key <= {key} ORDER BY key, sequence LIMIT 1"""
 
 
-def _durable(key: str) -> str:
-    """The columns of a key's row, or NULLs; it waits until the key's last change is durable."""
-    last = f"""coalesce(changed, (SELECT sequence FROM marram_history
-        WHERE key BETWEEN {key} AND {key} ORDER BY key DESC, sequence DESC LIMIT 1))"""
-    return f"value, changed, deadline_ms, {_awaiting(last)} IS NULL"
-
-
 # -- reads of the newest state ---------------------------------------------------------------------
 
 NOW: Final = f"SELECT {_NOW}"
 POSITION: Final = f"SELECT {_head(awaits=True)}"
-GET: Final = f"""SELECT {_durable("$1::bytea")} FROM (SELECT) AS asked
-    LEFT JOIN marram_keys ON key = $1::bytea AND {_ONE_ALIVE}"""
-GET_VALUES: Final = f"""SELECT {_durable("name")}, name FROM unnest($1::bytea[]) AS asked (name)
-    LEFT JOIN marram_keys ON key = name AND {_ALIVE}"""
+GET: Final = f"""SELECT value, changed, deadline_ms FROM marram_keys
+    WHERE key = $1::bytea AND {_ONE_ALIVE}"""
+_LAST_CHANGE: Final = """coalesce(changed, (SELECT sequence FROM marram_history
+    WHERE key BETWEEN name AND name ORDER BY key DESC, sequence DESC LIMIT 1))"""
+GET_VALUES: Final = f"""SELECT name, value, {_awaiting(_LAST_CHANGE)} IS NULL
+    FROM unnest($1::bytea[]) AS asked (name) LEFT JOIN marram_keys ON key = name AND {_ALIVE}"""
+"""Each key with its value or NULL. It has no position, so it waits only for these keys' changes."""
 GET_MANY: Final = _with_head(
     f"SELECT {_ROW} FROM marram_keys WHERE key = ANY($1::bytea[]) AND {_ALIVE}", awaits=True
 )
