@@ -431,12 +431,20 @@ def snapshot_get(snapshot: Opened, keys: Sequence[bytes]) -> Call[list[bytes | N
 
 
 def snapshot_scan(
-    snapshot: Opened, start: bytes, stop: bytes | None, limit: int, *, reverse: bool
+    snapshot: Opened,
+    start: bytes,
+    stop: bytes | None,
+    limit: int,
+    *,
+    reverse: bool,
+    keys_only: bool = False,
 ) -> Call[Slice]:
     """SNAPSHOT SCAN: at most `limit` rows, limit >= 1. stop: None for no bound; never b""."""
     command = [b"SNAPSHOT", b"SCAN", snapshot.id, start, stop or b"", b"LIMIT", b"%d" % limit]
     if reverse:
         command.append(b"REV")
+    if keys_only:
+        command.append(b"NOVALUES")
 
     def read(replies: list[Reply]) -> Slice:
         onward, flat = _fields(replies[0], 2)
@@ -480,10 +488,10 @@ def _cursor_step(
 class Slices:
     """A cursor that walks through a range, one slice at a time. [low, high) is still to be read.
 
-    The arguments are those of DB.scan_chunks(). Raises InvalidType, InvalidArgument.
+    The arguments are the fields of a Scan. Raises InvalidType, InvalidArgument.
     """
 
-    __slots__ = ("chunk", "done", "high", "left", "low", "reverse")
+    __slots__ = ("chunk", "done", "high", "keys_only", "left", "low", "reverse")
 
     low: bytes
 
@@ -495,11 +503,13 @@ class Slices:
         reverse: bool,
         limit: int | None,
         chunk: int,
+        keys_only: bool = False,
     ) -> None:
         self.low, self.high = scan_bounds(prefix, start, stop)
         self.left = checked_count(limit, "limit")
         self.chunk: int = min(checked_count(chunk, "chunk") or 1, _MAX_SLICE)
         self.reverse: bool = reverse
+        self.keys_only: bool = keys_only
         # On the wire an empty bound means none, so an empty range must not be asked for.
         self.done: bool = self.left == 0 or (self.high is not None and self.low >= self.high)
 
@@ -510,14 +520,21 @@ class Slices:
 
     def call(self, snapshot: Opened) -> Call[Slice]:
         """Return the call for the next slice. Not to be used once `done` is set."""
-        return snapshot_scan(snapshot, self.low, self.high, self.wanted, reverse=self.reverse)
+        return snapshot_scan(
+            snapshot,
+            self.low,
+            self.high,
+            self.wanted,
+            reverse=self.reverse,
+            keys_only=self.keys_only,
+        )
 
     def without_limit(self) -> Slices:
         """Return a cursor on the same range for one of several shards.
 
         It has no limit, because any number of the wanted rows may be in that shard.
         """
-        return Slices(b"", self.low, self.high, self.reverse, None, self.wanted)
+        return Slices(b"", self.low, self.high, self.reverse, None, self.wanted, self.keys_only)
 
     def cut(self, rows: list[Pair]) -> list[Pair]:
         """Return as many of these rows as the limit still allows, and count them."""

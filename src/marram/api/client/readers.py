@@ -24,7 +24,7 @@ from typing import Final, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import acked
-from marram.api.client.calls import Call, Opened, Pair, Slices, Writes
+from marram.api.client.calls import Call, Opened, Pair, Slice, Slices, Writes
 from marram.api.client.leader import LOST
 from marram.api.client.near_cache import NearCache, Unknown
 from marram.api.client.refusals import Redirected
@@ -115,6 +115,17 @@ async def _close_all(snapshots: list[SnapshotConnection]) -> None:
             await snapshot.close()
 
 
+async def _next_slice(snapshot: SnapshotConnection, slices: Slices) -> Slice:
+    """Fetch a slice. A server of release 0.4 or earlier can't leave the values out."""
+    try:
+        return await snapshot.run(slices.call(snapshot.opened))
+    except ServerError as error:
+        if not (slices.keys_only and str(error).startswith("ERR syntax error")):
+            raise
+    slices.keys_only = False
+    return await snapshot.run(slices.call(snapshot.opened))
+
+
 class ScannedChunks:
     """The chunks of a scan over all shards, at snapshots that last as long as the scan."""
 
@@ -165,7 +176,7 @@ class ScannedChunks:
     async def _add(self, merge: Merge) -> None:
         for part in merge.lacking:
             slices, snapshot = merge.slices[part], self._snapshots[part]
-            merge.add(part, await snapshot.run(slices.call(snapshot.opened)))
+            merge.add(part, await _next_slice(snapshot, slices))
             if slices.done:  # don't keep it open while the caller works on the last rows
                 with suppress(*LOST):
                     await snapshot.close()
@@ -178,7 +189,7 @@ class _SnapshotChunks:
 
     def __init__(self, reader: RemoteReader, wanted: Scan) -> None:
         self._reader = reader
-        self._slices = Slices(*wanted[:6])
+        self._slices = Slices(*wanted)
         self._slot = slot_of_range(wanted.prefix, wanted.start, wanted.stop)
 
     async def fetch(self) -> list[Pair] | None:
@@ -187,7 +198,7 @@ class _SnapshotChunks:
         if slices.done:
             return None
         snapshot = await self._reader.connection_for([self._slot])
-        return slices.taken(await self._reader.read(snapshot.run(slices.call(snapshot.opened))))
+        return slices.taken(await self._reader.read(_next_slice(snapshot, slices)))
 
 
 async def _of_snapshot(reading: Awaitable[T]) -> T:

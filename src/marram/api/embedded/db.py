@@ -322,7 +322,9 @@ class DB(KeyMethods, Handle):
             if limit is None or limit > wanted.chunk:
                 yield from reader.chunks(wanted)
                 return
-            pairs = reader.first(limit, b"", wanted.start, wanted.stop, wanted.reverse)
+            pairs = reader.first(
+                limit, b"", wanted.start, wanted.stop, wanted.reverse, wanted.keys_only
+            )
         finally:
             reader.close()
         if pairs:

@@ -99,10 +99,8 @@ class SnapshotReader(Reader):
         ]
 
     def chunks(self, wanted: Scan) -> Chunks:
-        left = wanted.limit
-        for rows in self.entries(
-            b"", wanted.start, wanted.stop, wanted.reverse, left, wanted.chunk
-        ):
+        _, start, stop, reverse, left, chunk, keys_only = wanted
+        for rows in self.entries(b"", start, stop, reverse, left, chunk, keys_only=keys_only):
             pairs = self._pairs(rows)
             if left is not None:  # the limit counts pairs, not the collections that were skipped
                 pairs = pairs[:left]
@@ -113,17 +111,23 @@ class SnapshotReader(Reader):
                 return
 
     def first(
-        self, count: int, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool
+        self,
+        count: int,
+        prefix: bytes,
+        start: bytes | None,
+        stop: bytes | None,
+        reverse: bool,
+        keys_only: bool = False,
     ) -> list[tuple[bytes, bytes]]:
         """Return the first `count` pairs of a scan.
 
-        For a short scan this is cheaper than a generator.
+        For a short scan this is cheaper than a generator. keys_only: as in Scan.
         """
         low, high = scan_bounds(prefix, start, stop)
         self._check()
         found: list[tuple[bytes, bytes]] = []
         if count:
-            scan = self._begin(low, high, reverse, max(count, _EXAMINED_MIN))
+            scan = self._begin(low, high, reverse, max(count, _EXAMINED_MIN), keys_only)
             while len(found) < count and (rows := self._next(scan)) is not None:
                 found += _strings(rows)
         return found if len(found) <= count else found[:count]
@@ -136,13 +140,15 @@ class SnapshotReader(Reader):
         reverse: bool = False,
         wanted: int | None = None,
         chunk: int = CHUNK_ROWS,
+        *,
+        keys_only: bool = False,
         **former: int | None,
     ) -> Iterator[list[tuple[bytes, Stored]]]:
         """Yield lists of all rows in a range, as stored: with deadlines and types (entry.py).
 
         wanted: how many rows the caller is likely to take, or None for all. It only sizes the
         lists.
-        limit: the most rows to yield; keyword only.
+        limit: the most rows to yield; keyword only. keys_only: as in Scan.
         """
         low, high = scan_bounds(prefix, start, stop)
         left = checked_count(former.pop("limit", None), "limit")
@@ -154,7 +160,7 @@ class SnapshotReader(Reader):
             # Keep a minimum: some keys may be deleted or expired, and each list takes the lock.
             size = min(size, max(wanted, _EXAMINED_MIN))
         self._check()
-        scan = self._begin(low, high, reverse, size)
+        scan = self._begin(low, high, reverse, size, keys_only)
         while left is None or left > 0:
             self._check()
             rows = self._next(scan)
@@ -169,7 +175,9 @@ class SnapshotReader(Reader):
         return _strings(rows)
 
     @shielded_if_plain
-    def _begin(self, low: bytes, high: bytes | None, reverse: bool, wanted: int) -> Iterator[Rows]:
+    def _begin(
+        self, low: bytes, high: bytes | None, reverse: bool, wanted: int, keys_only: bool
+    ) -> Iterator[Rows]:
         return self._pin.scan(
             self._keyspace,
             low,
@@ -178,6 +186,7 @@ class SnapshotReader(Reader):
             reverse=reverse,
             chunk=wanted,
             lock=self._store.lock,
+            keys_only=keys_only,
         )
 
     @shielded_if_plain

@@ -620,6 +620,18 @@ class AsyncOperations(AsyncHandleOperators):
         """Open a transaction that will get these keys."""
         return AsyncTransaction(self, await self._begin(None, None, reads))
 
+    def _key_chunks(
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> AsyncChunks:
+        """Like scan_chunks(), but the back end may leave the values empty."""
+        wanted = checked_scan(prefix, start, stop, reverse, limit, self._chunk_rows, keys_only=True)
+        return self._chunks(wanted, None)
+
     def _shard_of(self, key: bytes) -> object:
         """Return a hashable that is the same for all keys of a shard; None without a server."""
         return None
@@ -630,9 +642,6 @@ class AsyncOperations(AsyncHandleOperators):
         return None
 
     # -- private -----------------------------------------------------------------------------------
-
-    def _key_chunks(self, *, reverse: bool) -> AsyncChunks:
-        return self._chunks(Scan(b"", b"", None, reverse, None, self._chunk_rows, True), None)
 
     async def _in_transaction(
         self,

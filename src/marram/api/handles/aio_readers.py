@@ -188,6 +188,20 @@ class _AsyncReads(ABC):
     async def __aenter__(self) -> Self:
         return self
 
+    def _key_chunks(
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> AsyncChunks:
+        """Like scan_chunks(), but the back end may leave the values empty."""
+        chunk = self._reader.chunk_rows
+        return self._chunks(
+            checked_scan(prefix, start, stop, reverse, limit, chunk, keys_only=True)
+        )
+
     def _rows(self, chunks: AsyncChunks) -> AsyncRows:
         return async_rows(chunks)
 

@@ -189,6 +189,20 @@ class _Reads(ABC):
     def __enter__(self) -> Self:
         return self
 
+    def _key_chunks(
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Chunks:
+        """Like scan_chunks(), but the back end may leave the values empty."""
+        chunk = self._reader.chunk_rows
+        return self._chunks(
+            checked_scan(prefix, start, stop, reverse, limit, chunk, keys_only=True)
+        )
+
     def _rows(self, chunks: Chunks) -> Rows:
         return rows(chunks)
 

@@ -48,11 +48,12 @@ def checked_scan(
     reverse: bool,
     limit: int | None,
     chunk: int,
+    keys_only: bool = False,
 ) -> Scan:
     """Return the arguments of scan_chunks() as a Scan. Raises InvalidType, InvalidArgument."""
     low, high = scan_bounds(prefix, start, stop)
     most, per_chunk = checked_count(limit, "limit"), checked_count(chunk, "chunk") or 1
-    fields = (to_bytes(prefix, "prefix"), low, high, reverse, most, per_chunk, False)
+    fields = (to_bytes(prefix, "prefix"), low, high, reverse, most, per_chunk, keys_only)
     return tuple.__new__(Scan, fields)  # Scan() is interpreted: a twentieth of a short scan
 
 

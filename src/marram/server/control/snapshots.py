@@ -124,13 +124,14 @@ def _get(context: Context, args: Args) -> Reply:
 
 
 def _scan(context: Context, args: Args) -> Reply:
-    """SNAPSHOT SCAN id start stop [LIMIT n] [REV] [DEADLINES]: [cursor or null, [key, value, ...]].
+    """SNAPSHOT SCAN id start stop [LIMIT n] [REV] [DEADLINES] [NOVALUES]: a slice of a range.
 
-    Collections are left out. The cursor is the next call's start, with REV its stop; null at the
-    end. DEADLINES: each value is followed by its deadline, in ms since 1970, or 0 for none.
+    The reply is [cursor or null, [key, value, ...]]. Collections are left out. The cursor is the
+    next call's start, with REV its stop; null at the end. DEADLINES: each value is followed by its
+    deadline, in ms since 1970, or 0 for none. NOVALUES: all values are empty, and need not be read.
     """
     snapshot = _find(context, args[2])
-    limit, reverse, has_deadlines = _scan_options(args)
+    limit, reverse, has_deadlines, keys_only = _scan_options(args)
     served, left, room = snapshot.served, limit, MAX_ANSWER_BYTES
     rows: list[bytes | int] = []
     for found in snapshot.pin.scan(
@@ -141,8 +142,9 @@ def _scan(context: Context, args: Args) -> Reply:
         reverse=reverse,
         chunk=min(limit, SLICE),
         lock=context.node.store.lock,
+        keys_only=keys_only,
     ):
-        takes_all = served is None and not has_deadlines and len(found) <= left
+        takes_all = served is None and not (has_deadlines or keys_only) and len(found) <= left
         size = add_pairs(rows, found, room) if takes_all else -1  # HOT: no loop in Python
         key = found[-1][0]
         if size >= 0:
@@ -152,6 +154,8 @@ def _scan(context: Context, args: Args) -> Reply:
                 if not is_string(stored) or (served is not None and not served[slot_of(key)]):
                     continue
                 value = _shown(snapshot, stored)
+                if keys_only:  # only now, because _shown() records the deadline
+                    value = b""
                 rows += (key, value)
                 if has_deadlines:
                     rows.append(wall_time(deadline_of(stored), context.reader.ahead_ms))
@@ -163,8 +167,8 @@ def _scan(context: Context, args: Args) -> Reply:
     return [None, rows]
 
 
-def _scan_options(args: Args) -> tuple[int, bool, bool]:
-    limit, reverse, has_deadlines = DEFAULT_LIMIT, False, False
+def _scan_options(args: Args) -> tuple[int, bool, bool, bool]:
+    limit, reverse, has_deadlines, keys_only = DEFAULT_LIMIT, False, False, False
     words = iter(args[5:])
     for given in words:
         option = given.upper()
@@ -174,9 +178,11 @@ def _scan_options(args: Args) -> tuple[int, bool, bool]:
             reverse = True
         elif option == b"DEADLINES":
             has_deadlines = True
+        elif option == b"NOVALUES":
+            keys_only = True
         else:
             raise CommandError(SYNTAX)
-    return limit, reverse, has_deadlines
+    return limit, reverse, has_deadlines, keys_only
 
 
 def _count(context: Context, args: Args) -> Reply:
@@ -443,7 +449,7 @@ ROWS: Final[tuple[Command, ...]] = (
                 _scan,
                 -5,
                 "no_multi noscript",
-                "id:integer start:string stop:string [LIMIT limit] [REV] [DEADLINES]",
+                "id:integer start:string stop:string [LIMIT limit] [REV] [DEADLINES] [NOVALUES]",
                 "Gives a cursor, and keys and values of a range, in key order.",
                 complexity="O(log(N)+M) for N stored keys and M returned",
                 find_ranges=lambda args: [(args[3], args[4] or None)],

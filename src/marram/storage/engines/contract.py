@@ -292,10 +292,12 @@ class Pin(Protocol):
         reverse: bool = False,
         chunk: int,
         lock: Lock,
+        keys_only: bool = False,
     ) -> Iterator[Rows]:
         """Yield all rows of a range that have not expired at now_ms, in lists of 1 to `chunk`.
 
         Call it without the store's lock: it takes `lock` briefly, when it needs it.
+        keys_only: a value that takes an extra read may be left empty.
         """
         ...
 

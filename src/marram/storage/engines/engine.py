@@ -141,8 +141,10 @@ class Engine:
         return None
 
     def scan_keys(self, snapshot: Any, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
-        """Like Pin.scan(), for counting: a value that takes an extra read may be left empty."""
-        found: Iterator[Rows] = snapshot.scan(*where, now_ms, chunk=COUNTED_KEYS, lock=lock)
+        """Pin.scan() for counting: in long lists, and with `keys_only`."""
+        found: Iterator[Rows] = snapshot.scan(
+            *where, now_ms, chunk=COUNTED_KEYS, lock=lock, keys_only=True
+        )
         return found
 
     # -- generations and files ---------------------------------------------------------------------

@@ -30,11 +30,9 @@ from marram.storage.engines.contract import (
     Absent,
     CountingStep,
     EngineContext,
-    Lock,
     Origin,
     Progress,
     Range,
-    Rows,
 )
 from marram.storage.engines.engine import GROWTH_BYTES
 from marram.storage.engines.lsm import counts, recount
@@ -160,10 +158,6 @@ class LsmEngine(BatchEngine):
         if space.has_expired(now_ms):
             return None  # only a scan can tell how many
         return recount.next_step(self.map, self.editor, self.compactor, snapshot, space.number)
-
-    def scan_keys(self, snapshot: LsmPin, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
-        """See Engine."""
-        return snapshot.scan_keys(*where, now_ms, lock)
 
     # -- generations -------------------------------------------------------------------------------
 

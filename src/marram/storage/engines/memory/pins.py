@@ -158,6 +158,7 @@ class Snapshot:
         reverse: bool = False,
         chunk: int,
         lock: Lock,
+        keys_only: bool = False,
     ) -> Iterator[Rows]:
         """Yield the rows of a range that have not expired at now_ms, in order, in nonempty lists.
 

@@ -148,22 +148,20 @@ class LsmPin:
         reverse: bool = False,
         chunk: int,
         lock: Lock,
+        keys_only: bool = False,
     ) -> Iterator[Rows]:
-        """Yield the rows of a range that have not expired at now_ms, in lists of 1 to `chunk`."""
+        """Yield the rows of a range that have not expired at now_ms, in lists of 1 to `chunk`.
+
+        keys_only: don't read blobs; such a row gets an empty value.
+        """
         physical = self.numbers[keyspace]
         tables, tree = self._tables, self._tree
         found = ScanRows(tables, tree, self, physical, start, stop, now_ms, lock, chunk, reverse)
-        return _with_values(tables, tree.version, found, chunk) if tree.version.blobs else found
-
-    def scan_keys(
-        self, keyspace: int, start: bytes, stop: bytes | None, now_ms: int, lock: Lock
-    ) -> Iterator[Rows]:
-        """Like scan(), but don't read blobs: such a row gets an empty value."""
-        physical, tree = self.numbers[keyspace], self._tree
-        found = ScanRows(
-            self._tables, tree, self, physical, start, stop, now_ms, lock, COUNTED_KEYS, False
-        )
-        return map(_without_pointers, found) if tree.version.blobs else found
+        if not tree.version.blobs:
+            return found
+        if keys_only:
+            return map(_without_pointers, found)
+        return _with_values(tables, tree.version, found, chunk)
 
     # -- what was written since --------------------------------------------------------------------
 
