@@ -9,14 +9,15 @@ Threading: as the back end.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
 from marram.api.handles.aio_elements import AsyncHash, AsyncList, AsyncSet, AsyncSortedSet
 from marram.api.recipes.aio_retry import AsyncRetrying
 from marram.api.recipes.steps import timeout_of
 from marram.commands.call import Call
-from marram.foundation.arguments import Duration, check_key
+from marram.errors import InvalidType
+from marram.foundation.arguments import A_VIEW, Duration, check_key
 
 if TYPE_CHECKING:
     from marram.api.recipes.aio_lock import AsyncLock
@@ -48,8 +49,12 @@ class AsyncHandle(AsyncRetrying):
         """Return the list at `key`; it is empty if the key is missing."""
         return AsyncList(self._run, self._collection_key(key))
 
-    def set(self, key: bytes) -> AsyncSet:
-        """Return the set at `key`; it is empty if the key is missing."""
+    def set(self, key: bytes, *value: Never) -> AsyncSet:
+        """Return the set at `key`; it is empty if the key is missing. put() stores a value."""
+        if value:
+            raise InvalidType(
+                f"set(key) returns a set: to store a value, call put() here or on {A_VIEW}"
+            )
         return AsyncSet(self._run, self._collection_key(key))
 
     def sorted_set(self, key: bytes) -> AsyncSortedSet:

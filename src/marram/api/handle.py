@@ -10,14 +10,15 @@ Threading: as the back end.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
 from marram.api.handles.elements import Hash, List, Set, SortedSet
 from marram.api.recipes.retry import Retrying
 from marram.api.recipes.steps import timeout_of
 from marram.commands.call import Call
-from marram.foundation.arguments import Duration, check_key
+from marram.errors import InvalidType
+from marram.foundation.arguments import A_VIEW, Duration, check_key
 
 if TYPE_CHECKING:
     from marram.api.recipes.codecs import Codec
@@ -49,8 +50,12 @@ class Handle(Retrying):
         """Return the list at `key`; it is empty if the key is missing."""
         return List(self._run, self._collection_key(key))
 
-    def set(self, key: bytes) -> Set:
-        """Return the set at `key`; it is empty if the key is missing."""
+    def set(self, key: bytes, *value: Never) -> Set:
+        """Return the set at `key`; it is empty if the key is missing. put() stores a value."""
+        if value:
+            raise InvalidType(
+                f"set(key) returns a set: to store a value, call put() here or on {A_VIEW}"
+            )
         return Set(self._run, self._collection_key(key))
 
     def sorted_set(self, key: bytes) -> SortedSet:

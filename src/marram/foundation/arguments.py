@@ -29,6 +29,8 @@ MISSING: Any = object()
 NOT_GIVEN: Any = ...
 """The default of an argument for which None has a meaning of its own."""
 
+A_VIEW = 'a typed view, such as db.typed(str, "json", prefix="users/")'
+"""What errors recommend for keys and values that are not bytes."""
 _GIVE_PAIRS = "give a mapping or (key, value) pairs"
 
 LOCK_WAIT_S = 5.0
@@ -119,11 +121,15 @@ def to_bytes(given: object, what: str) -> bytes:
     """Convert a bytes-like object to bytes. Raises InvalidType, naming the argument `what`."""
     if type(given) is bytes:
         return given
-    if isinstance(given, str):
-        raise InvalidType(f"the {what} is a str; marram stores bytes: use {what}.encode()")
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
-    raise InvalidType(f"the {what} is of type {type(given).__name__}; marram stores bytes")
+    kind, ways = f"of type {type(given).__name__}", []
+    if isinstance(given, str):
+        kind, ways = "a str", [f"{what}.encode()"]
+    if what not in ("field", "member"):  # a collection has no typed view
+        ways.append(A_VIEW)
+    advice = f": use {', or '.join(ways)}" if ways else ""
+    raise InvalidType(f"the {what} is {kind}; marram stores bytes{advice}")
 
 
 def to_seconds(given: Any, what: str) -> float:

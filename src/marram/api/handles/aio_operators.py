@@ -10,18 +10,36 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import AsyncIterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from marram.api.handles.acks import Acks
 from marram.api.handles.hiding import Hiding
 from marram.api.handles.loading import PORTION, Items, Portion, async_batches
 from marram.api.handles.scans import AsyncChunks, AsyncKeys, Pair
-from marram.foundation.arguments import Duration
+from marram.errors import InvalidType
+from marram.foundation.arguments import A_VIEW, Duration
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import Position
 
 
-class _AsyncReadable(Hiding):
+class WithoutSubscripts:
+    """Refuses x[key], which can't be awaited, and says what to write instead."""
+
+    __slots__ = ()
+
+    if not TYPE_CHECKING:  # a type checker must go on reporting them
+
+        def __getitem__(self, key, *value):
+            advice = f"; for Python's data, use {A_VIEW}" if isinstance(self, Hiding) else ""
+            raise InvalidType(
+                f"{type(self).__name__} is for asyncio, and has neither [] nor `in`: "
+                f"call get(), put(), delete() or contains(){advice}"
+            )
+
+        __setitem__ = __delitem__ = __getitem__
+
+
+class _AsyncReadable(WithoutSubscripts, Hiding):
     __slots__ = ()
 
     async def contains(self, key: bytes) -> bool:

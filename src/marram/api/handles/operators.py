@@ -19,7 +19,7 @@ from marram.api.handles.loading import PORTION, Items, Portion, batches
 from marram.api.handles.pairs import ScannedItems, ScannedValues
 from marram.api.handles.scans import Chunks, Rows, rows
 from marram.errors import InvalidArgument, NotFound
-from marram.foundation.arguments import Duration, to_bytes
+from marram.foundation.arguments import A_VIEW, Duration, to_bytes
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import Position
 
@@ -119,7 +119,7 @@ class HandleOperators(_Readable, Hiding, MutableMapping[bytes, bytes]):
     def update(self, *args: Any, **kwargs: bytes) -> None:
         """Set many keys with put_many(). Keyword arguments are refused, because keys are bytes."""
         if kwargs:
-            raise InvalidArgument("keys are bytes; pass a mapping or pairs")
+            raise InvalidArgument(f"keys are bytes: pass a mapping or pairs, or use {A_VIEW}")
         if args:
             (items,) = args
             self.put_many(items)
