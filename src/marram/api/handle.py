@@ -138,6 +138,7 @@ class Handle(Retrying):
         self,
         ttl: Duration | None = None,
         *,
+        key: Callable[..., object] | None = None,
         ignore: Sequence[str] = (),
         name: str | None = None,
         version: int | str = 0,
@@ -147,12 +148,15 @@ class Handle(Retrying):
         """`@db.memoize(ttl=60)`: cache a function's results in the store.
 
         If several callers need the same result, one computes it and the others wait. Arguments may
-        be numbers, strings, bytes, dates, dataclasses, enums, and lists, tuples, dicts and sets of
-        these. The result is decoded according to the return annotation; typed() lists the supported
-        types. The decorated function gets a forget() with the same arguments.
+        be numbers, strings, bytes, dates, enums, dataclasses, numpy arrays, objects of pydantic or
+        msgspec, and lists, tuples, dicts and sets of these. What is bound into the function, such
+        as its closure, counts too; a RuntimeWarning names a value that cannot. The result is
+        decoded according to the return annotation; typed() lists the supported types.
+        The decorated function gets a forget() with the same arguments, and forget_all().
 
         ttl: how long a result is kept, in seconds.
-        ignore: the names of arguments that don't affect the result.
+        key: gets a call's arguments, and returns a value that identifies it in their place.
+        ignore: the names of arguments and bound values that don't affect the result.
         name: identifies the function, in place of its module and name.
         version: changing it invalidates all results.
         value: a codec to use in place of the return annotation.
@@ -160,7 +164,7 @@ class Handle(Retrying):
         """
         from marram.api.recipes.memo import Memoize
 
-        return Memoize(self, ttl, ignore, name, version, value, hold)
+        return Memoize(self, ttl, ignore, name, version, value, hold, key)
 
     @overload
     def typed(
@@ -186,10 +190,12 @@ class Handle(Retrying):
         key: str, bytes, int, float, datetime, date, UUID, or a tuple[...] of these.
         value: "json", "msgpack", "str", "bytes", "numpy", or a type: int, list[str],
         NDArray[float32], a dataclass, a class of pydantic or msgspec, and the like.
-        prefix: what all keys of the view start with; it sees no other keys.
+        prefix: what all keys of the view start with; it sees no other keys. Those of locks,
+        queues and memoized results belong to no view, unless its prefix begins like them.
 
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
+        A write that would lose data, such as a masked secret, raises InvalidType.
         """
         from marram.api.recipes.typed import TypedDB
         from marram.api.recipes.typed_base import codecs_of

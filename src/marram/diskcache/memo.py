@@ -3,7 +3,8 @@
 A function's result is computed by every caller that misses it, as in diskcache. A coroutine's is
 computed once: the first task writes a claim, and other tasks, in any process, wait for the result.
 The claim is a lease (api/recipes/leases.py), so a waiter takes over if its owner dies. If the owner
-raises or is cancelled, nothing is stored, and the next task computes.
+raises or is cancelled, nothing is stored, and the next task computes. A task waits for at most two
+others, and then computes without the claim, because the function probably keeps failing.
 
 db.memoize() does the same on a plain store. Here a result must be an item, with diskcache's key,
 so that programs can read it, tag it and evict it.
@@ -32,6 +33,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 _FIRST_POLL_S: Final = 0.002
 _MAX_POLL_S: Final = 0.05
+_OWNERS_MAX: Final = 2
 
 _computing: ContextVar[tuple[Claim, ...]] = ContextVar("marram_claims", default=())
 """The claims of this task and the tasks that started it. Waiting for one of them would deadlock."""
@@ -143,7 +145,7 @@ async def _once(
         raise InvalidArgument(f"{key[0]} awaits its own result, which would never come")
     token = _computing.set((*_computing.get(), claim))
     try:
-        while not await to_thread(claim.take):
+        while not await to_thread(claim.take) and len(claim.others) <= _OWNERS_MAX:
             await sleep(poll_s)
             poll_s = min(2 * poll_s, _MAX_POLL_S)
         result = await to_thread(load, key)

@@ -586,6 +586,7 @@ class Claim:
 
         self.name = rows.directory, key
         self.is_held = False
+        self.others: set[bytes] = set()  # the owners that take() has found so far
         self._key = _CLAIMS + key
         self._owner = posix_env().random_bytes(8)
         self._handle: _Handle | None = rows.handle()  # None after release()
@@ -596,7 +597,12 @@ class Claim:
         """Take the claim if it is free, without waiting; return whether it was."""
         with self._lock, suppress(Locked):
             db = None if self._handle is None else self._handle.db
-            if db is not None and db.get(self._key) is None:
+            if db is None:
+                return False
+            other = db.get(self._key)
+            if other is not None:
+                self.others.add(other)
+            else:
                 self.is_held = db.compare_and_set(self._key, None, self._owner, ttl=self._lease.ttl)
                 if self.is_held:
                     self._lease.keep(self._key)

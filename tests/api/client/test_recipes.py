@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.recipes.memo import _claim
+from marram.api.recipes.memo_claims import _claim
 from marram.api.recipes.steps import done
 from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, opened
 from tests.server.serving import DEADLINE_S
@@ -570,7 +570,7 @@ def test_who_is_cancelled_while_a_thread_claims_leaves_that_to_the_others(tmp_pa
             return 2 * number
 
         with monkeypatch.context() as patched:
-            patched.setattr("marram.api.recipes.memo._claim", slow)
+            patched.setattr("marram.api.recipes.memo_claims._claim", slow)
             caller = asyncio.create_task(doubled(1))
             await asyncio.to_thread(claims.wait, DEADLINE_S)
             caller.cancel()
@@ -628,7 +628,7 @@ def test_what_was_being_computed_when_it_was_forgotten_is_not_kept(db):
             at_once(1, lambda _: found.forget(number))
         return len(calls)
 
-    found = remembered(db, load)
+    found = remembered(db, load, ignore=("found",))
     assert [found(0), found(0), found(0)] == [1, 2, 2]
 
 
@@ -713,8 +713,8 @@ def test_arguments_that_differ_have_keys_that_differ(tmp_path):
             len(keys | {function.key(), function.key(a=1), function.key(b=1)}) == len(different) + 3
         )
         assert function.key({"a", "b"}) == function.key({"b", "a"})
-        assert function.key(a=1, b=2, log=print) == function.key(b=2, a=1)
-        assert function.key({"a": 1, "b": 2}) == function.key({"b": 2, "a": 1})
+        assert function.key(a=1, b=2, log=print) == function.key(a=1, b=2) != function.key(b=2, a=1)
+        assert function.key({"a": 1, "b": 2}) != function.key({"b": 2, "a": 1})
         for value in (object(), User):
             with pytest.raises(marram.InvalidType, match="ignore="):
                 function(value)

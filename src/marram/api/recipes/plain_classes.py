@@ -21,6 +21,7 @@ import sys
 import typing
 from collections.abc import Callable, Iterable
 from functools import cached_property, partial
+from types import FunctionType
 from typing import Any, NamedTuple
 
 from marram.errors import InvalidArgument, InvalidType
@@ -35,8 +36,8 @@ class Named(NamedTuple):
     make: Callable[[Any], Any]
 
 
-def name_of(kind: type) -> str:
-    """Return the name under which objects of a class are stored."""
+def name_of(kind: type | FunctionType) -> str:
+    """Return the name under which objects of a class, or the results of a function, are stored."""
     module = "__main__" if kind.__module__ == "__mp_main__" else kind.__module__  # after a spawn
     return f"{module}.{kind.__qualname__}"
 

@@ -1,0 +1,106 @@
+"""Identity: a memoized function's name, its version, and the values that are bound into it.
+
+Two functions from one factory have the same name and code, and differ only in what they have bound
+(memo_bound.py). These values are read when the function is decorated: if they were read at each
+call, a counter of calls would defeat the cache. A variable that is assigned after the `def` is read
+at the first call that finds it. Globals and code do not count.
+
+Release 0.4 counted only some variables of the outermost closure. These have kept their form and
+their place, so a function that binds nothing else has kept its keys.
+
+Not here: the arguments of a call (memo_keys.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Set
+from hashlib import blake2b
+from inspect import Signature
+from types import CellType
+from typing import Any, NamedTuple
+
+from marram.api.recipes.memo_bound import Bound, BoundForms, bound_into
+from marram.api.recipes.memo_forms import NOTHING, Form, json_of
+from marram.api.recipes.memo_layers import layers_of
+from marram.errors import InvalidArgument
+
+
+class _Reading(NamedTuple):
+    """The forms of a function's bound values, and what fills in those that are assigned later."""
+
+    forms: BoundForms
+    variables: list[list[Form]]
+
+
+class Identity:
+    """What all keys of a function have in common.
+
+    ignored: the paths of the bound values that don't count.
+    """
+
+    def __init__(
+        self, name: str, function: Any, signature: Signature, ignore: Set[str], has_key: bool
+    ) -> None:
+        """has_key: whether key= replaces the arguments and a bound `self`.
+
+        Raises InvalidArgument if `ignore` has an unknown name.
+        """
+        parameters, layers = signature.parameters, layers_of(function)
+        defaults = {n: p.default for n, p in parameters.items() if p.default is not p.empty}
+        bound = bound_into(layers, defaults)
+        known = parameters.keys() | {each.name for each in bound}
+        if unknown := sorted(path for path in ignore if path.partition(".")[0] not in known):
+            raise InvalidArgument(
+                f"{name} has no argument or bound value {', '.join(unknown)} to ignore"
+            )
+        if has_key:  # it gets only the arguments that a call gives, so the defaults count here
+            bound = [each for each in bound if not each.is_self]
+            bound += [Bound(n, CellType(value), is_quiet=True) for n, value in defaults.items()]
+        self.ignored = ignore - parameters.keys()  # a decorator's variable may have such a name
+        self._name = name
+        self._silenced = set(ignore)
+        self._lock = threading.RLock()
+        forms = BoundForms(self.ignored, layers)
+        self._unfinished: _Reading | None = None  # guarded by _lock
+        self._update(_Reading(forms, forms.of_own(bound)))
+
+    def digest(self, arguments: list[bytes]) -> bytes:
+        """Return the hash, in hex, of a JSON array of the bound values and these further items."""
+        if self._late:
+            self._read_late()
+        begun, comma = self._begun
+        state = begun.copy()
+        state.update(b"%b%b]" % (comma if arguments else b"", b",".join(arguments)))
+        return state.hexdigest().encode()
+
+    def __getstate__(self) -> dict[str, object]:
+        # joblib and Dask pickle a script's functions by value. A lock and a hash have no pickle.
+        self._read_late()
+        return {**vars(self), "_lock": None, "_begun": None}
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        vars(self).update(state, _lock=threading.RLock())
+        self._begin()
+
+    def _read_late(self) -> None:
+        if any(each.is_assigned for each in self._late):
+            with self._lock:
+                if self._unfinished is not None and self._unfinished.forms.read_late():
+                    self._update(self._unfinished)
+
+    def _update(self, reading: _Reading) -> None:
+        forms, variables = reading
+        items: list[Form] = [each for each in variables if each[-1] != NOTHING]
+        if forms.orders:
+            items.append(["", forms.orders])
+        self._items = b",".join(map(json_of, items))
+        self._begin()
+        self._unfinished = reading if forms.late else None  # it takes more memory than the values
+        self._late = [each.bound for each in forms.late]  # last: digest() reads it without the lock
+        forms.warn(self._name, self._silenced)
+
+    def _begin(self) -> None:
+        """Hash the bound values, so that large ones cost a call nothing."""
+        self._begun = blake2b(b"[" + self._items, digest_size=16), b"," if self._items else b""

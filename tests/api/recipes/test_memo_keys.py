@@ -1,0 +1,614 @@
+"""Calls that can have different results have different keys, and others keep theirs."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import datetime
+import decimal
+import enum
+import logging
+import math
+import operator
+import os
+import pickle
+import random
+import re
+import subprocess
+import sys
+import threading
+import warnings
+from dataclasses import InitVar, dataclass
+from functools import cached_property, lru_cache, partial, wraps
+from pathlib import PurePosixPath
+from typing import Any, NamedTuple
+
+import msgspec
+import numpy as np
+import pydantic
+import pytest
+
+import marram
+from tests.depth import SEED, deep
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    with marram.open(tmp_path_factory.mktemp("store"), durability="none") as db:
+        yield db
+
+
+@pytest.fixture
+def db(store):
+    store.clear()
+    return store
+
+
+def passing(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def holding(value):
+    """A decorator that has a value in its own closure."""
+
+    def decorate(function):
+        @wraps(function)
+        def wrapper(*args, **kwargs):
+            return function(*args, **kwargs) or value
+
+        return wrapper
+
+    return decorate
+
+
+def closed_over(value):
+    def ask(prompt="tea"):
+        return value
+
+    return ask
+
+
+def identity(value):
+    return value
+
+
+class Client:
+    def __init__(self, model="a"):
+        self.model = model
+
+    def ask(self, prompt: str) -> str:
+        return self.model
+
+    @classmethod
+    def kind(cls) -> str:
+        return cls.__name__
+
+
+class OtherClient(Client):
+    pass
+
+
+@dataclass(frozen=True)
+class Box:
+    content: Any
+
+    def ask(self, prompt="tea"):
+        return self.content
+
+    def __call__(self, prompt="tea"):
+        return self.content
+
+
+@dataclass
+class Built:
+    given: InitVar[Any]
+
+    def __post_init__(self, given):
+        self.kept = given
+
+    @cached_property
+    def derived(self):
+        return object()
+
+
+class Pair(NamedTuple):
+    first: Any
+    second: int = 0
+
+
+class Struct(msgspec.Struct):
+    content: Any
+
+
+class Model(pydantic.BaseModel, extra="allow"):
+    content: Any = None
+    _private: Any = None
+
+
+class Colour(enum.Enum):
+    RED = 1
+    BLUE = 2
+
+
+def with_private(value):
+    model = Model()
+    model._private = value
+    return model
+
+
+# -- what is bound into a function -----------------------------------------------------------------
+
+
+def assigned_later(memoize, value):
+    @memoize
+    def ask(prompt="tea"):
+        return later
+
+    later = value
+    return ask
+
+
+def through_a_helper(memoize, value):
+    helper = closed_over(value)
+    return memoize(closed_over(helper))
+
+
+def through_a_helper_that_follows(memoize, value):
+    def helper():
+        return later
+
+    ask = memoize(closed_over(helper))
+    later = value
+    return ask
+
+
+def with_first(value, prompt="tea"):
+    return value
+
+
+def with_any(prompt="tea", **options):
+    return options
+
+
+BINDINGS = {
+    "closure": lambda memoize, value: memoize(closed_over(value)),
+    "below a decorator": lambda memoize, value: memoize(passing(closed_over(value))),
+    "below lru_cache": lambda memoize, value: memoize(lru_cache(closed_over(value))),
+    "a decorator's": lambda memoize, value: memoize(passing(holding(value)(with_any))),
+    "self": lambda memoize, value: memoize(Box(value).ask),
+    "callable object": lambda memoize, value: memoize(Box(value)),
+    "partial": lambda memoize, value: memoize(partial(with_first, value)),
+    "partial's keyword": lambda memoize, value: memoize(partial(with_any, option=value)),
+    "assigned later": assigned_later,
+    "a helper's closure": through_a_helper,
+    "a helper's later variable": through_a_helper_that_follows,
+    "a helper's default": lambda memoize, value: memoize(closed_over(lambda x=value: x)),
+    "a helper's self": lambda memoize, value: memoize(closed_over(Box(value).ask)),
+    "a helper's partial": lambda memoize, value: memoize(closed_over(partial(identity, value))),
+    "a memoized helper": lambda memoize, value: memoize(closed_over(memoize(closed_over(value)))),
+}
+
+
+def test_each_function_of_a_factory_has_its_own_results(db):
+    def make(model):
+        options = {"model": model}
+
+        @db.memoize()
+        @passing
+        def ask(prompt: str) -> str:
+            return options["model"]
+
+        return ask
+
+    assert [make(model)("tea") for model in "aba"] == ["a", "b", "a"]
+    assert len(db) == 2
+
+
+def test_each_coroutine_function_of_a_factory_has_its_own_results(tmp_path):
+    async def main():
+        async with marram.open_async(tmp_path) as db:
+
+            def make(models):
+                @db.memoize()
+                async def ask(prompt: str) -> str:
+                    return models[0]
+
+                return ask
+
+            assert [await make([model])("tea") for model in "aba"] == ["a", "b", "a"]
+            assert await db.count() == 2
+
+    asyncio.run(main())
+
+
+def test_a_classmethod_has_results_for_each_subclass(db):
+    found = [db.memoize()(kind.kind)() for kind in (Client, OtherClient)]
+    assert found == ["Client", "OtherClient"]
+
+
+def test_bound_code_and_marrams_objects_count_by_what_identifies_them(db):
+    def values():
+        return [
+            *(math.sin, math.cos, np.sin, np.cos, str.upper, str.lower, "a".upper, "b".upper),
+            *(operator.add, identity, passing(identity), holding(None)(identity), with_first),
+            *(lambda x: x + 1, lambda x: x + 2, lambda x: x * 2, lambda x: x.a, lambda x: x.b),
+            *(Client, OtherClient, Client.kind, OtherClient.kind, math, os),
+            *(Box, Struct, Model, Colour, Pair, np.float32, np.dtype("f4"), np.dtype("f8")),
+            *(re.compile("a" * 300), re.compile("a" * 301), re.compile("a" * 300, re.IGNORECASE)),
+            *(collections.Counter("a"), collections.Counter("aa"), collections.deque("a")),
+            *(db.typed(str, str, "a/"), db.typed(str, str, "b/"), db.queue("a"), db.queue("b")),
+            *(db.hash(b"a"), db.hash(b"b")),
+            *(db.memoize(version=number)(identity) for number in (1, 2)),
+        ]
+
+    first, again = ([db.memoize()(closed_over(each)).key() for each in values()] for _ in "12")
+    assert first == again
+    assert len(set(first)) == len(first)
+
+
+def test_a_counter_of_calls_does_not_defeat_the_cache(db):
+    calls, count = [], 0
+
+    @db.memoize()
+    def ask(prompt: str) -> int:
+        nonlocal count
+        count += 1
+        calls.append(prompt)
+        return count
+
+    assert [ask("tea"), ask("tea")] == [1, 1]
+
+
+def test_a_variable_counts_once_it_is_assigned(db):
+    def make(model):
+        @db.memoize()
+        def ask(is_ready: bool) -> str:
+            return later if is_ready else ""
+
+        assert ask(False) == ""
+        later = model
+        return ask
+
+    assert [make(model)(True) for model in "ab"] == ["a", "b"]
+
+
+def test_functions_that_call_each_other_have_the_same_keys_whichever_is_called_first(db):
+    def make(limit):
+        @db.memoize()
+        def is_even(number: int) -> bool:
+            return number == limit or is_odd(number - 1)
+
+        @db.memoize()
+        def is_odd(number: int) -> bool:
+            return number != 0 and is_even(number - 1)
+
+        return is_even, is_odd
+
+    keys = [each.key(4) for each in make(0)]
+    assert keys[::-1] == [each.key(4) for each in make(0)[::-1]]
+    assert not set(keys) & {each.key(4) for each in make(2)}
+    assert make(0)[0](4) is True
+
+
+def test_a_bound_value_without_a_key_gets_one_warning_that_says_what_to_ignore(db):
+    loop = []
+    loop.append(loop)
+    for function, name in (
+        (closed_over(Client()), "value"),
+        (closed_over(loop), "value"),
+        (closed_over(threading.local()), "value"),
+        (closed_over({"model": "a", "client": Client()}), "value.client"),
+        (closed_over({name: Client() for name in "abcd"}), "value"),
+        (closed_over(closed_over(Client())), "value.value"),
+        (Client().ask, "self"),
+        (Box(Client()), "self.content"),
+        (partial(with_first, Client()), "value"),
+    ):
+        with pytest.warns(RuntimeWarning, match=re.escape(f"ignore=('{name}',)")) as warned:
+            memoized = db.memoize(name="f")(function)
+        memoized.key("tea")
+        assert [each.filename for each in warned] == [__file__]
+        db.memoize(name="f", ignore=(name,))(function).key("tea")
+
+
+def test_a_variable_without_a_key_that_is_assigned_later_warns_at_the_first_call(db):
+    ask = assigned_later(db.memoize(), Client())
+    with pytest.warns(RuntimeWarning, match="later") as warned:
+        ask.key()
+    ask.key()
+    assert [each.filename for each in warned] == [__file__]
+
+
+def test_all_that_has_a_key_counts_beside_a_value_that_has_none(db):
+    values = [(Client(), "a"), (Client(), "b"), (OtherClient(), "a")]
+    with pytest.warns(RuntimeWarning):
+        assert len({db.memoize()(closed_over(each)).key() for each in values}) == 3
+    memoize = db.memoize(ignore=("value.client",))
+    options = [{"client": Client(), "model": model} for model in "ab"]
+    assert len({memoize(closed_over(each)).key() for each in options}) == 2
+
+
+def test_a_memoized_helper_is_not_warned_of_again(db):
+    helpers = [db.memoize(ignore=("value",))(closed_over(each)) for each in (Client(), 1, 2)]
+    assert len({db.memoize()(closed_over(each)).key() for each in helpers}) == 1
+
+
+# -- arguments -------------------------------------------------------------------------------------
+
+
+def test_an_argument_without_a_key_is_refused_with_the_ways_out(db):
+    loop = []
+    loop.append(loop)
+    ask = db.memoize()(identity)
+    for value in (
+        Client(),
+        [Client()],
+        Client,
+        Struct,
+        identity,
+        loop,
+        Model(content=Client()),
+        with_private(Client()),
+        np.array([None]),
+        np.array(["a"], dtype="T"),
+        np.ma.array([1]),
+        np.zeros(1, dtype=[("a", object)])[0],
+    ):
+        with pytest.raises(marram.InvalidType, match=r"argument value.*key=.*ignore="):
+            ask(value)
+
+
+def test_an_array_has_the_same_key_in_any_layout(db):
+    ask, array = db.memoize()(identity), np.arange(12).reshape(3, 4)
+    assert ask.key(array) == ask.key(np.asfortranarray(array))
+    assert ask.key(array[:, ::2]) == ask.key(array[:, ::2].copy())
+
+
+def test_an_attribute_of_a_dataclass_that_has_no_key_gets_one_warning(db):
+    ask = db.memoize()(identity)
+    with pytest.warns(RuntimeWarning, match=re.escape("ignore=('value.kept',)")):
+        key = ask.key(Built(Client()))
+    used = Built(Client())
+    assert used.derived
+    assert ask.key(used) == key
+    db.memoize(ignore=("value.kept",))(identity).key(used)
+
+
+def test_key_replaces_the_arguments_and_self_but_nothing_else(db):
+    class Shop(Client):
+        @db.memoize(key=lambda self, log: self.model)
+        def price(self, log) -> str:
+            return self.model
+
+    assert [Shop(model).price(Client()) for model in "aba"] == ["a", "b", "a"]
+    assert len(db) == 2
+    memoize = db.memoize(name="f", key=len)
+    assert memoize(Client().ask).key("ab") == memoize(OtherClient().ask).key("cd")
+    functions = [closed_over(1), closed_over(2), lambda prompt, n=1: n, lambda prompt, n=2: n]
+    assert len({memoize(each).key("ab") for each in functions}) == 4
+    assert memoize(identity).key("ab") != db.memoize(name="f")(identity).key(2)
+
+
+def test_a_wrong_key_is_refused(db):
+    with pytest.raises(marram.InvalidArgument, match="out of ignore="):
+        db.memoize(key=len, ignore=("value",))(identity)
+    with pytest.raises(marram.InvalidType, match="a function"):
+        db.memoize(key="tea")(identity)
+    with pytest.raises(marram.InvalidType, match=r"what key= .* returns.*Client"):
+        db.memoize(key=identity)(identity)(Client())
+
+
+def test_only_the_return_annotation_is_resolved(db):
+    @db.memoize(ignore=("client",))
+    @passing
+    def ask(client: OnlyForTypeCheckers) -> Box:  # noqa: F821
+        return Box(1)
+
+    def typed(first, second) -> tuple[int, int]:
+        return first, second
+
+    assert ask(None) == Box(1)
+    assert db.memoize(name="f")(partial(typed, 1))(2) == (1, 2)
+
+
+def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
+    def connected(function):
+        @wraps(function)
+        def wrapper(*args, **kwargs):
+            return function("connection", *args, **kwargs)
+
+        return wrapper
+
+    def ask(connection, prompt):
+        return prompt
+
+    memoized = db.memoize()(connected(ask))
+    assert [memoized("a"), memoized("b"), memoized(prompt="c"), memoized("a")] == [*"abca"]
+    assert len(db) == 3
+    with pytest.raises(marram.InvalidType, match=r"the decorator test_\w+ changes"):
+        db.memoize(ignore=("connection",))(connected(ask))("a")
+    with pytest.raises(TypeError, match="missing"):
+        db.memoize()(ask)("a")
+
+
+# -- any two calls ---------------------------------------------------------------------------------
+
+
+def long_array(middle):
+    array = np.zeros(2000)
+    array[1000] = middle
+    return array
+
+
+def different_values():
+    """Values that a function can tell apart. Each call makes new ones."""
+    return [
+        *(None, 0, 1, True, 1.0, 0.0, -0.0, "1", b"1", "", [], (), {}, set(), frozenset()),
+        *({"a": 1, "b": 2}, {"b": 2, "a": 1}, {"a": 2, "b": 1}, {1: 1}, {"1": 1}, {"a", "b"}),
+        *([{"a": 1, "b": 2}, {"b": 2, "a": 1}], [{"b": 2, "a": 1}, {"a": 1, "b": 2}]),
+        *(Colour.RED, Colour.BLUE, decimal.Decimal("1"), decimal.Decimal("1.0")),
+        *(datetime.date(2026, 1, 2), datetime.datetime(2026, 1, 2), PurePosixPath("1")),
+        *(np.int64(1), np.int32(1), np.float64(1), np.str_("1"), np.True_, np.array(1)),
+        *(np.zeros(4), np.zeros((2, 2)), np.zeros(4, "i8"), np.zeros(4, ">f8"), np.zeros((0, 2))),
+        *(np.zeros(4, "M8[s]"), np.zeros(4, "M8[D]"), long_array(1), long_array(2)),
+        *(np.zeros(1, [("a", "i4")]), np.zeros(1, [("b", "i4")])),
+        *(pydantic.SecretStr("a"), pydantic.SecretStr("b"), pydantic.SecretBytes(b"a")),
+        *(pydantic.HttpUrl("http://a.example"), pydantic.HttpUrl("http://b.example")),
+        *(Model(), Model(content=None), Model(a=1, b=2), Model(b=2, a=1), Pair(1), (1, 0)),
+    ]
+
+
+CONTAINERS = [
+    lambda value: [0, value],
+    lambda value: (value,),
+    lambda value: {"a": value},
+    lambda value: {"b": 0, "a": value},
+    lambda value: Model(content=value),
+    lambda value: Model(extra=value),
+    with_private,
+    Box,
+    Built,
+    Pair,
+    Struct,
+]
+
+PASSINGS = [
+    lambda memoize, value: memoize(identity).key(value),
+    lambda memoize, value: memoize(identity).key(value=value),
+    lambda memoize, value: memoize(with_any).key(a=0, b=value),
+    lambda memoize, value: memoize(lambda *args: None).key(0, value),
+    lambda memoize, value: memoize(passing(with_any)).key(0, value),
+    lambda memoize, value: memoize(lambda argument=value: None).key(),
+    lambda memoize, value: memoize(key=lambda _: value)(identity).key(0),
+]
+
+
+def test_calls_that_differ_have_different_keys_and_only_a_value_without_one_warns(db):
+    def memoize(function=None, **options):
+        decorator = db.memoize(name="f", **options)
+        return decorator if function is None else decorator(function)
+
+    def key_of(index, containers, way):
+        value = Client() if index is None else different_values()[index]
+        for container in containers:
+            value = container(value)
+        return BINDINGS[way](memoize, value).key() if way in BINDINGS else way(memoize, value)
+
+    for seed in range(SEED * 10**6, SEED * 10**6 + deep(500)):
+        draw = random.Random(seed)
+        one = draw.randrange(len(different_values()) - 1)
+        other = draw.choice([one + 1, draw.randrange(one + 1, len(different_values()))])
+        how = draw.choices(CONTAINERS, k=draw.randrange(4)), draw.choice([*BINDINGS, *PASSINGS])
+        with warnings.catch_warnings(record=True) as warned:
+            warnings.simplefilter("always")
+            assert key_of(one, *how) == key_of(one, *how) != key_of(other, *how), seed
+            assert not warned, seed
+            if how[1] in BINDINGS and how[1] not in ("a decorator's", "a memoized helper"):
+                key_of(None, *how)
+                assert len(warned) == 1, seed
+
+
+# -- other processes and releases ------------------------------------------------------------------
+
+SCRIPT = """
+import dataclasses, multiprocessing, sys, marram
+
+@dataclasses.dataclass
+class Point:
+    x: int
+
+def key(directory):
+    names, scale = {"a", "b", "c"}, lambda x: x in {"d", "e", "f"}
+    def ask(point):
+        return names, scale, Point
+    with marram.open(directory) as db:
+        return db.memoize()(ask).key(Point(1))
+
+if __name__ == "__main__":
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        assert pool.apply(key, sys.argv[1:]) == key(sys.argv[1])
+"""
+
+
+@pytest.mark.slow
+def test_a_script_and_its_spawned_pool_have_the_same_keys(tmp_path):
+    script = tmp_path / "script.py"
+    script.write_text(SCRIPT)
+    environment = {**os.environ, "PYTHONHASHSEED": "random"}
+    subprocess.run([sys.executable, script, tmp_path / "data"], env=environment, check=True)
+
+
+def test_what_a_wrapper_holds_can_be_pickled(db):
+    """joblib and Dask pickle the functions of a script by value."""
+    key = db.memoize(name="f")(partial(with_first, [1])).key
+    assert pickle.loads(pickle.dumps(key))("tea") == key("tea")
+
+
+def keys_that_left_nothing_out(db):
+    memoize, log, lock, scale = db.memoize(name="f"), logging.getLogger(), threading.Lock(), 3
+    shared_lock = db.lock("a")
+
+    @memoize
+    def recursive(number):
+        return scale * recursive(number - 1)
+
+    @passing
+    @memoize
+    @passing
+    def decorated(number):
+        return decorated(number - 1)
+
+    class Child(Client):
+        @db.memoize(name="f", ignore=("self",))
+        def ask(self, prompt):
+            return super().ask(prompt)
+
+    @holding(5)
+    def shadowed(value, prompt): ...
+
+    for _ in range(2):
+
+        @memoize
+        def redefined(number):
+            return redefined(number - 1)
+
+    arguments = ([1.5, b"a"], {"a": {1, 2}}, Colour.RED, Box((None,)), datetime.date(2026, 1, 2))
+    return [
+        memoize(identity).key(arguments),
+        memoize(with_any).key(option=1),
+        memoize(closed_over((1, ["a"], Box(2)))).key(),
+        memoize(lambda number: (db, log, lock, shared_lock)).key(1),
+        memoize(lambda value=lock: value).key(1),
+        memoize(holding(Client())(identity)).key(1),
+        memoize(holding(3)(identity)).key(1),
+        memoize(lru_cache(identity)).key(1),
+        memoize(abs).key(1),
+        memoize(identity).key(Built(lock)),
+        db.memoize(name="f", value="json")(partial(with_first, prompt="a")).key(1),
+        db.memoize(name="f", ignore=("value",))(shadowed).key(1, 2),
+        recursive.key(1),
+        decorated.key(1),
+        redefined.key(1),
+        Child.ask.key(Child(), 1),
+    ]
+
+
+DIGESTS_OF_0_4 = """
+48dcdac578e396b5d4b3e916c20c4092 4fb6a83cd8484d8d15412e07dda81b97
+f602d73c30b4fc300489a35080ff2bde 9eafd10c9c58ca735043b840fb4d4f68
+734bfd5ac6f0ddfe59590c93aeabeafc 734bfd5ac6f0ddfe59590c93aeabeafc
+d73075cfbd2e5c3a98b1a42581d567c5 734bfd5ac6f0ddfe59590c93aeabeafc
+049eb1a1dd029090368784f0af9ae0ce 602658a2d2fdad053984dba450e6ecf3
+357ff92c1128aaafc2dc9c191c8e3379 00110e9d46d791eae75d5ff8b2eadf90
+1ac527a530f6d54316e4f6100ee99005 9eafd10c9c58ca735043b840fb4d4f68
+9eafd10c9c58ca735043b840fb4d4f68 a6b381296a2693fa343141f977e29cf7
+"""
+
+
+def test_keys_of_0_4_that_left_nothing_out_are_kept(db):
+    expected = [f"marram-memo/f/0/{{{each}}}".encode() for each in DIGESTS_OF_0_4.split()]
+    assert keys_that_left_nothing_out(db) == expected
