@@ -10,6 +10,7 @@
     any other type          JSON through shapes.py: dataclasses, numbers, lists, dicts, X | None
     Codec(encode, decode)   the user's own pair of functions
 
+Encoding refuses a value that would lose data (codec_checks.py).
 Decoding returns a value of the codec's type or raises, so a view never returns another type. No
 built-in codec can run code from the data, which is why pickle is not offered.
 
@@ -28,6 +29,7 @@ from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from marram.api.recipes.arrays import Arrays, is_array
 from marram.api.recipes.codec import Codec as Codec  # noqa: PLC0414 - re-exported
+from marram.api.recipes.codec_checks import check_json, check_model, check_msgpack
 from marram.errors import Error, InvalidType, Unsupported
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.native.json_text import loads_many
@@ -86,12 +88,11 @@ def decoded_many(codec: Codec[T], column: list[bytes]) -> Iterable[T]:
     return list(map(codec.decode, column))
 
 
-def to_json(value: Any, errors: str = "strict") -> bytes:
-    """Return compact JSON in UTF-8. errors: as for str.encode().
-
-    Raises TypeError, or ValueError, for example for NaN.
-    """
-    return _dumps(value).encode(errors=errors)
+def to_json(value: Any) -> bytes:
+    """Return compact JSON in UTF-8. Raises TypeError, or ValueError, for example for NaN."""
+    text = _dumps(value)
+    check_json(text)
+    return text.encode()
 
 
 _PYDANTIC: Final = (2, 11)
@@ -130,24 +131,9 @@ def _functions_of(kind: Any) -> _Functions:
     if is_array(kind):
         return _numpy(kind)
     if _has_attribute(kind, "__pydantic_core_schema__"):
-        pydantic = import_module("pydantic")
-        if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
-            raise Unsupported(
-                f"pydantic {pydantic.VERSION} cannot read what it wrote by name: "
-                "it has to be 2.11 or newer"
-            )
-        adapter = pydantic.TypeAdapter(kind)
-        # Write the fields' own names: a model may use other aliases for input than for output.
-        return _Functions(
-            partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error"),
-            partial(adapter.validate_json, by_alias=True, by_name=True),
-        )
+        return _pydantic(kind)
     if _has_attribute(kind, "__struct_config__"):
-        msgspec = import_module("msgspec")
-        return _Functions(
-            lambda value: msgspec.json.encode(msgspec.convert(value, kind)),
-            msgspec.json.Decoder(kind).decode,
-        )
+        return _msgspec(kind)
     from marram.api.recipes.shapes import shape_of
 
     shape = shape_of(kind)
@@ -191,7 +177,45 @@ def _msgpack() -> _Functions:
         msgpack = import_module("msgspec").msgpack
     except ModuleNotFoundError as error:
         raise Unsupported('the codec "msgpack" needs msgspec: pip install msgspec') from error
-    return _Functions(msgpack.encode, msgpack.decode)
+
+    def encode(value: Any) -> bytes:
+        data: bytes = msgpack.encode(value)
+        check_msgpack(data, msgpack.encode, msgpack.decode)
+        return data
+
+    return _Functions(encode, msgpack.decode)
+
+
+def _pydantic(kind: Any) -> _Functions:
+    pydantic = import_module("pydantic")
+    if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
+        raise Unsupported(
+            f"pydantic {pydantic.VERSION} cannot read what it wrote by name: "
+            "it has to be 2.11 or newer"
+        )
+    adapter = pydantic.TypeAdapter(kind)
+    decode = partial(adapter.validate_json, by_alias=True, by_name=True)
+
+    def encode(value: Any) -> bytes:
+        # Write the fields' own names: a model may use other aliases for input than for output.
+        data: bytes = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
+        check_model(value, data, decode)
+        return data
+
+    return _Functions(encode, decode)
+
+
+def _msgspec(kind: Any) -> _Functions:
+    msgspec = import_module("msgspec")
+    decode = msgspec.json.Decoder(kind).decode
+
+    def encode(value: Any) -> bytes:
+        converted = msgspec.convert(value, kind)
+        data: bytes = msgspec.json.encode(converted)
+        check_model(converted, data, decode)
+        return data
+
+    return _Functions(encode, decode)
 
 
 def _plain() -> _Functions:

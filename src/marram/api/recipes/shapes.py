@@ -80,7 +80,7 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
     if plain is not None:
         return plain
     if kind is Any:
-        return Shape(_same, _same, _same)
+        return _ANY
     if hasattr(kind, "__supertype__"):  # a NewType
         return _shape(kind.__supertype__, known)
     if is_array(kind):
@@ -163,6 +163,7 @@ def _exact(value: Any) -> float:
     return found
 
 
+_ANY: Final = Shape(_same, _same, _same)
 _INT: Final = _exactly(int)
 _FLOAT: Final = Shape(_exact, _nearest, partial(if_all, float))
 
@@ -262,7 +263,13 @@ def _as_list(kind: Any, item: Shape) -> Shape:
         except TypeError as error:  # the items of a set must be hashable
             raise ValueError(str(error)) from None
 
-    return Shape(lambda value: as_list.write(list(_instance(value, kind))), read)
+    def write(value: Any) -> Any:
+        items = list(_instance(value, kind))
+        if kind is not tuple and item is _ANY and any(isinstance(each, tuple) for each in items):
+            raise ValueError("a tuple in a set would come back as a list: name the items' type")
+        return as_list.write(items)
+
+    return Shape(write, read)
 
 
 def _tuple(items: list[Shape]) -> Shape:

@@ -1,0 +1,149 @@
+"""Checks that a value's encoding has lost no data, so that such a write can be refused.
+
+A value need not come back equal. A tuple may become a list, a validator may change a field, and a
+field may be excluded on purpose. These are losses, and raise ValueError:
+
+* two keys of a dict that become one, such as 7 and "7" in JSON
+* bytes that the codec itself cannot read
+* a secret of pydantic that was written as stars
+* NaN or infinity that was written as null
+* a field of a subclass that the declared class does not have
+
+Not here: what shapes.py and plain.py check while they encode.
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import re
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping, Set
+from contextlib import suppress
+from math import isfinite
+from typing import Any, Final
+
+_CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
+"""Finds the names that the json module makes of keys that are not strings."""
+_STARS: Final = "**********"
+_SEQUENCES: Final = (list, tuple, deque, set, frozenset)  # a set in an untyped field becomes a list
+
+
+def check_json(text: str) -> None:
+    """Check what the json module has written."""
+    if _CONVERTED_NAME.search(text):  # HOT: this takes a tenth of the time of a walk over the value
+        _check_names(text)
+
+
+def check_msgpack(
+    data: bytes, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any]
+) -> None:
+    """Check MessagePack, in which a key such as a UUID or a date becomes a string."""
+    if len(encode(_read_back(data, decode))) < len(data):
+        raise ValueError("two keys of a dict would become the same string: use keys of one type")
+
+
+def check_model(value: Any, data: bytes, decode: Callable[[bytes], Any]) -> None:
+    """Check the JSON that pydantic or msgspec has written for a value."""
+    found = _read_back(data, decode)
+    if not _are_equal(value, found):
+        _check_names(data.decode())
+        for loss in _losses(value, found):
+            raise ValueError(loss)
+
+
+def _read_back(data: bytes, decode: Callable[[bytes], Any]) -> Any:
+    try:
+        return decode(data)
+    except (ValueError, TypeError, LookupError) as error:
+        raise ValueError(f"what would be stored could not be read: {error}") from error
+
+
+def _check_object(members: list[tuple[str, Any]]) -> None:
+    if len(dict(members)) < len(members):
+        ((name, _),) = Counter(name for name, _ in members).most_common(1)
+        raise ValueError(
+            f'two keys of a dict would both become "{name}", because the keys of JSON are strings: '
+            'use str for keys, or the format "plain"'
+        )
+
+
+_check_names: Final = json.JSONDecoder(object_pairs_hook=_check_object).decode
+
+
+def _are_equal(one: Any, other: Any) -> bool:
+    with suppress(Exception):  # arrays and tensors have no truth value, and each its own error
+        return bool(one == other)
+    return False
+
+
+def _losses(given: Any, found: Any) -> Iterator[str]:
+    """Describe what `given` has lost, if it comes back as `found`."""
+    if _are_equal(given, found):
+        return
+    if isinstance(given, float):
+        if found is None and not isfinite(given):
+            yield f"{given} would come back as None, because JSON has only finite numbers"
+    elif hasattr(given, "get_secret_value"):
+        if _is_masked(given, found):
+            yield (
+                "a secret would be stored as stars: reveal it in a field_serializer, or exclude "
+                "the field"
+            )
+    elif isinstance(given, Set) and isinstance(found, Set):
+        changed = found - given or {None}
+        for item in given - found:
+            if all(any(_losses(item, other)) for other in changed):
+                yield from _losses(item, next(iter(changed)))
+    else:
+        for place, part, found_part in _parts(given, found):
+            if found_part is not dataclasses.MISSING:
+                yield from (f"{place}: {loss}" for loss in _losses(part, found_part))
+            else:
+                yield (
+                    f"{type(given).__name__} would come back as {type(found).__name__}, without "
+                    f"{place}: declare the subclass, for example in a union"
+                )
+
+
+def _is_masked(secret: Any, found: Any) -> bool:
+    shown = found.get_secret_value() if hasattr(found, "get_secret_value") else found
+    masks = [_STARS.encode()] if isinstance(shown, bytes) else [_STARS, str(secret)]
+    return isinstance(shown, str | bytes) and shown in masks and shown != secret.get_secret_value()
+
+
+def _parts(given: Any, found: Any) -> Iterator[tuple[object, Any, Any]]:
+    """Yield the corresponding parts, after their name or index. A lost field is MISSING."""
+    fields, found_fields = _fields_of(given), _fields_of(found)
+    if fields is not None and found_fields is not None:
+        for name in fields:
+            if name in found_fields or type(given) is not type(found):
+                yield name, fields[name], found_fields.get(name, dataclasses.MISSING)
+    elif isinstance(found, Mapping):
+        items = given if isinstance(given, Mapping) else fields or {}
+        in_order = dict(zip(items, found.values(), strict=True)) if len(items) == len(found) else {}
+        for key, item in items.items():
+            if key in found:
+                yield key, item, found[key]
+            elif key in in_order:  # the key has become a string
+                yield key, item, in_order[key]
+    elif (
+        isinstance(given, _SEQUENCES) and isinstance(found, _SEQUENCES) and len(given) == len(found)
+    ):
+        yield from zip(range(len(given)), given, found, strict=True)
+
+
+def _fields_of(value: Any) -> dict[str, Any] | None:
+    """Return the fields of a model, struct or dataclass that are to be stored; else None."""
+    kind = type(value)
+    if hasattr(kind, "__pydantic_fields__"):
+        names = [name for name, field in kind.__pydantic_fields__.items() if not field.exclude]
+    elif hasattr(kind, "__struct_fields__"):
+        names = kind.__struct_fields__
+    elif dataclasses.is_dataclass(kind):
+        names = [field.name for field in dataclasses.fields(kind)]
+    else:
+        return None
+    extras = getattr(value, "__pydantic_extra__", None) or {}
+    return {name: getattr(value, name, None) for name in names} | extras
