@@ -27,6 +27,7 @@ TWINS = (
     "api/handles/aio_operations.py",
     "api/handles/aio_readers.py",
     "api/recipes/aio_typed_methods.py",
+    "api/recipes/aio_typed_scans.py",
     "shared/aio_forwarding.py",
 )
 

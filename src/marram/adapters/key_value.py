@@ -71,8 +71,8 @@ class MarramStore(
 
     async def _get_collection_keys(self, *, collection: str, limit: int | None = None) -> list[str]:
         folder = _folder(collection)
-        rows = (await self._location.view()).scan(folder, limit=limit)
-        return [key[len(folder) :] async for key, _ in rows]
+        keys = (await self._location.view()).scan(folder, limit=limit, keys_only=True)
+        return [key[len(folder) :] async for key in keys]
 
     async def _get_collection_names(self, *, limit: int | None = None) -> list[str]:
         return [unquote(name) async for name in self._location.children("", limit)]

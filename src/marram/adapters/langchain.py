@@ -33,7 +33,7 @@ class MarramStore(BaseStore[str, bytes]):
         self._location.delete_many(keys)
 
     def yield_keys(self, *, prefix: str | None = None) -> Iterator[str]:
-        return (key for key, _ in self._location.view.scan(prefix or ""))
+        return self._location.view.scan(prefix or "", keys_only=True)
 
     async def amget(self, keys: Sequence[str]) -> list[bytes | None]:
         return await (await self._async.view()).get_many(keys)
@@ -45,7 +45,7 @@ class MarramStore(BaseStore[str, bytes]):
         await self._async.delete_many(keys)
 
     async def ayield_keys(self, *, prefix: str | None = None) -> AsyncIterator[str]:
-        async for key, _ in (await self._async.view()).scan(prefix or ""):
+        async for key in (await self._async.view()).scan(prefix or "", keys_only=True):
             yield key
 
     def close(self) -> None:

@@ -109,7 +109,7 @@ class AsyncLocation:
         """Yield the distinct names in `folder`: what follows it in a key, up to the next "/"."""
         view, start, count = await self.view(), folder, 0
         while limit is None or count < limit:  # one lookup for each name, not for each key
-            found = [key async for key, _ in view.scan(folder, start=start, limit=1)]
+            found = [key async for key in view.scan(folder, start=start, limit=1, keys_only=True)]
             if not found:
                 return
             name, slash, _ = found[0][len(folder) :].partition("/")

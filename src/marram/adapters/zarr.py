@@ -119,7 +119,7 @@ class MarramStore(Store):
 
     async def list_prefix(self, prefix: str) -> AsyncIterator[str]:
         await self._ensure_open()
-        async for key, _ in (await self._location.view()).scan(prefix):
+        async for key in (await self._location.view()).scan(prefix, keys_only=True):
             yield key
 
     async def list_dir(self, prefix: str) -> AsyncIterator[str]:

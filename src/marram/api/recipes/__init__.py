@@ -19,6 +19,12 @@ Locks, queues and memoization
     lock.py         Lock, for threads
     queue.py        Queue and Job, for threads
     memo.py         memoize(): caches the results of functions
+    memo_claims.py  computes each result once
+    memo_keys.py    the key of a call
+    memo_identity.py  what all keys of a function have in common
+    memo_bound.py   the values that are bound into a function, such as its closure
+    memo_forms.py   the canonical form of a value, which keys are hashed from
+    memo_layers.py  the decorators, partials and methods around a function
 
 Typed views
     typed_base.py   what a view contains; encodes arguments and decodes results
@@ -26,6 +32,8 @@ Typed views
     typed.py        the same for threads, as a mapping
     aio_typed_methods.py  most methods of both
     typed_methods.py      its generated twin for threads
+    aio_typed_scans.py    their scans, which leave out marram's own keys
+    typed_scans.py        its generated twin for threads
     typed_watch.py  the change feed of a view
     sampling.py     the random choice of sample()
     keys.py         order-preserving encodings of keys
@@ -33,6 +41,7 @@ Typed views
     objects.py      what those take from Python's C API
     codec.py        Codec, the type of them all
     codecs.py       encodings of values
+    codec_checks.py  refuses an encoding that has lost data
     shapes.py       converts dataclasses to and from JSON
     arrays.py       the encoding of numpy arrays
     plain.py        the codec "plain": Python's data, exactly, without pickle

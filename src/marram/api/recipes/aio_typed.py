@@ -17,9 +17,11 @@ from operator import itemgetter
 from typing import Any, Generic, Literal, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
+from marram.api.handles.aio_operators import WithoutSubscripts
 from marram.api.handles.aio_readers import AsyncBatch, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.scans import AsyncRows
+from marram.api.handles.scans import AsyncChunks
 from marram.api.recipes.aio_typed_methods import AsyncTypedMethods
+from marram.api.recipes.aio_typed_scans import async_chunks_of
 from marram.api.recipes.typed_base import (
     Bound,
     K,
@@ -63,18 +65,28 @@ class _Part(Writes, Protocol):
 
     async def contains(self, key: bytes, /) -> bool: ...
 
-    def scan(
+    def scan_chunks(
         self,
         prefix: bytes,
-        start: bytes | None = None,
-        stop: bytes | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
+        start: bytes | None,
+        stop: bytes | None,
+        reverse: bool,
+        limit: int | None,
         /,
-    ) -> AsyncRows: ...
+    ) -> AsyncChunks: ...
+
+    def _key_chunks(
+        self,
+        prefix: bytes,
+        start: bytes | None,
+        stop: bytes | None,
+        reverse: bool,
+        limit: int | None,
+        /,
+    ) -> AsyncChunks: ...
 
 
-class _AsyncReads(TypedBase[K, V]):
+class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
     """The reads that the views of handles, transactions and snapshots share."""
 
     __slots__ = ()
@@ -88,11 +100,11 @@ class _AsyncReads(TypedBase[K, V]):
     async def get(self, key: K, default: D) -> V | D: ...
     async def get(self, key: K, default: Any = None) -> Any:
         """Return the value of `key`, or `default` if the key does not exist."""
-        return self._value(key, await self._db.get(self.key(key)), default)
+        return self._value(key, await self._db.get(self._key_to_read(key)), default)
 
     async def contains(self, key: K) -> bool:
         """Return whether `key` exists."""
-        return await self._db.contains(self.key(key))
+        return await self._db.contains(self._key_to_read(key))
 
     @overload
     def scan(
@@ -131,10 +143,11 @@ class _AsyncReads(TypedBase[K, V]):
         prefix: only keys that start with it. For str and bytes keys it is their first characters;
             for tuple keys, a tuple of their first items.
         start, stop: keys, or the first items of tuple keys.
-        keys_only: yield only the keys, and don't decode the values.
+        keys_only: yield only the keys, and don't read the values.
         """
-        rows = self._db.scan(*self._range(prefix, start, stop), reverse, limit)
-        return Decoded(rows.lists(), self._read_keys if keys_only else self._pair_reader())
+        scan = self._db._key_chunks if keys_only else self._db.scan_chunks
+        chunks = async_chunks_of(self, scan, self._range(prefix, start, stop), reverse, limit)
+        return Decoded(chunks, self._read_keys if keys_only else self._pair_reader())
 
     def keys(self) -> Decoded[K]:
         """`async for key in view.keys()`: the keys in order."""
@@ -146,7 +159,8 @@ class _AsyncReads(TypedBase[K, V]):
 
     def values(self) -> Decoded[V]:
         """`async for value in view.values()`: the values in key order."""
-        chunks, read = self._db.scan(self._prefix).lists(), self._pair_reader()
+        chunks = async_chunks_of(self, self._db.scan_chunks, (self._prefix, None, None))
+        read = self._pair_reader()
         return Decoded(chunks, lambda chunk: map(itemgetter(1), read(chunk)))
 
     def __aiter__(self) -> Decoded[K]:
@@ -165,7 +179,7 @@ class AsyncTypedPart(_AsyncReads[K, V]):
 
     def delete(self, key: K) -> None:
         """Remove `key` when the transaction or batch commits."""
-        self._db.delete(self.key(key))
+        self._db.delete(self._key_to_write(key))
 
 
 class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar, cast, overload
 
 from marram.api.handles.aio_operations import AsyncOperations
+from marram.api.recipes.aio_typed_scans import async_chunks_of
 from marram.api.recipes.sampling import Reservoir
 from marram.api.recipes.typed_base import (
     GAPS_MAX,
@@ -46,11 +47,11 @@ class AsyncTypedMethods(TypedBase[K, V]):
         keep_ttl: keep the time to live that the key has. A key that has expired meanwhile is
         created without one; update() raises NotFound instead.
         """
-        await self._db.put(self.key(key), self._data(value), ttl, keep_ttl=keep_ttl)
+        await self._db.put(self._key_to_write(key), self._data(value), ttl, keep_ttl=keep_ttl)
 
     async def delete(self, key: K) -> bool:
         """Remove `key`; return whether it existed."""
-        return await self._db.delete(self.key(key))
+        return await self._db.delete(self._key_to_write(key))
 
     @overload
     async def pop(self, key: K) -> V: ...
@@ -63,7 +64,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
 
         If the key does not exist, return `default`, or raise NotFound if none is given.
         """
-        stored_key = self.key(key)
+        stored_key = self._key_to_write(key)
         while (data := await self._db.get(stored_key)) is not None:
             value = self._value(key, data)  # decode first, so that WrongType deletes nothing
             if await self._db.compare_and_set(stored_key, data, None):
@@ -74,7 +75,9 @@ class AsyncTypedMethods(TypedBase[K, V]):
 
     async def setdefault(self, key: K, default: V) -> V:
         """Return the value of `key`; if it is missing, atomically set it to `default` first."""
-        found: V = self._value(key, await self._db.setdefault(self.key(key), self._data(default)))
+        found: V = self._value(
+            key, await self._db.setdefault(self._key_to_write(key), self._data(default))
+        )
         return found
 
     @overload
@@ -114,7 +117,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
 
         ttl: the time to live of a key that this call creates. An existing key keeps its own.
         """
-        stored_key = self.key(key)
+        stored_key = self._key_to_write(key)
         if self._has_values_of(int):  # stored as the handle's increment() does
             return cast(V, await self._db.increment(stored_key, cast(int, by), ttl=ttl))  # V is int
         while True:
@@ -127,22 +130,25 @@ class AsyncTypedMethods(TypedBase[K, V]):
 
     async def ttl(self, key: K) -> float | None:
         """Return the seconds until `key` expires, or None if it never does. Raises NotFound."""
-        return await self._db.ttl(self.key(key))
+        stored_key = self.key(key)
+        if self._hides(stored_key):
+            raise NotFound(repr(key))
+        return await self._db.ttl(stored_key)
 
     async def expire(self, key: K, ttl: Duration) -> bool:
         """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists."""
-        return await self._db.expire(self.key(key), ttl)
+        return await self._db.expire(self._key_to_write(key), ttl)
 
     async def persist(self, key: K) -> bool:
         """Remove the time to live of `key`; return whether it had one."""
-        return await self._db.persist(self.key(key))
+        return await self._db.persist(self._key_to_write(key))
 
     # -- many --------------------------------------------------------------------------------------
 
     async def get_many(self, keys: Iterable[K]) -> list[V | None]:
         """Return the values of `keys` in the same order, with None for each missing key."""
         wanted = list(keys)
-        found = await self._db.get_many([self.key(key) for key in wanted])
+        found = await self._db.get_many([self._key_to_read(key) for key in wanted])
         return [self._value(key, data) for key, data in zip(wanted, found, strict=True)]
 
     async def put_many(
@@ -152,11 +158,17 @@ class AsyncTypedMethods(TypedBase[K, V]):
         await self._db.put_many(list(self._pairs(items)), ttl)
 
     async def count(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> int:
-        """Return how many keys scan() yields for these arguments, without fetching them."""
+        """Return how many keys scan() yields for these arguments, without fetching them.
+
+        If marram's own keys lie among them, those before and after are counted one after the other.
+        """
         bounds = self._range(prefix, start, stop)
         with unless_server_is_older():
-            return await self._db.count(*bounds, type="string")
-        return sum([len(chunk) async for chunk in self._db.scan_chunks(*bounds)])
+            ranges = gaps(bounds, hidden) if (hidden := self._hidden_in(bounds)) else [bounds[1:]]
+            return sum([await self._db.count(bounds[0], *each, type="string") for each in ranges])
+        return sum(
+            [len(chunk) async for chunk in async_chunks_of(self, self._db._key_chunks, bounds)]
+        )
 
     async def sample(
         self, n: int, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None
@@ -170,7 +182,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
         if not size:
             return []
         reservoir: Reservoir[Pair] = Reservoir(size)
-        async for chunk in self._db.scan_chunks(*bounds):
+        async for chunk in async_chunks_of(self, self._db.scan_chunks, bounds):
             reservoir.add(chunk)
         return list(self._read_pairs(reservoir.shuffled()))
 
@@ -188,11 +200,13 @@ class AsyncTypedMethods(TypedBase[K, V]):
             kept = await self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
         async with self._db.batch() as batch:
             if kept is not None and len(kept) <= GAPS_MAX:
-                for low, high in gaps(bounds, kept):
+                collections = [(key, key + b"\0") for key in kept]
+                for low, high in gaps(bounds, collections + self._hidden_in(bounds)):
                     batch.delete_range(low, high)
             else:
-                async for key, _ in self._db.scan(*bounds):
-                    batch.delete(key)
+                async for chunk in async_chunks_of(self, self._db._key_chunks, bounds):
+                    for key, _ in chunk:
+                        batch.delete(key)
 
     async def delete_range(self, start: Bound[K], stop: Bound[K]) -> None:
         """Atomically remove the keys in [start, stop), as clear() does. None means no bound."""
@@ -227,7 +241,7 @@ class AsyncTypedMethods(TypedBase[K, V]):
         ttl: Duration | None = None,
         keep_ttl: bool = True,
     ) -> V:
-        stored_key, keep_ttl = self.key(key), keep_ttl and ttl is None
+        stored_key, keep_ttl = self._key_to_write(key), keep_ttl and ttl is None
         while True:
             data = await self._db.get(stored_key)
             if data is None and default is MISSING:

@@ -26,6 +26,7 @@ from marram.api.recipes.typed_base import (
     Writes,
 )
 from marram.api.recipes.typed_methods import TypedMethods
+from marram.api.recipes.typed_scans import chunks_of
 from marram.errors import NotFound
 from marram.foundation.arguments import MISSING, Duration
 
@@ -40,6 +41,16 @@ class _Part(Writes, Protocol):
     def __contains__(self, key: bytes, /) -> bool: ...
 
     def scan_chunks(
+        self,
+        prefix: bytes,
+        start: bytes | None,
+        stop: bytes | None,
+        reverse: bool,
+        limit: int | None,
+        /,
+    ) -> Chunks: ...
+
+    def _key_chunks(
         self,
         prefix: bytes,
         start: bytes | None,
@@ -64,7 +75,7 @@ class TypedPart(TypedBase[K, V]):
     def get(self, key: K, default: D) -> V | D: ...
     def get(self, key: K, default: Any = None) -> Any:
         """Return the value of `key`, or `default` if the key does not exist."""
-        return self._value(key, self._db.get(self.key(key)), default)
+        return self._value(key, self._db.get(self._key_to_read(key)), default)
 
     def put(self, key: K, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
         """Set `key` to `value` when the transaction or batch commits; see TypedDB.put()."""
@@ -72,7 +83,7 @@ class TypedPart(TypedBase[K, V]):
 
     def delete(self, key: K) -> object:
         """Remove `key`."""
-        return self._db.delete(self.key(key))
+        return self._db.delete(self._key_to_write(key))
 
     @overload
     def scan(
@@ -111,9 +122,10 @@ class TypedPart(TypedBase[K, V]):
         prefix: only keys that start with it. For str and bytes keys it is their first characters;
             for tuple keys, a tuple of their first items.
         start, stop: keys, or the first items of tuple keys.
-        keys_only: yield only the keys, and don't decode the values.
+        keys_only: yield only the keys, and don't read the values.
         """
-        chunks = self._db.scan_chunks(*self._range(prefix, start, stop), reverse, limit)
+        scan = self._db._key_chunks if keys_only else self._db.scan_chunks
+        chunks = chunks_of(self, scan, self._range(prefix, start, stop), reverse, limit)
         read = self._read_keys if keys_only else self._pair_reader()
         return chain.from_iterable(map(read, chunks))
 
@@ -133,7 +145,7 @@ class TypedPart(TypedBase[K, V]):
         self.delete(key)
 
     def __contains__(self, key: object) -> bool:
-        return self.key(key) in self._db  # type: ignore[arg-type]  # key() checks the type
+        return self._key_to_read(key) in self._db  # type: ignore[arg-type]  # it checks the type
 
     def __iter__(self) -> Iterator[K]:
         return self.scan(keys_only=True)

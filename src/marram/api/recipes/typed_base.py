@@ -2,6 +2,8 @@
 
 * A view has the keys below its prefix whose values are strings. Hashes, lists and other collections
   are not part of it: it does not list, count, report or clear them.
+* The keys of locks, memoized results and queues belong to no view, unless its prefix begins with
+  one of OWN_PREFIXES. For other views they are missing, and writing to them is refused.
 * Stored bytes that are not of the view's types raise WrongType, which names the key. They are never
   skipped silently. A scan raises it when it gets to that row.
 
@@ -35,15 +37,24 @@ from marram.errors import InvalidArgument, InvalidType, ServerError
 from marram.foundation.arguments import Duration, items_of, not_a_pair
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
-from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.coding.prefix import after_prefix, prefix_range
 from marram.foundation.knobs import knob
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 Pair = tuple[bytes, bytes]
+Range = tuple[bytes, bytes | None]
+Bounds = tuple[bytes, bytes | None, bytes | None]
+"""The arguments prefix, start and stop of a handle's scan."""
 Bound: TypeAlias = K | tuple[Any, ...] | None
 """The start or stop of a range: a key, the first items of a tuple key, or None for no bound."""
+
+OWN_PREFIXES: Final = (b"marram-locks/", b"marram-memo/", b"marram-queues/")
+"""What marram's own keys begin with, in order."""
+
+_OWN_RANGES: Final = [(prefix, after_prefix(prefix) or b"") for prefix in OWN_PREFIXES]
+_NO_KEY: Final = b""  # no store has it
 
 GAPS_MAX: Final = knob("recipes.typed_base.gaps_max", 100)
 """clear() deletes the ranges between at most this many collections; if there are more, each key."""
@@ -98,6 +109,29 @@ class TypedBase(Generic[K, V]):
 
     # -- arguments ---------------------------------------------------------------------------------
 
+    def _key_to_read(self, key: K) -> bytes:
+        stored = self._prefix + encoded(self._keys, key, "key")
+        return _NO_KEY if self._hides(stored) else stored
+
+    def _key_to_write(self, key: K) -> bytes:
+        stored = self._prefix + encoded(self._keys, key, "key")
+        if self._hides(stored):
+            raise InvalidArgument(
+                f"{stored!r} is among marram's own keys, which this view cannot change: "
+                "give the view a prefix of its own"
+            )
+        return stored
+
+    def _hides(self, stored: bytes) -> bool:
+        return stored.startswith(OWN_PREFIXES) and not self._prefix.startswith(OWN_PREFIXES)
+
+    def _hidden_in(self, bounds: Bounds) -> list[tuple[bytes, bytes]]:
+        """Return the ranges of marram's own keys that a scan would meet, and has to leave out."""
+        if self._prefix.startswith(OWN_PREFIXES):
+            return []
+        low, high = prefix_range(*bounds)
+        return [own for own in _OWN_RANGES if low < own[1] and (high is None or own[0] < high)]
+
     def _data(self, value: V) -> bytes:
         return encoded(self._values, value, "value")
 
@@ -107,7 +141,7 @@ class TypedBase(Generic[K, V]):
             key, value = item
         except (TypeError, ValueError):
             raise not_a_pair(item, number) from None
-        return self.key(key), encoded(self._values, value, "value")
+        return self._key_to_write(key), encoded(self._values, value, "value")
 
     def _pairs(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> Iterator[Pair]:
         # Not only a Mapping has items(): so does a Series of pandas.
@@ -117,11 +151,11 @@ class TypedBase(Generic[K, V]):
     def _put(self, key: K, value: V, ttl: Duration | None, keep_ttl: bool) -> None:
         """Call a put() that is not awaited. That of a batch has no `keep_ttl`."""
         if not keep_ttl:
-            self._db.put(self.key(key), self._data(value), ttl)
+            self._db.put(self._key_to_write(key), self._data(value), ttl)
         elif isinstance(self._db, BatchWrites):
             raise InvalidArgument("keep_ttl needs a transaction: a batch cannot read the key")
         else:
-            self._db.put(self.key(key), self._data(value), ttl, keep_ttl=True)
+            self._db.put(self._key_to_write(key), self._data(value), ttl, keep_ttl=True)
 
     def _has_values_of(self, kind: type) -> bool:
         return isinstance(self._values, KindCodec) and self._values.kind is kind
@@ -152,10 +186,7 @@ class TypedBase(Generic[K, V]):
             return self._begin(key)
         return self.key(key)
 
-    def _range(
-        self, prefix: Any, start: Any, stop: Any
-    ) -> tuple[bytes, bytes | None, bytes | None]:
-        """Return the arguments prefix, start and stop for the handle."""
+    def _range(self, prefix: Any, start: Any, stop: Any) -> Bounds:
         return self._begin(prefix), self._bound(start), self._bound(stop)
 
     # -- results -----------------------------------------------------------------------------------
@@ -205,7 +236,12 @@ class TypedBase(Generic[K, V]):
         return decoded_many(self._keys, [key[size:] for key in keys])
 
     def _read_event(self, event: Event) -> TypedEvent[K, V] | None:
-        """Decode an event; None if it is about a collection."""
+        """Decode an event; None if it is about a collection, or about marram's own keys."""
+        if event.kind != "delete_range":
+            if self._hides(event.key):
+                return None
+        elif not gaps(bounds := (b"", event.key, event.value), self._hidden_in(bounds)):
+            return None
         key = value = None
         if event.kind == "put" and event.type == "string":
             key, value = self._read_pair((event.key, event.value or b""))
@@ -233,16 +269,27 @@ class unless_server_is_older:
         return isinstance(error, ServerError) and any(words in str(error) for words in refusals)
 
 
-def gaps(
-    bounds: tuple[bytes, bytes | None, bytes | None], kept: list[bytes]
-) -> list[tuple[bytes, bytes | None]]:
-    r"""Return the ranges that a scan with these bounds covers, less the keys `kept`, in order.
+def without_own_keys(rows: list[Pair]) -> list[Pair]:
+    """Return those rows of a scan that are not marram's own."""
+    if rows:  # HOT: most chunks lie wholly before or after them
+        low, high = sorted((rows[0][0], rows[-1][0]))
+        if high < _OWN_RANGES[0][0] or low >= _OWN_RANGES[-1][1]:
+            return rows
+    return [row for row in rows if not row[0].startswith(OWN_PREFIXES)]
 
-    >>> gaps((b"a", None, None), [b"ab"])
-    [(b'a', b'ab'), (b'ab\x00', b'b')]
+
+def gaps(bounds: Bounds, left_out: Iterable[tuple[bytes, bytes]]) -> list[Range]:
+    """Return the ranges that a scan with these bounds covers, less some that it meets, in order.
+
+    >>> gaps((b"a", None, None), [(b"ab", b"ad"), (b"ac", b"acc")])
+    [(b'a', b'ab'), (b'ad', b'b')]
     """
     start, stop = prefix_range(*bounds)
-    ranges = zip([start, *(key + b"\0" for key in kept)], [*kept, stop], strict=True)
+    ranges: list[Range] = []
+    for low, high in sorted(left_out):
+        ranges.append((start, low))
+        start = max(start, high)
+    ranges.append((start, stop))
     return [(low, high) for low, high in ranges if high is None or low < high]
 
 

@@ -1,0 +1,215 @@
+"""Which keys a typed view has and reads, and the errors that lead from a handle to a view."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from contextlib import closing
+
+import pytest
+
+import marram
+from marram.api.client import calls
+from marram.api.recipes import typed_base
+from marram.api.recipes.lock_keys import LOCKS
+from marram.api.recipes.memo_keys import MEMO
+from marram.api.recipes.queue_keys import QUEUES
+from tests.api.client.faces import APART, FACES, Blocking, opened
+from tests.server.serving import DEADLINE_S
+
+OWN = [b"marram-locks/{a}", b"marram-memo/", b"marram-memo/f/0/{1}", b"marram-queues/{q}/\xff"]
+USERS = ["a", "marram-locks", "marram-locks0", "marram-memo.", "marram-n", "marram-queues0", "z"]
+
+
+@pytest.fixture(scope="module", params=[*FACES, "EtcdDB", "PostgresDB", APART])
+def store(request, tmp_path_factory):
+    with opened(request.param, tmp_path_factory.mktemp("store")) as db:
+        yield request.param, db
+
+
+@pytest.fixture
+def db(store):
+    _, db = store
+    db.clear()
+    db.put_many(dict.fromkeys(OWN, b"\xff") | {key.encode(): b"1" for key in USERS})
+    return db
+
+
+@pytest.fixture
+def one_shard(store, db):
+    if store[0] == APART:
+        pytest.skip("a range without a tag has no transaction")
+    return db
+
+
+def view(db, prefix="", value="json"):
+    found = db.typed(str, value, prefix)
+    return Blocking(db._loop, found) if isinstance(db, Blocking) else found
+
+
+def test_views_know_the_prefixes_of_all_recipes():
+    assert tuple(sorted(each.encode() for each in (LOCKS, MEMO, QUEUES))) == typed_base.OWN_PREFIXES
+
+
+def test_a_view_does_not_list_or_count_marrams_keys(db):
+    for prefix in ("", "m", "marram-memo"):
+        numbers = view(db, prefix)
+        keys = [key.removeprefix(prefix) for key in USERS if key.startswith(prefix)]
+        assert list(numbers.items()) == sorted(numbers.sample(99)) == [(key, 1) for key in keys]
+        assert (list(numbers.values()), numbers.count()) == ([1] * len(keys), len(keys))
+    numbers = view(db)
+    for limit, reverse in itertools.product((0, 1, 3, 5, 99, 10**6), (False, True)):
+        expected = sorted(USERS, reverse=reverse)[:limit]
+        assert list(numbers.scan(reverse=reverse, limit=limit, keys_only=True)) == expected
+    assert list(numbers.scan("marram-memo/")) == []
+    assert numbers.count(start="marram-memo/f", stop="marram-queues/z") == 1
+
+
+def test_marrams_keys_are_missing_in_a_view_and_cannot_be_written(db):
+    numbers, key = view(db, "m"), "arram-locks/{a}"
+    assert (numbers.get(key, 0), numbers.get_many([key, "arram-n"])) == (0, [None, 1])
+    assert not (numbers.contains(key) if isinstance(db, Blocking) else key in numbers)
+    with pytest.raises(marram.NotFound):
+        numbers.ttl(key)
+    for name, *args in (
+        ("put", key, 1),
+        ("put_many", {"a": 1, key: 1}),
+        ("load", {key: 1}),
+        ("setdefault", key, 1),
+        ("update", key, abs),
+        ("increment", key),
+        ("expire", key, 1),
+        ("persist", key),
+        ("pop", key),
+        ("delete", key),
+    ):
+        with pytest.raises(marram.InvalidArgument, match="marram's own keys"):
+            getattr(numbers, name)(*args)
+    assert db.count() == len(OWN) + len(USERS)
+
+
+def test_a_view_whose_prefix_asks_for_marrams_keys_has_them(db):
+    results = view(db, "marram-memo/f/", "bytes")
+    results.put("0/{2}", b"")
+    assert (list(results.keys()), results.get("0/{1}")) == (["0/{1}", "0/{2}"], b"\xff")
+
+
+@pytest.mark.parametrize("gaps_max", [100, -1], ids=["by ranges", "by keys"])
+def test_clear_leaves_marrams_keys(one_shard, gaps_max, monkeypatch):
+    for module in ("typed_methods", "aio_typed_methods"):
+        monkeypatch.setattr(f"marram.api.recipes.{module}.GAPS_MAX", gaps_max)
+    view(one_shard).delete_range("marram-memo/a", "marram-queues/z")
+    assert one_shard.count() == len(OWN) + len(USERS) - 1
+    view(one_shard).clear()
+    assert one_shard.keys() == OWN
+
+
+def test_a_view_of_a_transaction_leaves_marrams_keys_alone(one_shard):
+    with one_shard.transaction() as t:
+        part = one_shard.typed(str, "json").on(t._thing if isinstance(t, Blocking) else t)
+        part = Blocking(t._loop, part) if isinstance(t, Blocking) else part
+        part.put("b", 2)
+        assert list(part.scan(keys_only=True, limit=5)) == sorted([*USERS, "b"])[:5]
+        assert part.get("marram-locks/{a}") is None
+        for write in (lambda key: part.put(key, 1), part.delete):
+            with pytest.raises(marram.InvalidArgument, match="marram's own keys"):
+                write("marram-locks/{a}")
+
+
+def test_watch_does_not_report_marrams_keys(one_shard):
+    with closing(view(one_shard).watch(after=one_shard.position(), timeout=DEADLINE_S)) as watch:
+        one_shard.put(OWN[0], b"\xfe")
+        one_shard.delete(OWN[1])
+        view(one_shard, "marram-queues/").clear()
+        one_shard.put(b"a", b"2")
+        event = next(iter(watch))
+    assert (event.key, event.value) == ("a", 2)
+
+
+def test_jobs_locks_and_results_outlive_the_clearing_of_a_view(tmp_path):
+    with marram.open(tmp_path) as db, db.lock("lock"):
+        cache, jobs, function = db.typed(str, "plain"), db.queue("jobs"), db.memoize()(abs)
+        jobs.put("job")
+        cache["a"] = function(-1)
+        assert (len(cache), cache.popitem()) == (1, ("a", 1))
+        cache.clear()
+        assert function.forget(-1)
+        with jobs.take(timeout=0) as job:
+            assert job.value == "job"
+
+
+# -- keys_only -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("face", [*FACES, "SharedDB"])
+def test_listing_keys_reads_no_blob(face, tmp_path):
+    with opened(face, tmp_path, engine="lsm") as db:
+        pages = view(db, "p/", "bytes")
+        pages.put_many({key: key.encode() * 5000 for key in "abc"}, ttl=1000)
+        pages.put("expired", b"e" * 5000, ttl=0.001)
+        db.hash(b"p/hash").put(b"field", b"h" * 5000)
+        db.compact()
+        blobs = list(tmp_path.rglob("*.blob"))
+        assert blobs
+        for path in blobs:
+            with path.open("r+b") as file:
+                file.write(bytes(path.stat().st_size))
+        while db.count(b"p/e"):  # it has a millisecond at most
+            pass
+        assert list(pages.keys()) == ["a", "b", "c"]
+        assert list(pages.scan(reverse=True, limit=2, keys_only=True)) == ["c", "b"]
+        assert db.keys() == [b"p/a", b"p/b", b"p/c"]
+        with pytest.raises(marram.Error):
+            list(pages.values())
+
+
+def test_a_server_that_cannot_leave_the_values_out_lists_keys_too(tmp_path, monkeypatch):
+    def with_an_unknown_option(*args, keys_only, **options):
+        call = snapshot_scan(*args, **options)
+        call.commands[0].extend([b"UNKNOWN"] * keys_only)
+        return call
+
+    snapshot_scan = calls.snapshot_scan
+    monkeypatch.setattr(calls, "snapshot_scan", with_an_unknown_option)
+    with opened("RemoteDB", tmp_path) as db:
+        numbers = view(db, "n/")
+        numbers.update(a=1, b=2)
+        with db.snapshot() as snapshot:
+            assert list(numbers) == list(numbers.on(snapshot)) == ["a", "b"]
+
+
+# -- first guesses ---------------------------------------------------------------------------------
+
+
+def test_a_first_guess_is_shown_a_typed_view(db):
+    for name, *args in (
+        ("put", "a", {"b": 1}),
+        ("put", b"a", {"b": 1}),
+        ("put", b"a", "text"),
+        ("put", 1, b""),
+        ("get", "a"),
+        ("delete", "a"),
+        ("set", "a", 1),
+        ("put_many", {"a": 1}),
+        ("setdefault", "a", []),
+        ("scan", "a"),
+    ):
+        with pytest.raises(marram.InvalidType, match=r'db\.typed\(str, "json"'):
+            getattr(db, name)(*args)
+
+
+def test_a_first_guess_with_brackets_is_shown_the_way(tmp_path):
+    with marram.open(tmp_path) as db:
+        with pytest.raises(marram.InvalidType, match=r"key\.encode\(\), or .* db\.typed\("):
+            db["a"] = {"b": 1}
+        with pytest.raises(marram.InvalidArgument, match=r"db\.typed\("):
+            db.update(a=1)
+
+    async def main():
+        async with marram.open_async(tmp_path) as db:
+            with pytest.raises(marram.InvalidType, match=r"put\(\).*db\.typed\("):
+                db["a"] = {"b": 1}
+            with pytest.raises(marram.InvalidType, match=r"contains\(\)$"):
+                assert "a" in db.typed(str, "json")
+
+    asyncio.run(main())
