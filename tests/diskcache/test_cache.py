@@ -260,8 +260,8 @@ def test_a_cache_whose_directory_is_removed_goes_on_empty(cache: Cache) -> None:
     for call in (lambda: cache.incr("n"), lambda: cache.add("n", 1), lambda: len(list(cache)) + 1):
         cache["n"] = 7
         shutil.rmtree(cache.directory)
-        owner = cache._rows.handle().db._sharing._directory.owner
-        owner.check()  # as its thread does when it is notified
+        host = cache._rows.handle().db._sharing._directory.host
+        host.check()  # as its thread does when it is notified
         assert call() == 1
 
 
