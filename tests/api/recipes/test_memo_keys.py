@@ -263,6 +263,26 @@ def test_a_counter_of_calls_does_not_defeat_the_cache(db):
     assert [ask("tea"), ask("tea")] == [1, 1]
 
 
+def test_a_list_counts_unless_it_is_only_added_to(db):
+    def functions(seen):
+        def helper():
+            return seen[0]
+
+        return [
+            lambda: seen.append(1),
+            lambda: seen.append(1) or seen[0],
+            lambda: seen.append(1) or helper(),
+            lambda: seen.append(1) or min(range(2), key=lambda at: seen[at]),
+            lambda: seen.pop(),
+        ]
+
+    memoize = db.memoize(name="f")
+    pairs = zip(functions(["a"]), functions(["b"]), strict=True)
+    are_shared = [memoize(one).key() == memoize(other).key() for one, other in pairs]
+    assert are_shared == [True, False, False, False, False]
+    db.memoize(name="f", ignore=("seen",))(functions([])[0])
+
+
 def test_a_variable_counts_once_it_is_assigned(db):
     def make(model):
         @db.memoize()

@@ -8,7 +8,7 @@ or one of these:
     a class, a module           its name
     a view, collection, queue   its prefix, key or name
     a pattern, a deque ...      what the tables below say
-    a handle, logger or lock    does not count
+    a handle, logger or lock    does not count; nor does a list or set that is only added to
     any other object            only its class counts, with a warning. It does not count at all if a
                                 decorator has bound it, as its retry policy for example
 
@@ -21,14 +21,15 @@ Threading: each object by one thread at a time.
 
 from __future__ import annotations
 
+import dis
 import inspect
 import warnings
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
-from itertools import chain, repeat
-from types import CellType, FunctionType, MappingProxyType, MethodType, ModuleType
+from itertools import chain, pairwise, repeat
+from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from marram.api.recipes.memo_forms import NOTHING, Form, Forms, package_of
@@ -116,7 +117,9 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
     kind = type(layer)
     if kind is FunctionType:
         for name, cell in zip(layer.__code__.co_freevars, layer.__closure__ or (), strict=True):
-            if name != "__class__":  # super() needs it, and the function's name has it
+            if _is_only_added_to(layer.__code__, name, cell):
+                yield Bound(name, CellType(object()), is_quiet=True)  # ignore= accepts its name
+            elif name != "__class__":  # super() needs it, and the function's name has it
                 yield Bound(name, cell, is_quiet=is_wrapper(layer))
     elif issubclass(kind, partial):
         for name, value in zip(_positional_names(layer.func), layer.args, strict=False):
@@ -129,6 +132,19 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
         if owner is not None and type(owner) is not ModuleType:
             name = "cls" if issubclass(type(owner), type) else "self"
             yield Bound(name, CellType(owner), is_self=True)
+
+
+def _is_only_added_to(code: CodeType, name: str, cell: CellType) -> bool:
+    """Return whether a variable is a list or set that the code never reads, such as a log."""
+    if cell == CellType() or type(cell.cell_contents) not in (list, set):
+        return False
+    return all(
+        step.opname == "LOAD_DEREF"
+        and after.opname in ("LOAD_METHOD", "LOAD_ATTR")
+        and after.argval in ("append", "extend", "add")
+        for step, after in pairwise(dis.get_instructions(code))
+        if step.argval == name or (type(step.argval) is tuple and name in step.argval)
+    )
 
 
 def _positional_names(function: Any) -> Iterator[str]:
