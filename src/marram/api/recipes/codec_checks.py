@@ -32,7 +32,7 @@ _SEQUENCES: Final = (list, tuple, deque, set, frozenset)  # a set in an untyped 
 
 def check_json(text: str) -> None:
     """Check what the json module has written."""
-    if _CONVERTED_NAME.search(text):  # HOT: this takes a tenth of the time of a walk over the value
+    if _CONVERTED_NAME.search(text):  # HOT: for a small dict, a third of the time of a walk
         _check_names(text)
 
 
