@@ -159,7 +159,7 @@ class TypedMethods(TypedBase[K, V]):
     def count(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> int:
         """Return how many keys scan() yields for these arguments, without fetching them.
 
-        If marram's own keys lie among them, those before and after are counted one after the other.
+        A range with room for marram's own keys is counted in parts, at different points in time.
         """
         bounds = self._range(prefix, start, stop)
         with unless_server_is_older():
