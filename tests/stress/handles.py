@@ -180,8 +180,9 @@ class Handle:
         return self._db.sorted_set(key).popmin((None, 0))[0]
 
     def fill(self, keys: list[bytes], value: bytes) -> bool:
-        for key in keys:
+        for key in keys[:20]:
             self._db.put(key, value, LONG_TTL_S)
+        self._db.put_many(dict.fromkeys(keys[20:], value), ttl=LONG_TTL_S)
         return set(self._db.get_many(keys)) <= {value, None}
 
     def jobs(self, name: str, count: int, size: int) -> bool:

@@ -14,6 +14,9 @@ from typing import Any, NamedTuple
 TIMED_FIELD = b"f0"
 """The one field of hashes that gets a time to live."""
 
+_FILLS = ((20, 1500), (20, 1500), (1200, 8), (2, 40_000))
+"""(keys, bytes of a value) of one fill: a large value or batch has to evict many small keys."""
+
 
 class Entry(NamedTuple):
     """A key's value: bytes, a dict, a list or a set. It is replaced, and never changed."""
@@ -323,8 +326,10 @@ class Step:
 
     def fill(self) -> Drawn:
         """Puts keys that may be evicted, and finds each whole or not at all."""
-        first, value = self._random.randrange(10_000), self._random.randbytes(1500)
-        return ([b"cache/%b%d" % (self._shape.prefix, first + n) for n in range(20)], value), True
+        count, size = self._random.choice(_FILLS)
+        first, value = self._random.randrange(10_000), self._random.randbytes(size)
+        keys = [b"cache/%b%d" % (self._shape.prefix, first + n) for n in range(count)]
+        return (keys, value), True
 
     def jobs(self) -> Drawn:
         """Puts jobs into a new queue, as far as they fit, and takes each once."""

@@ -181,6 +181,22 @@ def test_a_store_that_has_filled_a_disk_keeps_its_reserve_when_it_is_reopened(
 
 
 @on_both_engines
+def test_a_kill_while_the_reserve_is_lent_does_not_lose_it(disk: Path, engine: str) -> None:
+    with marram.open(disk / "data", engine=engine, durability="none") as db:
+        count = fill(db, 400)
+    (disk / "data" / "reserve").write_bytes(b"")  # as the kill leaves it
+    (disk / "other").write_bytes(bytes(DISK_BYTES // 40))  # as a longer log would take
+    with marram.open(disk / "data", durability="none") as db:
+        added = until_full(
+            db, lambda number: db.put(key(count + number), Random(number).randbytes(400))
+        )
+        assert added < count / 5
+        for number in range(0, count, 10):
+            db.delete(key(number))
+        db.compact()
+
+
+@on_both_engines
 def test_the_reserve_is_small_on_a_roomy_disk_and_in_no_backup(tmp_path: Path, engine: str) -> None:
     reserve, random = tmp_path / "data" / "reserve", Random(1)
     with marram.open(tmp_path / "data", engine=engine, durability="none") as db:

@@ -197,21 +197,6 @@ def test_lru_of_many_keys_is_nearly_as_good_as_exact(monkeypatch: pytest.MonkeyP
     assert hits["lru"] > 0.95 * hits["exact"]
 
 
-def test_one_write_evicts_a_bounded_number_of_keys_and_the_next_continues(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(eviction, "KEYS_MAX", 10)
-    with open_db(MemoryEnv(), max_bytes=10_000, eviction="lru") as db:
-        for number in range(50):
-            db.put(b"%d" % number, b"")
-        for left in (41, 31):
-            db.put(b"large", bytes(9_000))
-            assert len(db) == left
-        while db.store.evict():
-            pass
-        assert db.store.engine.bounded_bytes() <= 10_000
-
-
 def test_expired_keys_are_evicted_first_and_locks_never() -> None:
     env = MemoryEnv()
     assert (LOCKS.encode(), QUEUES.encode()) == eviction._KEPT

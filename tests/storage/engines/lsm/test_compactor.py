@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from contextlib import nullcontext
 
 import pytest
 
@@ -46,6 +47,21 @@ def test_a_due_compaction_runs_in_the_background() -> None:
     assert db.get(b"a") == b"3"
     assert compactor_of(db).totals.merges == 1
     assert compactor_of(db).totals.rows_read == 2 * TRIGGER
+
+
+def test_a_compaction_asks_for_the_room_of_the_blob_values_that_it_copies() -> None:
+    env, asked = MemoryEnv(), []
+    db = open_lsm(env, blob_bytes=1000)
+    flush(db, kept=bytes(100_000), deleted=bytes(200_000))
+    db.delete(b"deleted")
+    compactor = compactor_of(db)
+    compactor._context = compactor._context._replace(
+        room=lambda size_bytes: asked.append(size_bytes) or nullcontext()
+    )
+
+    db.compact()
+
+    assert 100_000 < max(asked) < 110_000
 
 
 class CountingEnv(MemoryEnv):

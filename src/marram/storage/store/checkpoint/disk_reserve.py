@@ -74,9 +74,11 @@ class DiskReserve:
         """Take over the file that the last run has left. Until then it is not touched."""
         with contextlib.suppress(OSError):
             if self._env.exists(self._path):
-                self._size_bytes = self._largest_bytes = layout.size_of(self._env, self._path)
+                self._size_bytes = layout.size_of(self._env, self._path)
+                # An empty file was lent when the last run ended.
+                self._largest_bytes = self._size_bytes or self._env.free_bytes(self._directory)
         # Deletions may have taken some of it. On a roomy disk it was much smaller.
-        self._has_fitted = 4 * self._size_bytes >= 3 * _full_size(self.engine.reserve_bytes())
+        self._has_fitted = 4 * self._largest_bytes >= 3 * _full_size(self.engine.reserve_bytes())
         self._is_open = True
 
     def close(self) -> None:

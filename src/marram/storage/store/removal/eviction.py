@@ -5,8 +5,7 @@ see DEL. A replica evicts nothing by itself.
 
 Before a write that would exceed the limit, expired keys are deleted, and then victims are chosen.
 If there are not enough, the write is refused, unless it frees room (rule freeing-has-room). The
-victims are deleted in the batch after it, because the write may have been computed from them. One
-write evicts at most KEYS_MAX keys; the following writes continue.
+victims are deleted in the batch after it, because the write may have been computed from them.
 
 A unit (EXEC, a script) is refused only if the store is over its limit when it begins, and nothing
 can be evicted. Its parts are never refused; the excess is evicted after it.
@@ -306,10 +305,10 @@ class Eviction:
                 missing = self._missing(engine, size_bytes)
         if missing > 0:
             spare_bytes = self._spare_bytes
-            victims, missing = self._choose(engine, missing + spare_bytes, KEYS_MAX, own)
+            victims, missing = self._choose(engine, missing + spare_bytes, _ALL_KEYS, own)
             missing -= spare_bytes
             is_too_much = missing > 0 and size_bytes > 0  # RENAME adds nothing
-            if is_too_much and len(victims) < KEYS_MAX and not _may_exceed(batch):
+            if is_too_much and not _may_exceed(batch):
                 raise LimitReached(self._refusal(size_bytes))
             self.planned = victims
         self._granted = max(0, min(-missing, limit >> _GRANT_SHIFT))

@@ -399,7 +399,9 @@ class Compactor:
         self, job: Job, expired_ms: int, progress: Callable[[int, int], None] | None
     ) -> None:
         """_run(), with the disk's reserve. On a full disk the inputs are removed without delay."""
-        with self._context.room(job.input_bytes) as is_tight:
+        blobs = self._map.tree.version.blobs
+        copied_bytes = sum(blobs[number].live_bytes for number in job.collect)
+        with self._context.room(job.input_bytes + copied_bytes) as is_tight:
             if is_tight:
                 self._map.tables.collect()  # those that a reader had kept
             self._run(job, expired_ms, progress)
