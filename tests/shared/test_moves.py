@@ -25,7 +25,7 @@ from marram.foundation.env import posix_env
 from marram.server.replication.record import Record, write_record
 from marram.shared import connect as place
 from marram.shared import local_host, sharing
-from marram.storage.store.checkpoint.checkpointer import Checkpointer
+from marram.storage.store.room.pace import Pace
 from tests.api.client.faces import LINGER_S, url_of, visit, wait_ended
 from tests.depth import DEPTH, SEED, drawn
 from tests.server.serving import DEADLINE_S, serving
@@ -267,7 +267,7 @@ def test_coroutines_go_on_while_the_store_moves(data):
 
 def test_threads_are_held_back_by_the_engine_also_beside_an_event_loop(data, monkeypatch):
     held = []
-    monkeypatch.setattr(Checkpointer, "hold_back", lambda *_: held.append(1))
+    monkeypatch.setattr(Pace, "wait", lambda *_: held.append(1))
 
     async def main():
         async with marram.open_async(data, shared=True) as db:

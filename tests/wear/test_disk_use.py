@@ -69,7 +69,7 @@ def test_a_server_follows_config_set_maxmemory(tmp_path: Path, engine: str) -> N
 @on_both_engines
 def test_a_limit_that_is_set_and_lifted_later_sizes_the_log(tmp_path: Path, engine: str) -> None:
     with marram.open(tmp_path, engine=engine, durability="none") as db:
-        store, rules = db.store, db.store.eviction.rules
+        store, rules = db.store, db.store.room.rules
         db.put(b"key", bytes(LIMIT // 2))
         assert not store.checkpoint_due()
 
@@ -119,7 +119,7 @@ def test_writers_wait_for_a_late_checkpoint_unless_those_are_turned_off(
     with marram.open("/data/db", env=env, max_bytes=LIMIT, checkpoint_log_bytes=log_bytes) as db:
         db.put(b"key", bytes(LIMIT * 3 // 4))
         db.store.start_checkpoint()
-        assert db.store.engine.throttle() == throttle
+        assert db.store.room.pace.throttle() == throttle
 
         env.run_background()
-        assert db.store.engine.throttle() == 0.0
+        assert db.store.room.pace.throttle() == 0.0

@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 import marram
-from marram.foundation.coding.batch import Batch, delete_range
-from tests.storage.engines.lsm.stores import engine_of, freeze
+from tests.storage.engines.lsm.stores import freeze
 from tests.wear.measures import MB, on_both_engines, rounds
 
 VALUE = bytes(10_000)
@@ -36,17 +35,3 @@ def test_one_value_evicts_one_while_memtables_are_frozen(tmp_path: Path, has_tab
             elif number % FITTING == FITTING // 2:
                 freeze(db)
             assert min(number, 0.95 * FITTING) <= len(db) <= FITTING
-
-
-def test_each_way_to_replace_a_frozen_value_frees_its_bytes_once(tmp_path: Path) -> None:
-    with marram.open(tmp_path / "db", engine="lsm", **CACHE) as db:
-        db.put_many({b"%d" % number: VALUE for number in range(8)})
-        freeze(db)
-        db.put(b"0", b"short")
-        db.delete(b"1")
-        db.put_many([(b"2", b""), (b"2", b"")])
-        freeze(db)
-        db.store.write(Batch(None, [delete_range(0, b"1", b"6")]))
-        db.put(b"3", b"again")
-
-        assert engine_of(db).bounded_bytes() == sum(len(k) + len(v) for k, v in db.items())

@@ -116,13 +116,37 @@ def test_overwriting_goes_on_for_ever_on_a_disk_with_little_room(disk: Path, eng
     random = Random(1)
     with marram.open(disk / "data", engine=engine, durability="none") as db:
         for number in range(rounds(10_000)):  # five times the disk, to keys that take a sixth
-            value = random.randbytes(2000)
-            try:
-                db.put(key(number % 350), value)
-            except marram.StoreFull:  # the writer has overtaken the checkpoints
-                db.compact()
-                db.put(key(number % 350), value)
+            db.put(key(number % 350), random.randbytes(2000))
         assert db.stats()["checkpoint"]["count"] > 5
+
+
+def in_a_transaction(db: marram.DB, key: bytes, value: bytes) -> None:
+    with db.transaction() as transaction:
+        transaction.put(key, value)
+
+
+WRITES: dict[str, Callable[[marram.DB, bytes, bytes], Any]] = {
+    "put": lambda db, key, value: db.put(key, value),
+    "ttl": lambda db, key, value: db.put(key, value, ttl=1000),
+    "transaction": in_a_transaction,
+}
+
+
+@on_both_engines
+@pytest.mark.parametrize("name", WRITES)
+@pytest.mark.parametrize("value_bytes", [1000, 30_000])  # in tables, and in blobs
+def test_a_disk_of_three_times_the_data_takes_every_write(
+    tmp_path: Path, engine: str, name: str, value_bytes: int
+) -> None:
+    mount("-t", "tmpfs", "-o", f"size={12 * MB}", "tmpfs", str(tmp_path))
+    try:
+        random, count = Random(1), 4 * MB // (len(key(0)) + value_bytes)
+        with marram.open(tmp_path / "data", engine=engine, durability="none") as db:
+            for number in range(rounds(4) * count):
+                chosen = number if number < count else random.randrange(count)
+                WRITES[name](db, key(chosen), random.randbytes(value_bytes))
+    finally:
+        umount(tmp_path)
 
 
 @on_both_engines

@@ -27,7 +27,7 @@ from marram.diskcache.old_files import old_folders
 from marram.diskcache.rows import Rows
 from marram.errors import Corruption, InvalidArgument, InvalidType, ReadOnly, StoreFull
 from marram.foundation.env.paths import expand_home
-from marram.storage.store.checkpoint.checkpointer import LIMIT_KEY
+from marram.storage.store.room.pace import LIMIT_KEY
 
 Directory = str | bytes | os.PathLike[str] | None
 

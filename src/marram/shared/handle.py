@@ -205,7 +205,7 @@ def _wait(store: Store, sequence: int) -> None:
     store.wait(sequence)
     if not store.writer.may_block:
         with suppress(Error):  # the write is committed, so it must not seem to fail
-            store.checkpointer.hold_back()
+            store.room.pace.wait()
 
 
 def _add_change(batch: Batch, change: Change, keyspace: int) -> None:

@@ -160,7 +160,7 @@ def test_writes_are_refused_and_not_stalled_if_the_flush_fails(
     client("SET", "k", "v")
     begin(world, pressed)
     assert client("SET", "k", "w") is PENDING
-    monkeypatch.setattr(world.store.checkpointer, "_last_error", "no space left")
+    monkeypatch.setattr(world.store.checkpointer, "last_error", "no space left")
     monkeypatch.setattr(world.store.checkpointer, "_has_gained_room", lambda: False)
     world.advance(LOOK_MS)
     refusal = client.result().text
@@ -169,7 +169,7 @@ def test_writes_are_refused_and_not_stalled_if_the_flush_fails(
     assert client.error("SET", "k", "w") == refusal
     assert client("GET", "k") == b"v"
     assert client("DEL", "k") == 1, "one can always make room"
-    monkeypatch.setattr(world.store.checkpointer, "_last_error", "")
+    monkeypatch.setattr(world.store.checkpointer, "last_error", "")
     pressed.level = 0.0
     world.node.tick()
     assert client("SET", "k", "w") == OK

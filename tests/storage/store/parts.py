@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.removal.eviction import Eviction
 from marram.storage.store.removal.expiry import Expiry
+from marram.storage.store.room.reserve import DiskReserve
+from marram.storage.store.room.room import Room
 from marram.storage.store.write.group_commit import GroupCommit
 from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.writer import Writer
@@ -20,22 +20,24 @@ PATH = "/db/logfile.0"
 
 
 class NoCheckpoints:
-    def start_if_due(self) -> None:
+    """A Pace for which no step is ever due."""
+
+    def start_due(self, is_short: bool = False) -> None:
         pass
 
-    def make_room(self, error: OSError) -> bool:
+    def remove_kept_logs(self) -> bool:
         return False
 
-    def take_reserved(self, error: OSError, size_bytes: int, is_last: bool) -> bool:
+    def is_freeing(self) -> bool:
         return False
 
     def is_behind(self) -> bool:
         return False
 
-    def hold_back(self) -> bool:
-        return False
+    def wait(self) -> None:
+        pass
 
-    def refusal(self) -> str:
+    def flush_error(self) -> str:
         return ""
 
 
@@ -44,14 +46,14 @@ def make_writer(
     *,
     sync_each: bool = True,
     sync_within_ns: int = 0,
-    now_ms: Callable[[], int] | None = None,
 ) -> Writer:
-    """now_ms: the time that eviction goes by, if not the store's."""
     env = env or MemoryEnv()
     env.make_dir("/db")
     log, clock = LogWriter.create(env, "/db", HEADER, 0), StoreClock(env, 0)
     group_commit = GroupCommit(
         env, log, LogPositions(log, 0, 1), clock, sync_each=sync_each, sync_within_ns=sync_within_ns
     )
-    expiry, eviction = Expiry(clock.now_ms), Eviction(now_ms or clock.now_ms)
-    return Writer(env, MemoryEngine(), group_commit, expiry, eviction, NoCheckpoints())
+    engine, expiry, eviction = MemoryEngine(), Expiry(clock.now_ms), Eviction(clock.now_ms)
+    reserve = DiskReserve(env, "/db", engine)
+    room = Room(env, group_commit, clock.now_ms, expiry, eviction, NoCheckpoints(), reserve)
+    return Writer(env, engine, group_commit, expiry, room)

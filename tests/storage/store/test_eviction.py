@@ -18,6 +18,7 @@ from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.options import EVICTIONS
 from marram.storage.store.removal import eviction
 from marram.storage.store.removal.key_usage import FREQUENCY_NEW, KeyUsage
+from marram.storage.store.room import room
 from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put, read_all
@@ -98,9 +99,7 @@ def test_the_bound_holds_after_each_write_and_only_keys_of_the_policy_are_evicte
             else:
                 (stay.add if lasts else stay.discard)(key)
             if number % 20 == 0:
-                # Of the lsm engine's tables it is an estimate: garbage is not told from values.
-                slack = 0 if engine == "memory" else limit // 4
-                assert sum(len(k) + len(v) for k, v in db.scan()) <= limit + slack
+                assert sum(len(k) + len(v) for k, v in db.scan()) <= limit
             if number == 200:
                 db.checkpoint()
         evicted = db.stats()["eviction"]["evicted_keys"]
@@ -125,22 +124,6 @@ def test_a_large_write_takes_the_room_of_many_small_keys_though_others_stay(
             db.put(b"large", bytes(20_000), ttl=5000)
             assert b"large" in db
             assert set(jobs) <= set(db)
-
-
-def test_the_bytes_in_memtables_are_counted_exactly() -> None:
-    rng = random.Random(SEED)
-    with open_db(MemoryEnv(), engine="lsm") as db:
-        for _ in range(500):
-            key = b"%d" % rng.randrange(50)
-            if rng.random() < 0.5:
-                db.put(key, bytes(rng.randrange(100)))
-            else:
-                db.delete(key)
-        held = sum(len(key) + len(value) for key, value in db.scan())
-        assert db.store.engine.bounded_bytes() == held
-        db.clear()
-        db.put(b"k", b"v")
-        assert db.store.engine.bounded_bytes() == 2
 
 
 def test_ttl_evicts_those_whose_deadlines_are_next() -> None:
@@ -197,6 +180,20 @@ def test_lru_of_many_keys_is_nearly_as_good_as_exact(monkeypatch: pytest.MonkeyP
     assert hits["lru"] > 0.95 * hits["exact"]
 
 
+def test_above_a_lowered_limit_a_write_evicts_its_own_size_and_a_bounded_number_more(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(room, "KEYS_MAX", 10)
+    with open_db(MemoryEnv(), eviction="lru") as db:
+        db.put_many({b"%02d" % number: b"" for number in range(100)})
+        db.store.limit(db.store.room.rules._replace(max_bytes=30 * (KEY_BYTES + 2)))
+        db.put_many({b"n%c" % number: b"" for number in range(20)})
+        assert len(db) == 90
+        while db.store.evict():
+            pass
+        assert len(db) == 30
+
+
 def test_expired_keys_are_evicted_first_and_locks_never() -> None:
     env = MemoryEnv()
     assert (LOCKS.encode(), QUEUES.encode()) == eviction._KEPT
@@ -222,8 +219,8 @@ def test_few_evictable_keys_are_found_among_many_others() -> None:
             db.put(QUEUES.encode() + b"%d" % number, b"")
         for number in range(50):
             db.put(b"%d" % number, b"")
-        rules = db.store.eviction.rules
-        db.store.eviction.follow(rules._replace(max_bytes=db.store.engine.bounded_bytes()))
+        rules = db.store.room.rules
+        db.store.limit(rules._replace(max_bytes=db.store.engine.bounded_bytes()))
         for number in range(50, 500):
             db.put(b"%d" % number, b"")
         assert len(db) >= 5000
@@ -260,10 +257,10 @@ def test_a_replica_evicts_nothing_until_it_is_promoted() -> None:
 def test_a_unit_may_exceed_the_limit_and_the_excess_is_evicted_after_it() -> None:
     store = open_store(MemoryEnv(), max_bytes=5000, eviction="lru")
     for _ in range(2):
-        store.writer.begin_unit(1000)
-        for number in range(40):
+        store.writer.begin_unit(10_000)
+        for number in range(400):
             store.write(put_of(None, 0, b"%d" % number, b""))
-        assert len(store.engine.spaces[0]) == 40
+        assert len(store.engine.spaces[0]) == 400
         store.writer.end_unit()
         assert store.engine.bounded_bytes() <= 5000
     store.close()

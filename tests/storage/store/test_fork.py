@@ -151,14 +151,13 @@ check(dict(
 DISK_FULL = HELD_BACK.format("""
 store.checkpointer.run = threading.Event().wait
 assert store.checkpointer.start()
-store.logs.disk.is_short = True
-store.writer.note_behind()
+store.reserve.is_short = store.room.is_behind = True
 """)
 LOCKED = HELD_BACK.format("holder = db.transaction(exclusive=True)")
 CHECKPOINT_DUE = HELD_BACK.format("""
 with store.lock:
     store.writer.reserve(4 << 20, None)
-store.checkpointer.is_due = lambda: True
+store.room.pace.is_checkpoint_due = lambda _: True
 store.checkpointer.start = lambda: sys.exit("a checkpoint in the parent's directory")
 """)
 

@@ -280,9 +280,9 @@ def test_a_checkpoint_is_due_by_bytes_and_by_ratio() -> None:
     assert not store.checkpoint_due()  # not enough bytes
     store.wait(store.write(put_of(None, 0, b"same", b"x" * 10_000)))
     assert store.checkpoint_due()
-    store.checkpointer.is_far_behind = True  # a replica, which has better things to do
+    store.room.pace.is_far_behind = True  # a replica, which has better things to do
     assert not store.checkpoint_due()
-    store.checkpointer.is_far_behind = False
+    store.room.pace.is_far_behind = False
     for number in range(9):
         store.wait(store.write(put_of(None, 0, b"%d" % number, b"x" * 10_000)))
     assert not store.checkpoint_due()  # 190 kB of log, but 100 kB of live data

@@ -154,19 +154,14 @@ class _AsyncWrapper:
 
     async def _await_commit(self) -> None:
         await self._committer.reach_noted()
-        if self._store.engine.throttle() >= 1.0:
+        if self._store.room.must_wait():
             await self._wait_for_engine()
 
     async def _wait_for_engine(self) -> None:
         """Wait while the engine can't keep up. The store's own stall would block the whole loop."""
         store = self._store
         started_ns = store.env.monotonic_ns()
-        while (
-            store.closed is None
-            and store.failure is None
-            and store.engine.throttle() >= 1.0
-            and not store.checkpointer.stats()["last_error"]  # then writes are refused anyway
-        ):
+        while store.room.must_wait():
             await asyncio.sleep(_STALL_POLL_S)
         figures = store.group_commit.figures
         figures.stalls += 1

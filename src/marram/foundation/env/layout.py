@@ -12,7 +12,7 @@
     member         this node's identity in its shard, and its vote (server/replication/record.py)
     upgrade/       an earlier release's files, converted to the current formats (earlier/upgrade.py)
     copying        marks an unfinished copy, which is not a store yet (store/directory.py)
-    reserve        holds disk space for the steps that free space (store/checkpoint/disk_reserve.py)
+    reserve        holds disk space for the steps that free space (store/room/reserve.py)
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
     compression    how new checkpoints and tables are compressed (storage/store/compression.py)
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/history/diverged.py)

@@ -209,7 +209,7 @@ class Node(Pipeline):
         self.clients.opened = 0
         self.peak_bytes = 0
         self.expired_before = self.store.expiry.count, self.store.expiry.field_count
-        self.store.eviction.reset()
+        self.store.room.reset()
         self.upkeep.stalls.reset()
 
     # -- settings ----------------------------------------------------------------------------------

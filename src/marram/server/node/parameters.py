@@ -45,7 +45,7 @@ from marram.foundation.thresholds import Thresholds
 from marram.server.node.access.passwords import Password
 from marram.server.node.features.notifications import LETTERS, normal_form
 from marram.server.node.settings import OutputLimit, ReplicationSettings, Settings
-from marram.storage.store.removal.eviction import Rules
+from marram.storage.store.room.policy import Rules
 from marram.storage.store.store import Store
 
 
@@ -472,11 +472,11 @@ def _declared(settings: Settings, store: Store) -> dict[bytes, _Parameter]:
         setattr(settings, part, replace(getattr(settings, part), **{field: value}))
 
     def read_store(field: str) -> Any:
-        return getattr(store.eviction.rules if field in Rules._fields else store.options, field)
+        return getattr(store.room.rules if field in Rules._fields else store.options, field)
 
     def write_store(field: str, value: Any) -> None:
         if field in Rules._fields:
-            store.limit(store.eviction.rules._replace(**{field: value}))
+            store.limit(store.room.rules._replace(**{field: value}))
         else:
             store.options = replace(store.options, **{field: value})
 

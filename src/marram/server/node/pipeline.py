@@ -274,7 +274,7 @@ class Pipeline(Runner):
                 refusal = self.role.read_refusal
         if refusal:
             return refusal
-        if self._denies_oom(session, row) and self.store.eviction.is_stuck(self.store.engine):
+        if self._denies_oom(session, row) and self.store.room.is_stuck(self.store.engine):
             return OUT_OF_MEMORY
         if session.in_subscriber_mode and not row.subscriber_mode:
             return _SUBSCRIBED.format(row.name)
@@ -362,7 +362,7 @@ class Pipeline(Runner):
             or bool(self.large_values.moving)
             or bool(self.tracking.by_session)
             or self.closed
-            or self.store.eviction.is_stuck(self.store.engine)
+            or self.store.room.is_stuck(self.store.engine)
         )
 
 

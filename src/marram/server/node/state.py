@@ -35,7 +35,7 @@ from marram.server.node.loop import Loop
 from marram.server.node.rows import Row, Rows
 from marram.server.node.session import Session, own_session
 from marram.server.node.settings import Settings
-from marram.storage.store.removal.eviction import LimitReached
+from marram.storage.store.room.policy import LimitReached
 from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")

@@ -92,7 +92,7 @@ class BucketLink:
         """On the worker: return the next step; None if the archive has no more for now."""
         store = self._store
         store.wait_durable(store.last)
-        while store.engine.throttle() >= 1.0 and not self._is_stopped:
+        while store.room.pace.throttle() >= 1.0 and not self._is_stopped:
             store.env.wait(_STALL_S)
         if self._follower is None:
             mark = store.history.newest()

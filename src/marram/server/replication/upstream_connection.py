@@ -55,7 +55,7 @@ UNWRITTEN_BYTES: Final = knob("cluster.upstream_connection.unwritten_bytes", 32 
 """How much may be applied and still wait to be written. Applied batches are acknowledged, so the
 window does not limit this: the upstream may send faster than a slow disk here writes.
 """
-# With a larger lag, the checkpointer is set to `is_far_behind`.
+# With a larger lag, the store's Pace is set to `is_far_behind`.
 _FAR_BYTES: Final = knob("cluster.upstream_connection.far_bytes", 8 << 20)
 _STALL_POLL_S: Final = 0.01
 _SHOWN: Final = 60  # so many bytes of an unexpected reply are quoted in the error
@@ -243,7 +243,7 @@ class UpstreamConnection:
         """Whether the engine or the disk is overloaded. It is checked before each message."""
         store = self._store
         return self.is_streaming and (
-            store.positions.open_bytes > UNWRITTEN_BYTES or store.engine.throttle() >= 1.0
+            store.positions.open_bytes > UNWRITTEN_BYTES or store.room.pace.throttle() >= 1.0
         )
 
     def _stall(self, messages: list[FromUpstream]) -> None:
@@ -357,7 +357,7 @@ class UpstreamConnection:
 
     def _close(self, effect: fx.Close) -> None:
         self.link += 1
-        self._store.checkpointer.is_far_behind = False
+        self._store.room.pace.is_far_behind = False
         self._waiting.clear()
         transport, self._transport = self._transport, None
         if transport is not None:
@@ -459,7 +459,7 @@ class UpstreamConnection:
 
     def _follow_time(self, effect: fx.FollowTime) -> None:
         self._store.hear_clock(effect.time_ms, effect.ahead_ms)
-        self._store.checkpointer.is_far_behind = self.follower.behind.bytes > _FAR_BYTES
+        self._store.room.pace.is_far_behind = self.follower.behind.bytes > _FAR_BYTES
 
     # -- effects: a full sync ----------------------------------------------------------------------
 

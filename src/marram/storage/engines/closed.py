@@ -21,7 +21,3 @@ class ClosedEngine(MemoryEngine):
     def spaces(self) -> Any:  # type: ignore[override]
         """Raises the error."""
         raise type(self._error)(str(self._error))  # a new one, or its traceback would grow
-
-    def throttle(self) -> float:
-        """Return 0.0: a writer whose batch was applied before the close may still ask."""
-        return 0.0

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from types import EllipsisType
 from typing import Any, NamedTuple, NoReturn, Protocol
 
@@ -86,13 +86,31 @@ class Origin(NamedTuple):
     chain: int = 0
 
 
+class Sizes(NamedTuple):
+    """What an engine needs on the disk, in bytes.
+
+    checkpoint_bytes: about what a new generation would write.
+    freeing_bytes: the most that a new generation and a compaction need, to free more.
+    log_step_bytes: how much the log may grow before Engine.generation_due() is asked again.
+    max_log_bytes: how long the logs may get while a checkpoint is running; 0 for any length.
+    is_incremental: a new generation writes only what has changed since the last one.
+    hides_tables: a range was deleted, whose files can be dropped only after a new generation.
+    """
+
+    checkpoint_bytes: int
+    freeing_bytes: int
+    log_step_bytes: int
+    max_log_bytes: int
+    is_incremental: bool = False
+    hides_tables: bool = False
+
+
 class EngineContext(NamedTuple):
-    """What the store gives its engine: the directory, the options, its lock and five callbacks.
+    """What the store gives its engine: the directory, the options, its lock and four callbacks.
 
     now_ms(): rows with deadlines up to this time have expired for every reader.
     written_bytes(): how much was written to the log since the store was opened; it only grows.
     flush(): start a new generation in the background, even if none is due; False if it cannot.
-    backlog_bytes(): the size of the live logs while a background checkpoint is running; else 0.
     room(n): a `with` block that writes about n bytes to free space; it may use the disk's reserve.
     Its value says whether the disk is nearly full.
     """
@@ -104,8 +122,7 @@ class EngineContext(NamedTuple):
     now_ms: Callable[[], int]
     written_bytes: Callable[[], int]
     flush: Callable[[], bool]
-    backlog_bytes: Callable[[], int]
-    room: Callable[[int], AbstractContextManager[object]] = lambda _: nullcontext()
+    room: Callable[[int], AbstractContextManager[object]]
 
 
 class DueFields(NamedTuple):
@@ -228,7 +245,7 @@ class Space(Protocol):
     def weigh(self, key: bytes) -> tuple[int, int] | None:
         """Return (size, deadline) of a key without reading its value; None if it is missing.
 
-        The size is an estimate of what the key adds to Engine.bounded_bytes().
+        The size is what the key adds to Engine.bounded_bytes().
         """
         ...
 
@@ -381,8 +398,12 @@ class BackgroundWork(Protocol):
         """Like poke(), but only once writes have stopped. Called when the log has grown."""
         ...
 
-    def try_again(self) -> None:
-        """Retry work that failed for lack of disk space, if its retry delay has passed."""
+    def hurry(self) -> None:
+        """Start the work that frees disk space, even if it is not due, unless it just failed."""
+        ...
+
+    def is_running(self) -> bool:
+        """Whether another thread is doing such work."""
         ...
 
     def catch_up(self) -> None:

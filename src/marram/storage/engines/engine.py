@@ -15,6 +15,7 @@ Every engine keeps these rules:
   expired key stays in the map until it is removed, and a reader must check the deadline.
 * apply() applies a whole batch and must not fail. All that can fail is done by prepare(), which
   changes nothing. The store's rule refuse-before-apply depends on this.
+* It reports its sizes, and never looks at the disk's free space: store/room/ decides about room.
 * A pin shows the state at its position until it is released, whatever is written meanwhile.
 
 Threading: apply(), snapshot() and release() are called under the store's lock.
@@ -28,6 +29,7 @@ from typing import Any, Final
 
 from marram.foundation.coding.batch import Batch
 from marram.foundation.knobs import knob
+from marram.foundation.options import Options
 from marram.storage.engines.contract import (
     COUNTED_KEYS,
     BackgroundWork,
@@ -40,6 +42,7 @@ from marram.storage.engines.contract import (
     Range,
     Replacement,
     Rows,
+    Sizes,
     Space,
 )
 
@@ -153,9 +156,8 @@ class Engine:
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
         """Start the background work. On a fatal error it calls fail(), to stop the store (P4)."""
-        raise AssertionError(_ABSTRACT)
 
-    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
+    def generation_due(self, log_bytes: int, options: Options) -> bool:
         """Whether it is time for a new generation. log_bytes: the size of the live logs."""
         raise AssertionError(_ABSTRACT)
 
@@ -215,21 +217,12 @@ class Engine:
         """
         raise AssertionError(_ABSTRACT)
 
-    @property
-    def log_step_bytes(self) -> int:
-        """How much the log may grow before the store asks generation_due() again."""
-        raise AssertionError(_ABSTRACT)
-
-    def generation_bytes(self) -> int:
-        """Return an estimate of how many bytes a new generation would write."""
+    def sizes(self) -> Sizes:
+        """Return what it needs on the disk now."""
         raise AssertionError(_ABSTRACT)
 
     def growth_bytes(self) -> int:
         """Return the most memory that its indexes may allocate at once when keys are added."""
-        raise AssertionError(_ABSTRACT)
-
-    def reserve_bytes(self) -> int:
-        """Return the most disk space that a new generation and a compaction need to free more."""
         raise AssertionError(_ABSTRACT)
 
     def data_bytes(self) -> int:
@@ -240,13 +233,23 @@ class Engine:
         """Return an estimate of the memory that it uses."""
         raise AssertionError(_ABSTRACT)
 
+    def follow_limit(self, limit_bytes: int) -> None:
+        """Keep track of bounded_bytes() for this limit, or with 0 no longer. Needs the lock.
+
+        While there is a limit, the store calls prepare() for every batch.
+        """
+
     def bounded_bytes(self) -> int:
-        """Return the size that options.max_bytes limits."""
+        """Return the size that options.max_bytes limits. Needs the lock. Raises OSError."""
         return self.memory_bytes()
 
+    def is_weighed(self) -> bool:
+        """Whether the last bounded_bytes() was exact. If not, further calls make it so."""
+        return True
+
     def throttle(self) -> float:
-        """Return how much to slow writers down: from 0.0, not at all, to 1.0, stop them."""
-        raise AssertionError(_ABSTRACT)
+        """Return how far its background work is behind: from 0.0, not at all, to 1.0, too far."""
+        return 0.0
 
     def stats(self) -> dict[str, Any]:
         """Return this engine's own statistics, as nested dicts with units in the names."""

@@ -70,17 +70,15 @@ cdef class LogWriter(FrameWriter):
     cdef public long long number
     cdef public unsigned long long batch_epoch
     cdef public long long max_step
-    cdef public object check_growth
     cdef public bint is_mapped
     cdef readonly long long _allocated
-    cdef readonly long long roomy_until
+    cdef public long long roomy_until
 
-    @cython.locals(
-        wanted="long long", grow="long long", least="long long", size="long long", free="long long"
-    )
+    @cython.locals(least="long long", size="long long", free="long long")
     cpdef bint reserve(self, long long pending, long long spare=*) except -1
 
-    cdef _grow(self, long long size, long long spare)
+    @cython.locals(missing="long long")
+    cpdef long long missing_bytes(self, long long pending, long long spare=*) except -1
 
     cpdef write(
         self, bytes payload, unsigned int count, unsigned long long first, unsigned long long epoch,

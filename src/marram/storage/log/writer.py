@@ -352,7 +352,6 @@ class LogWriter(FrameWriter):
     __slots__ = (
         "_allocated",
         "batch_epoch",
-        "check_growth",
         "is_mapped",
         "max_step",
         "number",
@@ -373,10 +372,6 @@ class LogWriter(FrameWriter):
         self.number: int = header.number
         self.batch_epoch: int = batch_epoch
         self.max_step: int = GROW_MAX  # the most that the file grows ahead of need, in bytes
-        self.check_growth: Callable[[int, int], None] | None = None
-        """Called before the file grows, with the number of bytes and the `spare` of reserve(),
-        unless that is 0. It raises OSError to forbid the growth.
-        """
         # Whether to write through windows, if the file can be mapped. It may be set at any time.
         self.is_mapped: bool = False
         self._allocated = allocated
@@ -425,30 +420,29 @@ class LogWriter(FrameWriter):
         spare: how much reserved space they must leave unused: RESERVE, LAST_RESERVE or 0.
         Raises OSError (ENOSPC and the like); nothing has changed then, and the log stays usable.
         """
-        if spare >= _RESERVE:
-            spare += min(self.end >> 3, _GROW_MAX)
-        wanted = self.end + pending + _SPARE + spare
-        if wanted <= self._allocated:
-            # Solve the test above for its end offset: the spare space grows with the log.
+        least = self.missing_bytes(pending, spare)
+        if not least:
+            # Solve missing_bytes() for the end offset: the spare space grows with the log.
             free = self._allocated - _SPARE - _RESERVE
             self.roomy_until = max(free - _GROW_MAX, free * 8 // 9)
             return False
-        grow = min(max(GROW_MIN, self._allocated), self.max_step)
-        least = -(-(wanted - self._allocated) // _BLOCK) * _BLOCK
-        size = max(least, grow)
+        size = max(least, min(max(GROW_MIN, self._allocated), self.max_step))
         try:
-            self._grow(size, spare)
+            self.file.allocate(self._allocated, size)
         except OSError:
             if size == least:
                 raise
-            self._grow(least, spare)  # the disk may still have room for the minimum
+            size = least  # the disk may still have room for that
+            self.file.allocate(self._allocated, size)
+        self._allocated += size
         return True
 
-    def _grow(self, size: int, spare: int) -> None:
-        if spare and self.check_growth is not None:
-            self.check_growth(size, spare)
-        self.file.allocate(self._allocated, size)
-        self._allocated += size
+    def missing_bytes(self, pending: int, spare: int = RESERVE) -> int:
+        """Return the least by which reserve() would grow the file."""
+        if spare >= _RESERVE:
+            spare += min(self.end >> 3, _GROW_MAX)
+        missing = self.end + pending + _SPARE + spare - self._allocated
+        return (missing + _BLOCK - 1) // _BLOCK * _BLOCK if missing > 0 else 0
 
     def give_back(self, pending: int) -> None:
         """Free the reserved space, except for `pending` bytes of batches. Raises OSError."""

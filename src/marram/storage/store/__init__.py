@@ -6,7 +6,8 @@ write/          the write path and group commit
 read/           readers, counts and the change feed
 clock.py        the clock that deadlines are measured by
 removal/        expiry and eviction
-checkpoint/     checkpoints, log files, and room on the disk
+room/           whether a write may go in: the memory limit, and room on the disk
+checkpoint/     checkpoints and log files
 recovery.py     opening: from the files to a map
 directory.py    creates and empties a store's directory
 compression.py  the file that remembers how blocks are compressed

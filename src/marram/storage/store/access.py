@@ -26,13 +26,13 @@ from marram.storage.engines.contract import Pin, Progress, Range, rows_of
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
-from marram.storage.store.checkpoint.checkpointer import Checkpointer
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.history.history import Mark, mark_of
 from marram.storage.store.read.keyspace_reader import KeyspaceReader
-from marram.storage.store.removal.eviction import Eviction, Rules
 from marram.storage.store.removal.expiry import Expiry
 from marram.storage.store.removal.random_numbers import Random
+from marram.storage.store.room.policy import Rules
+from marram.storage.store.room.room import Room
 from marram.storage.store.write.group_commit import GroupCommit
 from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.writer import Writer
@@ -44,17 +44,14 @@ class StoreAccess:
     write: Writer.write(). check_open: GroupCommit.check_open(). now_ms: StoreClock.now_ms().
     """
 
-    def __init__(
-        self, env: Env, clock: StoreClock, writer: Writer, checkpointer: Checkpointer
-    ) -> None:
+    def __init__(self, env: Env, clock: StoreClock, writer: Writer) -> None:
         self.env = self._env = env
         self.clock = clock
         self.writer = writer
-        self.checkpointer = checkpointer
         self.group_commit: GroupCommit = writer.group_commit
         self.positions: LogPositions = writer.positions
         self.expiry: Expiry = writer.expiry
-        self.eviction: Eviction = writer.eviction
+        self.room: Room = writer.room
         self.lock: Guard = writer.lock
         # HOT: the parts' own methods, without a call in between.
         self.now_ms: Callable[[], int] = clock.now_ms
@@ -132,12 +129,12 @@ class StoreAccess:
     def wait(self, sequence: int, timeout_s: float | None = None) -> None:
         """Block until `sequence` is committed. Raises OutcomeUnknown, also past the timeout."""
         if self.positions.committed < sequence:
-            self.writer.look_ahead()
+            self.room.look_ahead()
             self.group_commit.wait(sequence, timeout_s)
 
     def wait_durable(self, sequence: int) -> None:
         """Block until `sequence` is durable here, whatever replicas have. Raises OutcomeUnknown."""
-        self.writer.look_ahead()
+        self.room.look_ahead()
         self.group_commit.wait(sequence, None, True)
 
     # -- reading ---------------------------------------------------------------------------------
@@ -241,9 +238,8 @@ class StoreAccess:
     def limit(self, rules: Rules) -> None:
         """Use this memory limit and these eviction rules from now on."""
         with self.lock:
-            self.eviction.follow(rules)
-            self.checkpointer.max_bytes = rules.max_bytes
-            self.writer.refuse(self.read_only)
+            self.room.follow(self.engine, rules)
+            self.writer.usage = self.room.eviction.usage
 
     def evict(self) -> bool:
         """Evict some keys if the store is over its limit; return whether more should follow.
@@ -251,8 +247,8 @@ class StoreAccess:
         Raises StoreFull, StoreFailed.
         """
         with self.lock:
-            self.eviction.keep_up(self.engine)
-            return not self.read_only and self.eviction.shrink(self.writer)
+            self.room.keep_up(self.engine)
+            return not self.read_only and self.room.shrink(self.writer)
 
     def why_full(self, size_bytes: int) -> str:
         """Return why the log has no room for a batch of this size; "" if it has."""

@@ -9,7 +9,7 @@ is garbage-collected while open is closed, with a ResourceWarning.
 hand_over() closes a store that other threads are using, so that another process can open it. They
 get Moved, and only from calls that have changed nothing. Snapshots go on in the old state.
 
-Not here: reads, snapshots and writes (access.py), and when a checkpoint is due (checkpointer.py).
+Not here: reads, snapshots and writes (access.py), and when a checkpoint is due (room/pace.py).
 Threading: any thread. follow() and lead() are called by the one thread that follows the primary.
 This module is not compiled: a caller on a program's main thread has to be `shielded`.
 """
@@ -48,8 +48,12 @@ from marram.storage.store.compression import with_compression, write_compression
 from marram.storage.store.directory import prepare_directory
 from marram.storage.store.earlier.upgrade import readable, upgrade
 from marram.storage.store.history.history import History
-from marram.storage.store.removal.eviction import Eviction, rules_of
+from marram.storage.store.removal.eviction import Eviction
 from marram.storage.store.removal.expiry import Expiry
+from marram.storage.store.room.pace import Pace
+from marram.storage.store.room.policy import rules_of
+from marram.storage.store.room.reserve import DiskReserve
+from marram.storage.store.room.room import Room
 from marram.storage.store.write.group_commit import GroupCommit
 from marram.storage.store.write.invalidation import version_writer_for
 from marram.storage.store.write.positions import LogPositions
@@ -123,12 +127,17 @@ class Store(StoreAccess):
         )
         self.history = History(env, directory, options, positions, recovered.kept)
         self.logs = LogFiles(env, directory, options, group_commit, clock, self.history, recovered)
-        retention = Retention(env, directory, clock, self.history)
+        self.reserve = DiskReserve(env, directory, engine)
+        retention = Retention(env, directory, clock, self.history, self.reserve)
         self.generations = Generations(
             env, directory, group_commit, clock, self.logs, retention, recovered
         )
         expiry, eviction = Expiry(clock.now_ms, self.watch_clocks), Eviction(clock.now_ms)
-        checkpointer = Checkpointer(
+
+        def delete_expired() -> None:  # the one circle: writes start checkpoints, and those write
+            writer.delete_expired()
+
+        self.checkpointer = Checkpointer(
             env,
             directory,
             options,
@@ -138,9 +147,15 @@ class Store(StoreAccess):
             self.generations,
             self.logs,
             retention,
+            self.reserve,
+            delete_expired,
         )
-        writer = Writer(env, engine, group_commit, expiry, eviction, checkpointer)
-        super().__init__(env, clock, writer, checkpointer)
+        pace = Pace(
+            env, options, group_commit, self.checkpointer, self.logs, retention, self.reserve
+        )
+        room = Room(env, group_commit, clock.now_ms, expiry, eviction, pace, self.reserve)
+        writer: Writer = Writer(env, engine, group_commit, expiry, room)
+        super().__init__(env, clock, writer)
         self.limit(rules_of(options, recovered.engine.name))
         self.installation: Arrival | None = None
         self.served: bytes | None = None
@@ -158,7 +173,7 @@ class Store(StoreAccess):
         be in flight. After a restart the row ARRIVES_KEY has this time.
         """
         with self.lock:
-            self.served = self.eviction.served = slots
+            self.served = self.room.eviction.served = slots
             self.expiry.until_ms = arrives_since_ms or NEVER_MS
             self.engine.keep_expired(arrives_since_ms or NEVER_MS)
 
@@ -214,8 +229,11 @@ class Store(StoreAccess):
             store.history.hold(holder, store.history.oldest)
         store.generations.open()
         store.logs.open()
-        store.checkpointer.open(store.writer.delete_expired)
         store.engine.open(store.checkpointer.context, store.group_commit.fail)
+        store.reserve.open()
+        if store.room.max_bytes:
+            with store.lock, contextlib.suppress(OSError):  # warns if the store is above its limit
+                store.room.keep_up(store.engine)
         return store
 
     def set_address(self, address: str) -> None:
@@ -310,8 +328,8 @@ class Store(StoreAccess):
     # -- checkpoints -------------------------------------------------------------------------------
 
     def checkpoint_due(self) -> bool:
-        """Whether a checkpoint should start now (Checkpointer.is_due())."""
-        return self.checkpointer.is_due()
+        """Whether a checkpoint should start now (Pace.is_checkpoint_due())."""
+        return self.room.pace.is_checkpoint_due()
 
     def start_checkpoint(self) -> bool:
         """Start a checkpoint in the background; return False if one is running already."""
@@ -420,7 +438,7 @@ class Store(StoreAccess):
     def _drop_engine(self) -> None:
         """Remove all references to the engine. Snapshots keep the parts of it that they read."""
         self.recovered.engine = self.checkpointer.engine = self.generations.engine = self.engine
-        self.logs.engine = self.logs.disk.engine = self.engine
+        self.reserve.engine = self.engine
         self.writer.dropped.clear()
         self._shared_readers.clear()
 
@@ -467,6 +485,7 @@ class Store(StoreAccess):
                     return None
                 return self.logs.finish()
         finally:
+            self.reserve.close()
             with contextlib.suppress(OSError):  # the directory must be unlocked all the same
                 self.logs.close()
 
@@ -497,7 +516,7 @@ class Store(StoreAccess):
         self.writer.engine = ClosedEngine(error)
         # These have locks of their own, which a thread of the parent may have held at the fork.
         absent: Any = Absent(error)
-        self.history = self.logs = self.generations = self.checkpointer = absent
+        self.history = self.logs = self.generations = self.checkpointer = self.reserve = absent
 
     def __del__(self) -> None:
         # No background work refers to the Store itself. So a store without a handle gets here,
@@ -517,8 +536,6 @@ class Store(StoreAccess):
         """Return figures about the store, as nested plain values with units in their names."""
         engine = self.engine  # once: a hand-over may replace it meanwhile
         positions, spaces = self.positions, engine.spaces
-        with self.lock:
-            eviction = self.eviction.stats(engine)
         figures = self.group_commit.figures
         return {
             "engine": engine.name,
@@ -540,7 +557,7 @@ class Store(StoreAccess):
                 if space.estimate_count()
             },
             "expired_keys": self.expiry.count,
-            "eviction": eviction,
+            "eviction": self.room.stats(engine),
             "generation": self.generations.number,
             "log": {
                 "number": self.group_commit.log.number,

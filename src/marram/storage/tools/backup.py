@@ -25,6 +25,7 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import replace
 from errno import ENOSPC
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from marram.errors import Error, LogGone
@@ -106,9 +107,10 @@ def extend(store: Store, target: str) -> Position:
             if file.size() > end.offset:  # the torn tail of an extension that crashed
                 file.truncate(end.offset)
             log = LogWriter(file, header, end.offset, end.offset, mark.epoch, end.chain)
-            log.check_growth = lambda size, _: check_room(env, target, size)
             try:
-                store.history.copy(end.sequence, newest.sequence, log)
+                store.history.copy(
+                    end.sequence, newest.sequence, log, partial(check_room, env, target)
+                )
                 log.sync()
                 log.mark(newest.sequence, store.epoch, time_ms)
                 log.trim()
@@ -164,7 +166,7 @@ def _last_log(env: Env, directory: str) -> tuple[int, LogHeader]:
 
 def _write_rows(env: Env, store: Store, target: str, progress: Progress | None) -> Position:
     """Write a snapshot of the store's rows as the first generation of `target`."""
-    check_room(env, target, store.engine.generation_bytes())
+    check_room(env, target, store.engine.sizes().checkpoint_bytes)
     now_ms = store.now_ms()
     snapshot, mark = store.marked_snapshot()
     try:

@@ -206,8 +206,8 @@ def test_only_the_newest_row_of_a_key_counts_where_a_compaction_drops_it() -> No
     rows = [stored_key(0, key) for key in (b"covered", b"k", b"only")]
 
     with engine.editor.editing():
-        older = engine.editor.counted_keys(VersionEdit(removed=((0, 1),)), rows)
-        newer = engine.editor.counted_keys(VersionEdit(removed=((0, 2),)), rows[1:2])
+        older = engine.editor.counted_keys(VersionEdit(removed=((0, 1),)), rows).rows
+        newer = engine.editor.counted_keys(VersionEdit(removed=((0, 2),)), rows[1:2]).rows
 
     assert older == [stored_key(0, b"only")]
     assert newer == [stored_key(0, b"k")]
@@ -225,22 +225,22 @@ def test_impossible_counts_are_not_persisted() -> None:
 
 def test_a_flush_is_due_by_memory_by_log_and_by_ranges() -> None:
     db = open_lsm(memtable_bytes=64 * KIB)
-    engine, context = engine_of(db), db.store.checkpointer.context
-    assert not engine.generation_due(0, context)
-    assert not engine.generation_due(128 * KIB - 1, context)
-    assert engine.generation_due(128 * KIB, context)
+    engine, options = engine_of(db), db.store.options
+    assert not engine.generation_due(0, options)
+    assert not engine.generation_due(128 * KIB - 1, options)
+    assert engine.generation_due(128 * KIB, options)
 
     db.put(b"k", bytes(63 * KIB))
-    assert not engine.generation_due(0, context)
+    assert not engine.generation_due(0, options)
     db.put(b"l", bytes(1 * KIB))
-    assert engine.generation_due(0, context)
+    assert engine.generation_due(0, options)
 
     db.checkpoint()
     for n in range(MAX_RANGES):
         db.commit([delete_range(0, b"%06d" % n, b"%06dx" % n)])
-    assert not engine.generation_due(0, context)
+    assert not engine.generation_due(0, options)
     db.commit([delete_range(0, b"z", b"zz")])
-    assert engine.generation_due(0, context)
+    assert engine.generation_due(0, options)
 
 
 def test_writers_wait_only_while_one_memtable_is_flushed_and_the_next_is_full() -> None:

@@ -130,7 +130,7 @@ def test_writes_are_taken_again_as_soon_as_the_disk_has_room_for_the_flush(
 
     def using_up_the_room(*arguments: Any) -> None:
         inner.free = 1 << 30
-        refusals.add(store.checkpointer.refusal())
+        refusals.add(store.room.pace.flush_error())
         write_next(*arguments)
 
     monkeypatch.setattr(store.generations, "write_next", using_up_the_room)
@@ -160,9 +160,9 @@ def test_a_memtable_cleared_before_its_flush_is_not_written() -> None:
     env.add(Fault("write", "*/tables/2.sst", error=ENOSPC))
     with pytest.raises(StoreFull):
         db.checkpoint()
-    assert engine_of(db).generation_bytes() == 2
+    assert engine_of(db).sizes().checkpoint_bytes == 2
     db.clear()
-    assert engine_of(db).generation_bytes() == 0
+    assert engine_of(db).sizes().checkpoint_bytes == 0
     logs = [name for name in inner.list_dir(DIRECTORY) if name.startswith("logfile")]
     db.checkpoint()
 

@@ -17,6 +17,7 @@ from marram.errors import InvalidType
 from marram.foundation.coding.batch import Batch, delete_range, put
 from marram.storage.engines.lsm.engine import LsmEngine
 from marram.storage.engines.lsm.read.tables import Tables
+from marram.storage.engines.lsm.versions.editor import Expired
 from marram.storage.engines.lsm.versions.version import VersionEdit
 from marram.storage.engines.sstable.writer import TableOptions
 from tests.simulated.disk import MemoryEnv
@@ -190,7 +191,7 @@ def test_get_many_sees_the_upper_of_two_ordered_levels(db: DB) -> None:
     (table,) = engine.map.tree.version.levels[0].tables
     with engine.editor.editing():
         edit = VersionEdit(((3, table),), ((0, table.number),))
-        engine.editor.install_compaction(edit, (), db.store.lock)
+        engine.editor.install_compaction(edit, Expired([], []), db.store.lock)
 
     assert db.get_many(KEYS) == [b"old" if n % 3 else b"new" for n in range(len(KEYS))]
 

@@ -33,8 +33,10 @@ def space(tmp_path: Path) -> Iterator[Any]:
 def test_a_sample_of_all_keys_looks_each_live_one_up_once(
     space: Any, monkeypatch: pytest.MonkeyPatch, among: int, wanted: list[bytes]
 ) -> None:
-    entry, looked_up = sampling._entry, []
-    monkeypatch.setattr(sampling, "_entry", lambda *at: looked_up.append(at[-1]) or entry(*at))
+    candidates, looked_up = sampling._candidates, []
+    monkeypatch.setattr(
+        sampling, "_candidates", lambda *at: looked_up.extend(candidates(*at)) or looked_up
+    )
     found = space.sample(50, random.Random(1).randrange, among)
     assert sorted(looked_up) == LIVE
     assert sorted(key for key, _ in found) == wanted

@@ -39,7 +39,7 @@ class Observers:
         self._notices = notices
         self._tracking = tracking
         self._waiting = waiting
-        node.store.eviction.on_evict = self.evicted
+        node.store.room.on_evict = self.evicted
         node.store.expiry.on_expire_fields = self.fields_expired
 
     @property

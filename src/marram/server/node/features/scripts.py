@@ -204,7 +204,7 @@ class Scripts(Host):
         node = self._node
         if "no-writes" not in flags:
             if "allow-oom" not in flags:
-                node.store.eviction.admit_unit(node.store.writer)
+                node.store.room.check_unit(node.store.engine)
             if node.role.write_refusal:
                 raise CommandError(node.role.write_refusal)
             if reads_only:

@@ -1,7 +1,7 @@
 """Write stalls: commands that write are held back while the storage engine can't keep up.
 
-The node's thread never waits for a flush or a compaction. Instead, each tick checks the engine's
-throttle(), and while that is at its limit the commands that write are held. Between two checks the
+The node's thread never waits for a flush or a compaction. Instead, each tick asks the store's
+Room.must_wait(), and while that holds the commands that write are held. Between two checks the
 memtable can grow by one tick's worth of writes.
 
 If the last flush has failed, waiting would not help, and the store refuses writes that add data.
@@ -65,12 +65,7 @@ class Stalls:
 
     def look(self) -> None:
         """Check the engine, and begin or end a stall."""
-        store = self._store
-        # A failed or closed store refuses writes by itself, so there is nothing to wait for.
-        full = store.closed is None and store.failure is None and store.engine.throttle() >= 1.0
-        if full:
-            store.writer.note_behind()
-        if full and not store.checkpointer.refusal():
+        if self._store.room.must_wait():
             self._begin()
         else:
             self.end()

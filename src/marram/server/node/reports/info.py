@@ -150,7 +150,7 @@ def _memory(node: Node) -> Fields:
     used = engine.memory_bytes()
     node.peak_bytes = max(node.peak_bytes, used)
     resident = usage(node.env).resident_bytes
-    limit = node.store.eviction.max_bytes
+    limit = node.store.room.max_bytes
     dataset = min(engine.data_bytes(), used)
     return {
         "used_memory": used,
@@ -168,7 +168,7 @@ def _memory(node: Node) -> Fields:
         "number_of_cached_scripts": node.scripts.num_cached(),
         "maxmemory": limit,
         "maxmemory_human": _human(limit),
-        "maxmemory_policy": policy_name(node.store.eviction.rules.eviction),
+        "maxmemory_policy": policy_name(node.store.room.rules.eviction),
         "mem_not_counted_for_evict": 0,
         "mem_fragmentation_ratio": f"{resident / used if used else 0:.2f}",
         "mem_fragmentation_bytes": max(0, resident - used),
@@ -296,7 +296,7 @@ def _field(value: object) -> object:
 
 def _stats(node: Node) -> Fields:
     hits, misses = node.rows.lookups()
-    exceeded_ms, current_ms = node.store.eviction.exceeded_ms()
+    exceeded_ms, current_ms = node.store.room.exceeded_ms()
     rates, denials = node.upkeep.rates.per_second(), node.users.denials
     return {
         "total_connections_received": node.clients.opened,
@@ -312,7 +312,7 @@ def _stats(node: Node) -> Fields:
         "sync_partial_err": 0,
         "expired_keys": node.store.expiry.count - node.expired_before[0],
         "expired_subkeys": node.store.expiry.field_count - node.expired_before[1],
-        "evicted_keys": node.store.eviction.count,
+        "evicted_keys": node.store.room.evicted_keys,
         "evicted_clients": 0,
         "total_eviction_exceeded_time": exceeded_ms,
         "current_eviction_exceeded_time": current_ms,

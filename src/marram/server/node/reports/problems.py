@@ -196,17 +196,18 @@ class Problems:
         if store.failure is not None or store.closed is not None:
             return None
         try:
-            self.spare_bytes = store.logs.disk.spare_bytes()
+            self.spare_bytes = store.reserve.disk().spare_bytes()
         except OSError:  # the directory is missing: the next write will report that
             self.spare_bytes = 0
         if why := self._why_full():
             return Problem("disk_full", f"has no room for writes: {why}", _MAKE_ROOM)
-        if why := store.checkpointer.refusal():
+        if why := store.room.pace.flush_error():
+            why = f"the last flush has failed: {why}"
             return Problem("flush_failed", f"has no room for writes: {why}", _MAKE_ROOM)
         if not store.read_only and _is_at_limit(store):
             return Problem(
                 "memory_limit",
-                f"is at its memory limit of {store.eviction.max_bytes} bytes, and can evict no key",
+                f"is at its memory limit of {store.room.max_bytes} bytes, and can evict no key",
                 "Delete keys, raise the limit (CONFIG SET maxmemory), or choose an eviction policy",
             )
         return None
@@ -233,10 +234,11 @@ class Problems:
 
 def _is_at_limit(store: Store) -> bool:
     """Whether the memory limit leaves next to no room, and no key may be evicted."""
-    engine, limit = store.engine, store.eviction.max_bytes
-    if not limit or engine.bounded_bytes() + min(_WRITE_BYTES, limit // 20) <= limit:
+    engine, limit = store.engine, store.room.max_bytes
+    held_bytes = store.room.stats(engine)["bounded_bytes"]
+    if not limit or held_bytes + min(_WRITE_BYTES, limit // 20) <= limit:
         return False
-    policy = POLICIES[store.eviction.rules.eviction]
+    policy = POLICIES[store.room.rules.eviction]
     if policy is None:
         return True
     return policy.among != ANY and not any(space.volatile for space in engine.spaces)

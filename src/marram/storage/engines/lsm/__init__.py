@@ -36,7 +36,8 @@ Large values
 Counts, statistics and checks
     counts.py         exact counts of keys, without a read for each write
     recount.py        makes an unknown count exact, in pieces
-    sampling.py       random keys and size estimates, for eviction
+    weights.py        the size of the live data, in a store with a limit
+    sampling.py       random keys, for eviction
     stats.py          the engine's part of stats()
     verify.py         checks the manifest, the tables and the blobs
 

@@ -9,6 +9,7 @@ from marram.storage.engines.lsm.memtable.tally cimport Tally
 from marram.storage.engines.lsm.read.snapshot cimport LsmPin
 from marram.storage.engines.lsm.space cimport LsmSpace
 from marram.storage.engines.lsm.map cimport LsmMap
+from marram.storage.engines.lsm.weights cimport Weights
 from marram.storage.engines.memory.space cimport Space
 from marram.foundation.coding.batch cimport stored_by
 from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
@@ -17,6 +18,7 @@ from marram.storage.engines.engine cimport Engine
 
 cdef class BatchEngine(Engine):
     cdef readonly LsmMap map
+    cdef readonly Weights weights
     cdef public list spaces
     cdef public object compactor
     cdef readonly object incarnation
@@ -24,6 +26,8 @@ cdef class BatchEngine(Engine):
     cdef tuple _numbers
 
     cpdef int64_t prepare(self, Batch batch) except -1
+    @cython.locals(put=Put)
+    cdef _weigh(self, Batch batch)
     @cython.locals(put=Put, puts=Puts, rows=FramedPuts, space=LsmSpace)
     cpdef apply(self, Batch batch, int64_t sequence)
     @cython.locals(space=LsmSpace)

@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Sequence, Sized
 
 from marram.foundation.coding.batch import (
     DELETE,
+    DELETE_RANGE,
     EDIT,
     EXPIRE,
     PATCH,
@@ -52,6 +53,7 @@ from marram.storage.engines.lsm.memtable.tally import Tally
 from marram.storage.engines.lsm.read.emptied import limited
 from marram.storage.engines.lsm.read.snapshot import LsmPin
 from marram.storage.engines.lsm.space import LsmSpace
+from marram.storage.engines.lsm.weights import Weights
 from marram.storage.engines.memory.hashes import Hashes
 from marram.storage.engines.memory.old_versions import Link
 from marram.storage.engines.memory.space import Space
@@ -64,12 +66,13 @@ class BatchEngine(Engine):
     incarnation: how often the whole state was replaced or rolled back.
     """
 
-    __slots__ = ("_numbers", "_prepared", "compactor", "incarnation", "map", "spaces")
+    __slots__ = ("_numbers", "_prepared", "compactor", "incarnation", "map", "spaces", "weights")
 
     def __init__(self, map_: LsmMap, numbers: Sequence[int]) -> None:
         """numbers: the physical keyspace of each logical one."""
         self.map: LsmMap = map_
-        self.spaces: list[LsmSpace] = [LsmSpace(map_, number) for number in numbers]
+        self.weights: Weights = Weights(map_)
+        self.spaces: list[LsmSpace] = [LsmSpace(map_, self.weights, n) for n in numbers]
         self.compactor: BackgroundWork | None = None
         self.incarnation: int = 0
         self._numbers: tuple[int, ...] = ()  # of `spaces`; () if to be recomputed
@@ -77,7 +80,8 @@ class BatchEngine(Engine):
 
     def begin_incarnation(self, numbers: Sequence[int]) -> None:
         """Go on after the map's whole state was replaced. numbers: as for the constructor."""
-        self.spaces[:] = [LsmSpace(self.map, number) for number in numbers]
+        self.spaces[:] = [LsmSpace(self.map, self.weights, number) for number in numbers]
+        self.weights.forget()
         self.incarnation += 1
         self._numbers = ()
         self._prepared = {}
@@ -91,6 +95,8 @@ class BatchEngine(Engine):
         """
         if self._prepared:
             self._prepared = {}
+        if self.weights.accounts:
+            self._weigh(batch)
         shape = type(batch)
         if shape is Put or shape is Puts or shape is FramedPuts or shape is Delete:
             return 0
@@ -106,10 +112,24 @@ class BatchEngine(Engine):
                     size = self._change_bytes(entry, value, number, type_, kind == EDIT)
                     if size > LARGE_BYTES:
                         needed[place] = max(size, needed.get(place, 0))
-            elif kind == SWAP:  # later changes of the batch refer to the swapped keyspaces
-                spaces = list(spaces)
-                spaces[keyspace], spaces[number] = spaces[number], spaces[keyspace]
+            elif kind == SWAP:
+                spaces = _swapped(spaces, keyspace, number)
         return sum(needed.values())
+
+    def _weigh(self, batch: Batch) -> None:
+        """Have the keys weighed that a batch is about to change."""
+        spaces = self.spaces
+        if type(batch) is Put:
+            put: Put = batch
+            self.weights.note(spaces[put.keyspace].number, put.key)
+            return
+        for kind, keyspace, key, value, number, _ in changes_of(batch):
+            if kind == SWAP:
+                spaces = _swapped(spaces, keyspace, number)
+            elif kind != DELETE_RANGE:
+                self.weights.note(spaces[keyspace].number, key)
+            elif value is None or key < value:
+                self.weights.note_range(spaces[keyspace].number, key, value)
 
     def _change_bytes(
         self, entry: Stored | None, value: bytes, offset: int, type_: int, is_edit: bool
@@ -125,6 +145,7 @@ class BatchEngine(Engine):
 
     def apply(self, batch: Batch, sequence: int) -> None:
         """Apply a batch."""
+        self.weights.is_applied = True
         if type(batch) is Put:
             put: Put = batch
             space: LsmSpace = self.spaces[put.keyspace]
@@ -275,8 +296,6 @@ class BatchEngine(Engine):
         tally: Tally = memtable.tallies[physical]
         if memtable.emptied.bounds and entry is not DELETED:
             memtable.emptied = limited(memtable.emptied.without(physical, key))
-        if self.map.tree.frozen:
-            self.map.tree.note_hidden(physical, key)
         tally.note(key, entry is DELETED)
         space.put(key, entry, sequence, memtable.pins.newest)
         if self.map.hashes or type(entry) is Entry:
@@ -286,7 +305,7 @@ class BatchEngine(Engine):
         """Note when the first field of a key's new entry expires, if it is a hash with any."""
         first_ms = first_due_of(entry.value, entry.type) if type(entry) is Entry else 0
         if first_ms and physical not in self.map.hashes:
-            self.map.hashes[physical] = Hashes(LsmSpace(self.map, physical))
+            self.map.hashes[physical] = Hashes(LsmSpace(self.map, self.weights, physical))
         if physical in self.map.hashes:
             self.map.hashes[physical].expect(key, first_ms)
 
@@ -316,9 +335,6 @@ class BatchEngine(Engine):
         if memtable.emptied.bounds:
             for key in keys:
                 memtable.emptied = limited(memtable.emptied.without(physical, key))
-        if self.map.tree.frozen:
-            for key in set(keys):
-                self.map.tree.note_hidden(physical, key)
         for at in range(len(keys)):
             tally.note(keys[at], values[at] is DELETED)
         space.put_many(keys, values, sequence, memtable.pins.newest)
@@ -332,13 +348,10 @@ class BatchEngine(Engine):
             return
         memtable = self.map.tree.active
         space, tally = memtable.spaces[physical], memtable.tallies[physical]
-        is_all = start == b"" and stop is None
-        if not is_all:
-            self.map.tree.note_hidden_range(physical, start, stop)
         # A named tuple's own constructor is interpreted (rule apply-stays-compiled).
         deletion = tuple.__new__(RangeDeletion, (physical, start, stop, sequence))
         memtable.ranges = memtable.ranges.with_range(deletion)
-        if is_all:
+        if start == b"" and stop is None:
             # Snapshots hold on to the old Space, so clearing copies nothing.
             memtable.spaces[physical] = space = Space()
             memtable.tallies[physical] = Tally(space.map, cleared=True)
@@ -353,3 +366,10 @@ class BatchEngine(Engine):
             start = keys[-1] + b"\0"
         # The range also hides an unknown number of older keys.
         tally.is_unknown = tally.is_unknown or not tally.cleared
+
+
+def _swapped(spaces: list[LsmSpace], first: int, second: int) -> list[LsmSpace]:
+    """Return the keyspaces as the later changes of a batch mean them, after a SWAP."""
+    spaces = list(spaces)
+    spaces[first], spaces[second] = spaces[second], spaces[first]
+    return spaces

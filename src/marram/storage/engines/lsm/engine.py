@@ -35,6 +35,7 @@ from marram.storage.engines.contract import (
     Progress,
     Range,
     Rows,
+    Sizes,
 )
 from marram.storage.engines.engine import GROWTH_BYTES
 from marram.storage.engines.lsm import counts, recount
@@ -46,7 +47,6 @@ from marram.storage.engines.lsm.memtable.memtable import MAX_RANGES, Memtable, T
 from marram.storage.engines.lsm.read.key_ranges import stored_range
 from marram.storage.engines.lsm.read.snapshot import LsmPin
 from marram.storage.engines.lsm.read.tables import Tables
-from marram.storage.engines.lsm.sampling import live_bytes
 from marram.storage.engines.lsm.stats import describe, memory_bytes
 from marram.storage.engines.lsm.versions import manifest
 from marram.storage.engines.lsm.versions.editor import TreeEditor
@@ -57,14 +57,14 @@ from marram.storage.engines.lsm.write.flush_steps import LsmGeneration
 from marram.storage.engines.lsm.write.replacement import LsmReplacement
 from marram.storage.log.writer import GROW_MAX, GROW_MIN
 
-_RESERVE_MIN = 256 * 1024
+_LATE_LOGS = 4  # with a limit, the logs may have so many memtables: the next flush is due by then
 _ROW_BYTES = 100  # what a dict or a set allocates at once for each of its keys when it grows
 
 
 class LsmEngine(BatchEngine):
     """An Engine: a tree of tables, and the memtables that were not flushed to it yet."""
 
-    __slots__ = ("_backlog_bytes", "budget", "directory", "editor", "env", "options")
+    __slots__ = ("budget", "directory", "editor", "env", "options")
 
     compactor: Compactor | None
 
@@ -84,8 +84,9 @@ class LsmEngine(BatchEngine):
         tables.add(version, (table for level in version.levels for table in level.tables))
         tree = Tree(Memtable(loaded.origin.sequence), (), version)
         super().__init__(LsmMap(store_id, tables, tree, loaded.counts), loaded.spaces)
-        self.editor: TreeEditor = TreeEditor(self.map, env, directory, options, generation, loaded)
-        self._backlog_bytes: Callable[[], int] = int
+        self.editor: TreeEditor = TreeEditor(
+            self.map, self.weights, env, directory, options, generation, loaded
+        )
 
     # -- opening and closing -----------------------------------------------------------------------
 
@@ -110,7 +111,6 @@ class LsmEngine(BatchEngine):
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
         """Start compacting. fail: makes the store read-only after an error (P4)."""
-        self._backlog_bytes = context.backlog_bytes
         self.compactor = Compactor(self.map, self.editor, self.budget, context, fail)
         self.compactor.poke()
 
@@ -167,25 +167,6 @@ class LsmEngine(BatchEngine):
 
     # -- generations -------------------------------------------------------------------------------
 
-    def generation_bytes(self) -> int:
-        """Return the size of the data in the memtables, without keyspaces that were cleared."""
-        found, cleared = 0, set[int]()
-        for memtable in self.map.tree.memtables:
-            for keyspace, space in enumerate(memtable.spaces):
-                if keyspace not in cleared:
-                    found += space.data_bytes
-            cleared |= memtable.cleared()
-        return found
-
-    def reserve_bytes(self) -> int:
-        """Return the disk space for a flush, and for the output of the largest compaction."""
-        version = self.map.tree.version
-        merged_bytes = version.size_bytes + version.blob_bytes
-        if self.compactor is not None:
-            options = self.compactor.options
-            merged_bytes = min(merged_bytes, options.job_bytes + options.base_bytes)
-        return 2 * self.generation_bytes() + merged_bytes
-
     def size_for(self, limit_bytes: int) -> None:
         """See Engine. The last level stands for the data: it has nearly all of it."""
         if limit_bytes:
@@ -196,19 +177,11 @@ class LsmEngine(BatchEngine):
             self.budget = Budget.of(self.options, limit_bytes)
             self.compactor.follow_budget(self.budget)
 
-    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
-        """Whether the memtable should be flushed: it is full, or the disk will soon be."""
-        memtable = self.map.tree.active
-        limit = self.budget.memtable_bytes
-        if log_bytes >= 2 * limit or memtable.filled_bytes() >= limit:
-            return True
-        if len(memtable.ranges.deletions) > MAX_RANGES:
-            return True
-        if log_bytes < GROW_MIN and not memtable.ranges:
-            return False
-        # Only a flush lets compactions drop the tables that a deleted range hides.
-        needed_bytes = self.reserve_bytes() if memtable.ranges else 2 * self.generation_bytes()
-        return context.env.free_bytes(context.directory) < 2 * (_RESERVE_MIN + needed_bytes)
+    def generation_due(self, log_bytes: int, options: Options) -> bool:
+        """Whether the memtable is full, or its log is twice as large."""
+        memtable, limit = self.map.tree.active, self.budget.memtable_bytes
+        is_full = memtable.filled_bytes() >= limit or len(memtable.ranges.deletions) > MAX_RANGES
+        return is_full or log_bytes >= 2 * limit
 
     def begin_generation(self, context: EngineContext, number: int, position: int) -> LsmGeneration:
         """Freeze the active memtable. Generation `number` flushes all frozen memtables."""
@@ -293,6 +266,28 @@ class LsmEngine(BatchEngine):
 
     # -- sizes and statistics ----------------------------------------------------------------------
 
+    def sizes(self) -> Sizes:
+        """See Engine. Freeing takes a flush, and the output of the largest compaction."""
+        tree, memtable_bytes = self.map.tree, self.budget.memtable_bytes
+        flush_bytes, cleared = 0, set[int]()
+        for memtable in tree.memtables:
+            for keyspace, space in enumerate(memtable.spaces):
+                if keyspace not in cleared:
+                    flush_bytes += space.data_bytes
+            cleared |= memtable.cleared()
+        merged_bytes = tree.version.size_bytes + tree.version.blob_bytes
+        if self.compactor is not None:
+            options = self.compactor.options
+            merged_bytes = min(merged_bytes, options.job_bytes + options.base_bytes)
+        return Sizes(
+            checkpoint_bytes=flush_bytes,
+            freeing_bytes=2 * flush_bytes + merged_bytes,
+            log_step_bytes=max(GROW_MIN, min(memtable_bytes // 8, GROW_MAX)),
+            max_log_bytes=_LATE_LOGS * memtable_bytes if self.budget.limit_bytes else 0,
+            is_incremental=True,
+            hides_tables=bool(tree.active.ranges),
+        )
+
     def growth_bytes(self) -> int:
         """See Engine."""
         return GROWTH_BYTES + _ROW_BYTES * max(len(space) for space in self.map.tree.active.spaces)
@@ -307,14 +302,17 @@ class LsmEngine(BatchEngine):
         """Estimate the memory in use: memtables, caches, open tables and blobs."""
         return memory_bytes(self.map)
 
-    @property
-    def log_step_bytes(self) -> int:
-        """An eighth of a memtable, so that a flush that is due is noticed in time."""
-        return max(GROW_MIN, min(self.budget.memtable_bytes // 8, GROW_MAX))
+    def follow_limit(self, limit_bytes: int) -> None:
+        """See Engine."""
+        self.weights.follow_limit(limit_bytes)
 
     def bounded_bytes(self) -> int:
-        """Estimate the size of the live keys and values, without overwritten or deleted ones."""
-        return live_bytes(self.map)
+        """Return the size of the live keys and values (weights.py); without a limit, of all."""
+        return self.weights.live_bytes() if self.weights.limit_bytes else self.data_bytes()
+
+    def is_weighed(self) -> bool:
+        """See Engine."""
+        return self.weights.is_exact()
 
     def throttle(self) -> float:
         """Return how much to slow writers down; at 1.0 they wait for a flush or a compaction."""
@@ -325,8 +323,6 @@ class LsmEngine(BatchEngine):
             or sum([each.filled_bytes() for each in tree.memtables]) > self.budget.total_bytes
         ):
             return 1.0
-        if self.budget.limit_bytes and self._backlog_bytes() >= 4 * self.budget.memtable_bytes:
-            return 1.0  # the next flush is due already, by the size of its log
         return 0.0 if self.compactor is None else self.compactor.throttle()
 
     @contextlib.contextmanager

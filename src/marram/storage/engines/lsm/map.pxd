@@ -15,6 +15,8 @@ cdef class LsmMap:
 
     @cython.locals(tree=Tree)
     cpdef get(self, Py_ssize_t physical, bytes key)
+    @cython.locals(tree=Tree)
+    cpdef get_pointer(self, Py_ssize_t physical, bytes key)
     @cython.locals(memtable=Memtable)
     cpdef get_older(self, Tree tree, Py_ssize_t number, Py_ssize_t physical, bytes key,
                     bint with_value=*)

@@ -31,7 +31,7 @@ from marram.foundation.coding.entry import (
 )
 from marram.foundation.env.forks import freed_lock
 from marram.storage.engines.lsm import counts
-from marram.storage.engines.lsm.memtable.memtable import Memtable, Tree
+from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, Tree
 from marram.storage.engines.lsm.read.snapshot import count_rows
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.version import Counts
@@ -82,6 +82,14 @@ class LsmMap:
         tree = self.tree
         entry = tree.active.get(physical, key)
         return self.get_older(tree, 0, physical, key) if entry is None else entry
+
+    def get_pointer(self, physical: int, key: bytes) -> Stored | None:
+        """Return a key's newest value, or its pointer into a blob; None if it is missing."""
+        tree = self.tree
+        entry = tree.active.get(physical, key)
+        if entry is None:
+            entry = self.get_older(tree, 0, physical, key, False)
+        return None if entry is DELETED else entry
 
     def get_older(
         self, tree: Tree, number: int, physical: int, key: bytes, with_value: bool = True

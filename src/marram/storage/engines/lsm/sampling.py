@@ -1,9 +1,4 @@
-"""What eviction needs from the lsm engine: an estimate of the live bytes, and random keys.
-
-The size of the memtables is known, and so is the part of a frozen one that newer memtables hide.
-So an eviction lowers the estimate during a flush, too. For the tables, the estimate is their number
-of live keys (counts.py) times the average size of a row. So garbage that compactions have yet to
-remove doesn't count, and the result is as good as that average.
+"""Random keys of the lsm engine, for eviction and RANDOMKEY.
 
 A sample picks among the rows of all memtables and tables with equal probability, and skips keys
 that are deleted. So a key that has older rows in the tables is picked more often. A keyspace with
@@ -21,11 +16,10 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
-from marram.foundation.coding.batch import KEYSPACES
-from marram.foundation.coding.entry import Stored, deadline_of, entry_of
+from marram.foundation.coding.entry import deadline_of
 from marram.storage.engines.contract import ANY
 from marram.storage.engines.lsm.map import LsmMap
-from marram.storage.engines.lsm.memtable.memtable import DELETED, Tree
+from marram.storage.engines.lsm.memtable.memtable import Tree
 from marram.storage.engines.lsm.read.snapshot import newest_rows
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.meta import TableMeta
@@ -68,46 +62,6 @@ class _Places(NamedTuple):
 _in_tables: WeakKeyDictionary[Version, dict[int, _Places]] = WeakKeyDictionary()
 
 
-def live_bytes(map_: LsmMap) -> int:
-    """Estimate the size of the keys and values that are neither overwritten nor deleted."""
-    map_.count_asked = True  # so that flushes keep the counts known
-    tree = map_.tree
-    found = 0
-    for physical in range(KEYSPACES):
-        in_memory = 0
-        for memtable in tree.memtables:
-            own, tally = memtable.spaces[physical], memtable.tallies[physical]
-            found += own.data_bytes - tally.tombstone_bytes - tally.hidden_bytes
-            in_memory += len(own.map) - tally.tombstones - tally.hidden_keys
-            if tally.cleared:
-                break
-        else:
-            if map_.table_counts[physical] != (0, 0):
-                in_tables = map_.count(physical)[0] - in_memory
-                found += max(0, in_tables) * row_bytes(tree.version)
-    return found
-
-
-def row_bytes(version: Version) -> int:
-    """Return the average size of a row in the tables, with its value; at least 1."""
-    rows = version.rows - sum([level.tombstones for level in version.occupied])
-    if rows <= 0:
-        return 1
-    values = sum([ref.live_bytes for ref in version.blobs.values()])
-    return max(1, (version.size_bytes + values) // rows)
-
-
-def weigh(map_: LsmMap, physical: int, key: bytes) -> tuple[int, int] | None:
-    """See contract.Space.weigh()."""
-    tree = map_.tree
-    entry = _entry(map_, tree, physical, key)
-    if entry is None:
-        return None
-    if any(key in memtable.spaces[physical].map for memtable in tree.memtables):
-        return len(key) + len(entry_of(entry).value), deadline_of(entry)
-    return row_bytes(tree.version), deadline_of(entry)
-
-
 def sample(
     map_: LsmMap, physical: int, count: int, random_below: Callable[[int], int], among: int
 ) -> list[tuple[bytes, int]]:
@@ -116,7 +70,7 @@ def sample(
     found: dict[bytes, int] = {}
     for key in _candidates(tree, map_.tables, physical, count, random_below):
         if key not in found:
-            entry = _entry(map_, tree, physical, key)
+            entry = map_.get_pointer(physical, key)
             if entry is not None and (among == ANY or deadline_of(entry)):
                 found[key] = deadline_of(entry)
                 if len(found) == count:
@@ -161,11 +115,3 @@ def _places(tree: Tree, tables: Tables, physical: int) -> _Places:
         space: Space = memtable.spaces[physical]
         found.add(range(len(space)), space)
     return found
-
-
-def _entry(map_: LsmMap, tree: Tree, physical: int, key: bytes) -> Stored | None:
-    """Return a key's entry, or None. A value in a blob is not read."""
-    entry = tree.active.get(physical, key)
-    if entry is None:
-        entry = map_.get_older(tree, 0, physical, key, False)
-    return None if entry is DELETED else entry

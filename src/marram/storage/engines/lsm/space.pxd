@@ -8,6 +8,7 @@ from marram.storage.engines.memory.space cimport Space
 
 cdef class LsmSpace:
     cdef LsmMap _map
+    cdef object _weights
     cdef readonly Py_ssize_t number
 
     @cython.locals(map_=LsmMap, tree=Tree, active=Memtable, own=Space)

@@ -20,17 +20,19 @@ from marram.storage.engines.lsm.counts import shares
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import DELETED
 from marram.storage.engines.lsm.read.snapshot import fill_from_older, newest_rows
-from marram.storage.engines.lsm.sampling import pick_key, sample, weigh
+from marram.storage.engines.lsm.sampling import pick_key, sample
+from marram.storage.engines.lsm.weights import Weights
 from marram.storage.engines.memory.space import Space
 
 
 class LsmSpace:
     """A keyspace at its newest state; a contract.Space. number: the physical keyspace."""
 
-    __slots__ = ("_map", "number")
+    __slots__ = ("_map", "_weights", "number")
 
-    def __init__(self, map_: LsmMap, number: int) -> None:
+    def __init__(self, map_: LsmMap, weights: Weights, number: int) -> None:
         self._map = map_
+        self._weights = weights
         self.number: int = number
 
     def __len__(self) -> int:
@@ -144,7 +146,7 @@ class LsmSpace:
 
     def weigh(self, key: bytes) -> tuple[int, int] | None:
         """See contract.Space."""
-        return weigh(self._map, self.number, key)
+        return self._weights.weigh(self.number, key)
 
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """Up to `limit` keys of the active memtable past their deadlines.

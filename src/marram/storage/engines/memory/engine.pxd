@@ -12,7 +12,7 @@ cdef class MemoryEngine(Engine):
     cdef public list spaces
     cdef public int64_t pinned
     cdef readonly Pins _pins
-    cdef object _backlog_bytes, _sized_bytes
+    cdef object _sized_bytes
 
     @cython.locals(edited=Space, space=Space)
     cpdef int64_t prepare(self, Batch batch) except -1

@@ -35,18 +35,20 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.coding.entry import stored
 from marram.foundation.native.packed import KEY_BYTES
+from marram.foundation.options import Options
 from marram.storage.engines.contract import (
     SMALLEST_LIMIT_BYTES,
     EngineContext,
     Origin,
     Range,
+    Sizes,
 )
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, Engine
 from marram.storage.engines.memory.checkpoint import MemoryGeneration, MemoryReplacement
 from marram.storage.engines.memory.old_versions import Link
 from marram.storage.engines.memory.pins import Pins, Snapshot
 from marram.storage.engines.memory.space import Space
-from marram.storage.log.writer import GROW_MAX, GROW_MIN
+from marram.storage.log.writer import GROW_MAX
 
 # What a growing dict allocates at once, per key. The compiled index grows in small steps instead.
 _ROW_BYTES = 0 if state() == "compiled" else 100
@@ -64,7 +66,7 @@ _STEPS = 32  # the log grows by this fraction
 class MemoryEngine(Engine):
     """The whole map in memory. pinned: the newest live snapshot's position, or -1."""
 
-    __slots__ = ("_backlog_bytes", "_pins", "_sized_bytes", "pinned", "spaces")
+    __slots__ = ("_pins", "_sized_bytes", "pinned", "spaces")
 
     name = "memory"
     key_bytes = KEY_BYTES
@@ -75,7 +77,6 @@ class MemoryEngine(Engine):
         self._pins = Pins()
         self.pinned: int = -1
         self._sized_bytes = 0  # what the log is sized for; 0 without a limit
-        self._backlog_bytes: Callable[[], int] = int
 
     # -- changing --------------------------------------------------------------------------------
 
@@ -222,10 +223,6 @@ class MemoryEngine(Engine):
 
     # -- generations -----------------------------------------------------------------------------
 
-    def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
-        """See Engine. This engine has no background work of its own."""
-        self._backlog_bytes = context.backlog_bytes
-
     def begin_generation(
         self, context: EngineContext, number: int, position: int
     ) -> MemoryGeneration:
@@ -250,41 +247,26 @@ class MemoryEngine(Engine):
         self._pins = Pins()
         self.pinned = -1
 
-    def generation_bytes(self) -> int:
-        """Return the size of all data: a checkpoint writes all of it."""
-        return self.data_bytes()
-
-    def reserve_bytes(self) -> int:
-        """Return the size of a checkpoint, which is written while the last one is still there."""
-        return self.data_bytes() + _STORED_BYTES * sum(map(len, self.spaces))
-
     def size_for(self, limit_bytes: int) -> None:
         """See Engine."""
         self._sized_bytes = limit_bytes and max(
             limit_bytes, self.data_bytes(), SMALLEST_LIMIT_BYTES
         )
 
-    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
+    def generation_due(self, log_bytes: int, options: Options) -> bool:
         """Whether the log exceeds checkpoint_log_bytes, and checkpoint_log_ratio times the data.
 
         The data counts as large as the log would hold it. A log of nothing but large batches of new
-        keys is therefore never due: its checkpoint would be a copy of it.
-
-        It is due earlier in a store with a limit. So it is if the disk will soon have no room for a
-        checkpoint, and writing one now would free some.
+        keys is therefore never due: its checkpoint would be a copy of it. It is due earlier in a
+        store with a limit.
         """
-        options = context.options
         minimum = options.checkpoint_log_bytes
         if minimum and 0 < _DUE_SHARE * self._sized_bytes <= log_bytes:
             return True
-        data_bytes = self.data_bytes()
-        if not minimum or log_bytes < min(minimum, data_bytes + GROW_MIN):
+        if not 0 < minimum <= log_bytes:
             return False
-        logged_bytes = data_bytes + _LOGGED_BYTES * sum(map(len, self.spaces))
-        if log_bytes >= max(minimum, options.checkpoint_log_ratio * logged_bytes):
-            return True
-        free_bytes = context.env.free_bytes(context.directory)
-        return log_bytes >= data_bytes + GROW_MIN and free_bytes < data_bytes + 2 * GROW_MAX
+        logged_bytes = self.data_bytes() + _LOGGED_BYTES * sum(map(len, self.spaces))
+        return log_bytes >= options.checkpoint_log_ratio * logged_bytes
 
     # -- figures ---------------------------------------------------------------------------------
 
@@ -296,12 +278,12 @@ class MemoryEngine(Engine):
         """Return an estimate of the memory that the map uses."""
         return self.data_bytes() + KEY_BYTES * sum(len(space) for space in self.spaces)
 
-    @property
-    def log_step_bytes(self) -> int:
-        """The log's largest step, which is the cheapest for it, unless the store has a limit."""
-        return min(self._sized_bytes // _STEPS or GROW_MAX, GROW_MAX)
-
-    def throttle(self) -> float:
-        """Return 1.0 while the log of a store with a limit is too long to grow further."""
-        is_long = self._sized_bytes and self._backlog_bytes() >= _STOP_SHARE * self._sized_bytes
-        return 1.0 if is_long else 0.0
+    def sizes(self) -> Sizes:
+        """See Engine. A checkpoint has all data, and is written while the last one is there."""
+        data_bytes = self.data_bytes()
+        return Sizes(
+            checkpoint_bytes=data_bytes,
+            freeing_bytes=data_bytes + _STORED_BYTES * sum(map(len, self.spaces)),
+            log_step_bytes=min(self._sized_bytes // _STEPS or GROW_MAX, GROW_MAX),
+            max_log_bytes=int(_STOP_SHARE * self._sized_bytes),
+        )

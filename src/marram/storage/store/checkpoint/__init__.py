@@ -1,9 +1,8 @@
 """Checkpoints, and the logs that they make unnecessary.
 
-checkpointer.py  when a checkpoint is made, and how writers are held back for it
+checkpointer.py  runs checkpoints, and retries those that fail
 catch_up.py      finishes the checkpoint and the compactions that are due at an opening
 generations.py   the steps from one checkpoint to the next
 log_files.py     syncing, switching and ending the current log
 retention.py     removes old logs
-disk_reserve.py  the file that holds disk space for deletions, checkpoints and compactions
 """

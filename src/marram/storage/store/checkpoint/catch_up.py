@@ -7,7 +7,7 @@ before it returns. The checkpoint costs about as much as the replay that came be
 
 A server does not wait for them, because it stays long enough.
 
-Not here: when they are due (checkpointer.py, engines/lsm/compaction/picker.py).
+Not here: when they are due (room/pace.py, engines/lsm/compaction/picker.py).
 Threading: the thread that has opened the store. The work runs in the usual background threads.
 """
 

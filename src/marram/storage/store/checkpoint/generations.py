@@ -12,7 +12,7 @@ Writers wait only during step 1. A crash leaves the old generation with both log
 because nothing is removed before the `version` that no longer needs it is durable. A checkpoint
 that fails also leaves the old generation; the next one reuses the new log while that is short.
 
-Not here: when a checkpoint is made (checkpointer.py), and what it holds (engines/).
+Not here: when a checkpoint is made (room/pace.py), and what it holds (engines/).
 Threading: any thread. held() serializes checkpoints, and keeps files from being removed under a
 backup or a verification. Only logs that are kept for replicas may be removed at any time, on a full
 disk.
@@ -110,16 +110,19 @@ class Generations:
         """Whether a checkpoint is running, or something else has held()."""
         return self._lock.locked()
 
-    def write_next(self, context: EngineContext, progress: Progress | None) -> None:
+    def write_next(
+        self, context: EngineContext, progress: Progress | None, kept_bytes: int | None
+    ) -> None:
         """Make the next generation from the present state. The caller has held().
 
+        kept_bytes: as for LogFiles.switch().
         Raises OSError, Closed, StoreFailed. Unless the store has failed, the old one goes on.
         """
         log = self._group_commit.log
         if log.number <= self.named or log.end > _SHORT_LOG_BYTES:
-            self._logs.switch(self.store_id)
-        elif self._logs.disk.is_last_resort:
-            self._logs.shrink()
+            self._logs.switch(self.store_id, kept_bytes)
+        elif kept_bytes is not None:
+            self._logs.shrink(kept_bytes)
         number = self._group_commit.log.number
         position = self._write_checkpoint(number, context, progress)
         old_number = self.activate(number, position, self.store_id)

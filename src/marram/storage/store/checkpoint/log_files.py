@@ -28,7 +28,6 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import SPACE_ERRORS
 from marram.storage.log.format import FRAME_HEADER_SIZE, LogHeader
 from marram.storage.log.writer import LAST_RESERVE, LogWriter
-from marram.storage.store.checkpoint.disk_reserve import DiskReserve
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.history.history import History
 from marram.storage.store.recovery import Recovered
@@ -36,8 +35,9 @@ from marram.storage.store.write.group_commit import GroupCommit
 
 _EPOCH_LIMIT = 2**63
 _WRITING_WAIT_S = 0.001
-# What the log keeps for deletions while a checkpoint takes the rest of the disk. They may use half.
-_DELETIONS_BYTES = 2 * LAST_RESERVE
+
+DELETIONS_BYTES = 2 * LAST_RESERVE
+"""What the log keeps for deletions while a checkpoint takes the rest of the disk; they get half."""
 
 
 class LogFiles:
@@ -59,12 +59,10 @@ class LogFiles:
         self._env = env
         self._directory = directory
         self._options = options
-        self.engine = recovered.engine
         self._group_commit = group_commit
         self._positions = group_commit.positions
         self._clock = clock
         self._history = history
-        self.disk: DiskReserve = DiskReserve(env, directory, recovered.engine)
         self.earlier_bytes: int = recovered.live_log_bytes
         self._ended_bytes = 0  # of all logs that ended since the store was opened
         self._epoch_lock = threading.Lock()  # its own, so that an election waits for no checkpoint
@@ -74,14 +72,12 @@ class LogFiles:
 
     def open(self) -> None:
         """Configure the current log; with durability "interval", start the thread that syncs it."""
-        self.disk.open()
         self.configure(self._group_commit.log)
         if self._options.durability == "interval":
             self._syncer = self._env.start("marram-sync", self._sync_periodically)
 
     def configure(self, log: LogWriter) -> None:
-        """Set how a log grows, and whether it is written through mapped memory."""
-        self.disk.watch(log)
+        """Set whether a log is written through mapped memory."""
         # With a sync after each group, mapping gains nothing: every page would fault again.
         log.is_mapped = self._options.mapped_log and self._options.durability != "sync"
 
@@ -156,8 +152,11 @@ class LogFiles:
 
     # -- switching -------------------------------------------------------------------------------
 
-    def switch(self, store_id: bytes) -> None:
-        """Continue in a new log. Raises OSError: the old one goes on, or the store has failed."""
+    def switch(self, store_id: bytes, kept_bytes: int | None) -> None:
+        """Continue in a new log. Raises OSError: the old one goes on, or the store has failed.
+
+        kept_bytes: on a disk that is low, all that the logs may reserve ahead; else None.
+        """
         group_commit, positions = self._group_commit, self._positions
         group_commit.check_not_failed()
         self.sync()
@@ -188,7 +187,7 @@ class LogFiles:
         )
         new: LogWriter | None = None
         try:
-            new = self._create(header, old)
+            new = self._create(header, old, kept_bytes)
             self.configure(new)
             group_commit.give_log(new, switched=lambda: self._history.switched(header))
         except BaseException as error:
@@ -198,14 +197,13 @@ class LogFiles:
         self._ended_bytes += old.end
         self.close_ended(old)
 
-    def _create(self, header: LogHeader, old: LogWriter) -> LogWriter:
+    def _create(self, header: LogHeader, old: LogWriter, kept_bytes: int | None) -> LogWriter:
         """Create the log after `old`. Raises OSError, and may leave a file for abandon() then."""
         open_bytes = self._positions.open_bytes
-        if not self.disk.is_last_resort:
+        if kept_bytes is None:
             return LogWriter.create(self._env, self._directory, header, open_bytes)
         self._shrink(old, 0)
-        open_bytes += self._kept_for_deletions()
-        return LogWriter.create(self._env, self._directory, header, open_bytes, 0)
+        return LogWriter.create(self._env, self._directory, header, open_bytes + kept_bytes, 0)
 
     def abandon(self, number: int, new: LogWriter | None, error: BaseException) -> None:
         """Remove a new log after `error`, and give the old one back to the writers, or fail."""
@@ -231,19 +229,15 @@ class LogFiles:
         with self._sync_lock:
             log.close()
 
-    def shrink(self) -> None:
-        """Free the space reserved in the current log, but for deletions. Raises OSError."""
+    def shrink(self, kept_bytes: int) -> None:
+        """Free the space reserved in the current log, except for this much. Raises OSError."""
         log = self._group_commit.take_log()
         try:
-            self._shrink(log, self._kept_for_deletions())
+            self._shrink(log, kept_bytes)
         except BaseException as error:
             self._group_commit.give_log(error=error)
             raise
         self._group_commit.give_log()
-
-    def _kept_for_deletions(self) -> int:
-        """Nothing if the checkpoint is tiny, as after clear(): it may get no other room."""
-        return _DELETIONS_BYTES if self.engine.generation_bytes() > LAST_RESERVE // 4 else 0
 
     def _shrink(self, log: LogWriter, kept_bytes: int) -> None:
         """Reserve only the open group's room in a log that the caller holds, and `kept_bytes`."""
@@ -267,7 +261,6 @@ class LogFiles:
 
     def close(self) -> None:
         """Close the current log, once no other thread writes or syncs it. Raises OSError."""
-        self.disk.close()
         while self._group_commit.is_writing():  # only in a store that has failed meanwhile
             self._env.wait(_WRITING_WAIT_S)
         self.close_ended(self._group_commit.log)

@@ -16,6 +16,7 @@ from marram.foundation.env.api import Env
 from marram.storage.engines.contract import SPACE_ERRORS
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.history.history import History
+from marram.storage.store.room.reserve import DiskReserve
 
 _logger = logging.getLogger("marram.store")
 
@@ -23,11 +24,14 @@ _logger = logging.getLogger("marram.store")
 class Retention:
     """Does to the files of old logs what a store's History decides."""
 
-    def __init__(self, env: Env, directory: str, clock: StoreClock, history: History) -> None:
+    def __init__(
+        self, env: Env, directory: str, clock: StoreClock, history: History, reserve: DiskReserve
+    ) -> None:
         self._env = env
         self._directory = directory
         self._clock = clock
         self._history = history
+        self._reserve = reserve
         self._lock = threading.Lock()  # held while old logs are removed or cut
 
     def remove_unneeded(self, first_live: int, *others: str) -> None:
@@ -39,7 +43,8 @@ class Retention:
         try:
             for path in others:
                 env.remove(path)
-            free_bytes = self._free_bytes()
+            # If unknown, keep what readers need: a full disk leads to remove_for_space().
+            free_bytes = self._reserve.free_bytes(sys.maxsize)
             with self._lock:
                 numbers = self._history.release(first_live, self._clock.now_ms(), free_bytes)
                 for number in numbers:
@@ -50,12 +55,6 @@ class Retention:
             if error.errno not in SPACE_ERRORS:
                 raise
             _logger.warning("unneeded files stay on disk until the next opening: %s", error)
-
-    def _free_bytes(self) -> int:
-        try:
-            return self._env.free_bytes(self._directory)
-        except OSError:  # keep what readers need: a full disk leads to remove_for_space()
-            return sys.maxsize
 
     def remove_for_space(self) -> bool:
         """Remove logs that are kept for replicas, on a full disk; return whether there were any."""

@@ -13,6 +13,7 @@ from marram.foundation.coding.batch import (
     EDIT,
     EXPIRE,
     PATCH,
+    SWAP,
     Batch,
     FramedPuts,
     Puts,
@@ -39,8 +40,8 @@ def batches_of(frame: Frame, as_objects: bool = False) -> list[Batch]:
     """Return a frame's changes, gathered into few batches. Raises ValueError if it is malformed.
 
     as_objects: return keys and values as objects, and no FramedPuts.
-    If any change depends on a key's old value, all are returned as one batch, because an engine
-    prepares for one batch at a time.
+    If any change depends on a key's old value or swaps keyspaces, all are returned as one batch,
+    because an engine prepares for one batch at a time.
     """
     first, count, epoch, time_ms, payload, _ = frame
     if first < 1 or count < 1 or not 0 <= epoch < _NUMBER_LIMIT or not 0 <= time_ms < _NUMBER_LIMIT:
@@ -52,7 +53,7 @@ def batches_of(frame: Frame, as_objects: bool = False) -> list[Batch]:
         for kind, _, key, value, number, _ in batch.changes:
             if kind == PATCH and number + len(value or b"") >= _VALUE_LIMIT:
                 raise ValueError(f"a patch of {key!r} at {number}")
-            builds_on = builds_on or kind in (EXPIRE, PATCH, EDIT)
+            builds_on = builds_on or kind in (EXPIRE, PATCH, EDIT, SWAP)
     if builds_on:
         return [Batch(None, [change for batch in batches for change in changes_of(batch)])]
     return by_column(batches) if as_objects else batches

@@ -26,7 +26,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
@@ -192,15 +192,20 @@ class History:
         chain = crc32(payload, chain)
         return Frame(pending.first, pending.count, pending.epoch, time_ms, payload, chain)
 
-    def copy(self, after: int, last: int, log: LogWriter) -> None:
+    def copy(
+        self, after: int, last: int, log: LogWriter, check_room: Callable[[int], None] | None = None
+    ) -> None:
         """Write the batches (after, last] to another log, with their epochs and times.
 
         last: the end of a frame, as newest() returns it. Raises what tail() and LogTail.read()
         raise; a full disk is an OSError, which the caller may turn into StoreFull.
+        check_room(n): called before the log grows by up to n bytes; it may raise to forbid that.
         """
         with contextlib.closing(self.tail(after)) as tail:
             while tail.position < last:
                 for frame in tail.read(_COPIED_BYTES, last):
+                    if check_room is not None and log.missing_bytes(len(frame.payload)):
+                        check_room(max(len(frame.payload), log.max_step))
                     log.reserve(len(frame.payload))
                     log.write(
                         frame.payload, frame.count, frame.first_sequence, frame.epoch, frame.time_ms

@@ -66,7 +66,7 @@ class Installation:
                 store.checkpointer.context, self._number, origin
             )
             # The copy replaces all data, so it frees space as a checkpoint does.
-            self._room.enter_context(store.logs.disk.lent(store.engine.data_bytes()))
+            self._room.enter_context(store.reserve.lent(store.engine.data_bytes()))
             store.installation = self
 
     def add(self, rows: list[Row]) -> None:

@@ -273,7 +273,8 @@ class KeyspaceReader:
 
     def usage(self) -> KeyUsage:
         """Return the keys' usage. If no eviction policy records it, the first call starts that."""
-        usage: KeyUsage = self._writer.eviction.remember(self._writer)
+        usage: KeyUsage = self._writer.room.eviction.remember()
+        self._writer.usage = usage
         usage.set_time(self.now_ms)
         return usage
 

@@ -36,6 +36,7 @@ class Deleter(Protocol):
 
     engine: Engine
     group_commit: GroupCommit
+    may_block: bool
     read_only: str
 
     def write(self, batch: Batch) -> int:

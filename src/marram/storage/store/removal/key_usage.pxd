@@ -2,6 +2,7 @@
 
 cimport cython
 
+from marram.foundation.coding.batch cimport Batch, Delete, Puts, Single
 from marram.foundation.coding.raw cimport doubled, free_numbers, zeros
 from marram.storage.store.removal.random_numbers cimport Random
 
@@ -32,6 +33,9 @@ cdef class KeyUsage:
 
     @cython.locals(place=Py_ssize_t)
     cpdef write(self, bytes key)
+
+    @cython.locals(puts=Puts)
+    cpdef note(self, Batch batch)
 
     @cython.locals(place=Py_ssize_t, score="unsigned long long")
     cpdef unsigned long long score(self, bytes key) except? 1

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from marram.foundation.coding.batch import EDIT, EXPIRE, PATCH, PUT, Batch, Delete, Puts, Single
 from marram.storage.store.removal.random_numbers import Random
 
 if False:  # seen by the compiler only
@@ -133,6 +134,20 @@ class KeyUsage:
             self._set_score(key, counter << 40 | self._now)
 
     # -- asking ----------------------------------------------------------------------------------
+
+    def note(self, batch: Batch) -> None:
+        """write() each key that a batch writes."""
+        if isinstance(batch, Single):
+            if type(batch) is not Delete:
+                self.write(batch.key)
+        elif type(batch) is Puts:
+            puts: Puts = batch
+            for key in puts.keys:
+                self.write(key)
+        else:
+            for change in batch.changes:
+                if change[0] in (PUT, PATCH, EDIT, EXPIRE):
+                    self.write(change[2])
 
     def score(self, key: bytes) -> int:
         """Return a key's score. The key with the lowest one is evicted first."""

@@ -1,18 +1,16 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from marram.foundation.coding.batch cimport adds_data, encoded
+from marram.foundation.coding.batch cimport encoded
 from marram.foundation.coding.batch cimport Batch, Put, Single
 from marram.foundation.native.guard cimport Guard
 from marram.storage.engines.engine cimport Engine
-from marram.storage.log.writer cimport LogWriter
-from marram.storage.store.removal.eviction cimport Eviction
+from marram.storage.store.room.room cimport Room
 from marram.storage.store.write.group cimport Group, Unit
 from marram.storage.store.write.group_commit cimport GroupCommit
 from marram.storage.store.removal.key_usage cimport KeyUsage
 from marram.storage.store.write.positions cimport LogPositions
 
-cdef long long _RESERVE
 cdef Py_ssize_t _LARGE_BYTES
 cdef long long _DEADLINES_PER_SWEEP
 cdef bint _IS_COMPILED
@@ -29,25 +27,19 @@ cdef class Writer:
     cdef readonly LogPositions positions
     cdef readonly Guard lock
     cdef public bint may_block
-    cdef object _checkpoints
+    cdef readonly Room room
     cdef object _env
     cdef public Engine engine
     cdef readonly object expiry
-    cdef readonly Eviction eviction
-    cdef readonly KeyUsage usage
+    cdef public KeyUsage usage
     cdef public object version_writer
     cdef readonly str read_only
     cdef public object write_lock
     cdef readonly bint is_locked
-    cdef bint _is_limited
     cdef bint _is_applying
     cdef Unit _unit
     cdef long long _new_deadlines
-    cdef LogWriter _probed_log
-    cdef long long _probed_until
     cdef readonly list dropped
-    cdef bint _is_behind
-    cdef bint _has_log_grown
 
     @cython.locals(data=bytes, sequence=int64_t)
     cpdef int64_t write(self, Batch batch) except -1
@@ -56,8 +48,10 @@ cdef class Writer:
 
     cdef inline int _begin_change(self) except -1
 
-    @cython.locals(data=bytes)
-    cdef inline bytes _prepare(self, Batch batch)
+    cdef _reserve_or_wait(self, Batch batch, bytes data)
+
+    @cython.locals(size_bytes="long long")
+    cdef inline int _prepare(self, Batch batch, Batch judged) except -1
 
     @cython.locals(end="long long")
     cdef inline bint _is_reserved(self, Py_ssize_t size_bytes) except -1
@@ -86,17 +80,9 @@ cdef class Writer:
 
     cpdef set_locked(self, bint is_locked)
 
-    cdef inline bint _needs_admission(self) noexcept
+    cdef inline bint _is_refusing(self) except -1
 
-    cpdef check_writable(self, Batch batch)
-
-    @cython.locals(
-        log=LogWriter, unit=Unit, in_flight=Group, pending="long long", spare="long long"
-    )
+    @cython.locals(unit=Unit, in_flight=Group, pending="long long")
     cpdef reserve(self, Py_ssize_t size_bytes, Batch batch)
 
-    cdef _need_memory(self, long long size_bytes, Batch batch)
-
     cpdef release_dropped(self)
-
-    cpdef look_ahead(self)

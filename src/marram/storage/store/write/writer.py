@@ -1,24 +1,15 @@
-"""The only way to change a store: write() admits a batch, numbers it, and applies it to the map.
+"""The only way to change a store: write() numbers a batch, and applies it to the map.
 
 All of a write happens in one step under the store's lock, in this order:
 
-    1. admit    is the store open and writable, and within its memory limit?
-    2. prepare  the engine reads what it needs; memory and room in the log are reserved
+    1. admit    is the store open and writable, and is there room for the batch (room/)?
+    2. prepare  the engine reads what it needs
     3. number   the batch gets the next sequence number, and joins the open commit group
     4. apply    its keys are marked as uncommitted, and the engine changes the map
     5. clean up keys are evicted or expired, by further writes
 
-This is the one place that decides whether a batch is admitted, waits or is refused:
-
-    state of the store              a batch that adds data    one that frees room (freeing.py)
-    the write lock is held          waits                     waits
-    a flush or compaction is late   waits                     waits
-    and the last flush has failed   is refused                is admitted
-    it is at its memory limit       evicts, or is refused     is admitted
-    the disk is full                is refused                gets reserved space
-
-A caller that reads under the lock and then writes waits before it reads: wait_for_turn(). An event
-loop must not block, so it holds its writes back by itself (server/node/maintenance/stalls.py).
+A write waits, without the lock, while the write lock is held, and while checkpoints or compactions
+are late. A caller that reads under the lock and then writes waits before it reads: wait_for_turn().
 
 Rule refuse-before-apply: only steps 1 and 2 may refuse a batch, and then none of it is applied.
 Half a batch cannot be undone, so an error in step 3 or 4 stops the store.
@@ -40,7 +31,7 @@ Threading: any thread. The methods take the store's lock themselves, unless they
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
 from marram.compiled import state
 from marram.errors import Closed, Corruption, ReadOnly, Reentered, StoreFull
@@ -51,7 +42,6 @@ from marram.foundation.coding.batch import (
     Batch,
     Put,
     Single,
-    clears,
     encoded,
     head_of,
     largest,
@@ -59,25 +49,23 @@ from marram.foundation.coding.batch import (
 from marram.foundation.env.api import Env
 from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.native.guard import Guard
-from marram.storage.engines.contract import SLICE_KEYS, SPACE_ERRORS, Pin
+from marram.storage.engines.contract import SLICE_KEYS, Pin
 from marram.storage.engines.engine import LARGE_BYTES, Engine
 from marram.storage.log.format import FRAME_HEADER_SIZE
 from marram.storage.log.tail import Frame
-from marram.storage.log.writer import LAST_RESERVE, RESERVE, LogWriter
 from marram.storage.store.history.frames import batches_of, check_follows
-from marram.storage.store.removal.eviction import Eviction
 from marram.storage.store.removal.expiry import PAID_KEYS, Expiry
 from marram.storage.store.removal.key_usage import KeyUsage
-from marram.storage.store.write.freeing import frees_room
+from marram.storage.store.room.policy import NoRoomYet
+from marram.storage.store.room.room import Room
 from marram.storage.store.write.group import Unit, check_size
 from marram.storage.store.write.group_commit import GroupCommit
 from marram.storage.store.write.invalidation import invalidate
-from marram.storage.store.write.memory import check_memory
 from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.write_lock import WriteLock
 
 # These are C constants when compiled: no look-up by name.
-_RESERVE, _LARGE_BYTES = RESERVE, LARGE_BYTES
+_LARGE_BYTES = LARGE_BYTES
 _DEADLINES_PER_SWEEP = PAID_KEYS // 2
 _IS_COMPILED = state() == "compiled"
 _DELETIONS = Batch(None, [])  # stands for any batch that adds no data
@@ -90,39 +78,11 @@ CLOSING: Final = "the store is being closed"
 """The reason for refuse() with which writes raise Closed."""
 
 
-class Checkpoints(Protocol):
-    """What writes need of checkpoints (checkpointer.py), which in turn need writes."""
-
-    def start_if_due(self) -> None:
-        """Start a checkpoint if one is due. Called without the lock, after the log has grown."""
-        ...
-
-    def make_room(self, error: OSError) -> bool:
-        """Try to free disk space after this error; return whether a retry is worth it."""
-        ...
-
-    def take_reserved(self, error: OSError, size_bytes: int, is_last: bool) -> bool:
-        """Free some reserved disk space for a batch that frees room; return if there was any."""
-        ...
-
-    def is_behind(self) -> bool:
-        """Whether writers should be held back."""
-        ...
-
-    def hold_back(self) -> bool:
-        """Block until the engine can take more writes, or cannot flush; return if it waited."""
-        ...
-
-    def refusal(self) -> str:
-        """Return why the engine can take no more data, however long a writer waits; else ""."""
-        ...
-
-
 class Writer:
     """Writes batches to one open store.
 
     read_only: why writes are refused; "" if they are not. A primary's frames are still taken.
-    may_block: a write waits if the engine is behind. False on an event loop, which must not block.
+    may_block: a write waits for checkpoints and compactions. False on an event loop.
     usage: the eviction's record of used keys, for readers to update; None if there is none.
     version_writer: invalidates the caches of processes that share the directory; None if none do.
     is_locked: an exclusive transaction holds `write_lock`, which is None before the first one.
@@ -130,19 +90,12 @@ class Writer:
     """
 
     __slots__ = (
-        "_checkpoints",
         "_env",
-        "_has_log_grown",
         "_is_applying",
-        "_is_behind",
-        "_is_limited",
         "_new_deadlines",
-        "_probed_log",
-        "_probed_until",
         "_unit",
         "dropped",
         "engine",
-        "eviction",
         "expiry",
         "group_commit",
         "is_locked",
@@ -150,6 +103,7 @@ class Writer:
         "may_block",
         "positions",
         "read_only",
+        "room",
         "usage",
         "version_writer",
         "write_lock",
@@ -161,34 +115,27 @@ class Writer:
         engine: Engine,
         group_commit: GroupCommit,
         expiry: Expiry,
-        eviction: Eviction,
-        checkpoints: Checkpoints,
+        room: Room,
     ) -> None:
         self.group_commit: GroupCommit = group_commit
         self.positions: LogPositions = group_commit.positions
         self.lock: Guard = group_commit.lock
         self.may_block: bool = True
-        self._checkpoints = checkpoints
+        self.room: Room = room
         self._env = env
         # Guarded by the lock:
         self.engine: Engine = engine
         self.expiry: Expiry = expiry
-        self.eviction: Eviction = eviction
         self.usage: KeyUsage | None = None
         self.version_writer: KeyVersionWriter | None = None
         self.read_only: str = ""
         self.write_lock: WriteLock | None = None
         self.is_locked: bool = False
-        self._is_limited = False  # read-only, locked or with a memory limit: writes are admitted
-        self._is_applying = False  # steps 2 to 4 are running
+        self._is_applying = False  # the log is growing, or steps 2 to 4 are running
         self._unit: Unit | None = None
         self._new_deadlines = 0  # set by batches since expired keys were last deleted
-        self._probed_log: LogWriter | None = None  # there was memory for the batches of this log
-        self._probed_until = 0  # up to this offset
         # Also used without the lock:
         self.dropped: list[Pin] = []
-        self._is_behind = False  # the engine could not keep up when it was last asked
-        self._has_log_grown = False  # since look_ahead()
 
     # -- writing ---------------------------------------------------------------------------------
 
@@ -198,14 +145,18 @@ class Writer:
         Raises StoreFull, StoreFailed, ReadOnly, Locked, Closed, Corruption, OSError: nothing was
         changed.
         """
-        if self._is_behind and not self.lock.is_mine():
-            self.hold_back()
+        if self.room.is_behind:
+            self.room.hold_back(self.may_block)
         self.lock.enter()  # not `with`, which costs a tenth of a put
         try:
+            data = batch.data if isinstance(batch, Single) else encoded(batch)
             self._admit(batch)
+            if data is None or not self._is_reserved(len(data)):
+                self._reserve_or_wait(batch, data)
             self._begin_change()
             try:
-                data = self._prepare(batch)
+                if type(batch) is not Put or self.room.max_bytes:  # else the engine needs nothing
+                    self._prepare(batch, batch)
                 if data is None:
                     sequence = self._write_long(batch)
                 else:
@@ -215,20 +166,42 @@ class Writer:
             self._clean_up(batch)
         finally:
             self.lock.leave()
-        if self._has_log_grown:
-            self.look_ahead()
+        if self.room.has_log_grown:
+            self.room.look_ahead()
         return sequence
 
     def is_quick(self) -> bool:
         """Whether a write would now be committed without a sync or a wait for another thread."""
         group_commit = self.group_commit
-        return group_commit.is_idle() and not (self._is_behind or group_commit.must_sync())
+        return group_commit.is_idle() and not (self.room.is_behind or group_commit.must_sync())
 
     def _admit(self, batch: Batch) -> None:
-        """Step 1."""
-        if self._needs_admission():
+        """Step 1, except for the room in the log."""
+        if self.is_locked:
             self.wait_if_locked()
-            self.check_writable(batch)
+        if self._is_refusing():
+            self._check_writable()
+        if self.room.max_bytes or self.room.is_behind:
+            self.room.admit(self, batch, self._unit is not None)
+        if self.usage is not None:
+            self.usage.note(batch)
+
+    def _is_reserved(self, size_bytes: int) -> bool:
+        """The short cut of reserve(): whether its last call has made room for this, too."""
+        end = self.group_commit.log.end + self.positions.open.size_bytes + size_bytes
+        return end <= self.group_commit.log.roomy_until and self.positions.in_flight is None
+
+    def _reserve_or_wait(self, batch: Batch, data: bytes | None) -> None:
+        """reserve(), waiting for the steps that free disk space. data: None for a long value."""
+        size_bytes = _long_bytes(batch) if data is None else len(data)
+        while True:
+            try:
+                self.reserve(size_bytes, batch)
+                return
+            except NoRoomYet:
+                if not (self.may_block and self._keep_pace_unlocked()):
+                    raise
+            self._admit(batch)  # other threads may have written meanwhile
 
     def _begin_change(self) -> None:
         """Let no finalizer or signal handler write until `_is_applying` is reset."""
@@ -238,19 +211,11 @@ class Writer:
             raise Reentered("the store cannot be changed in the middle of another change")
         self._is_applying = True
 
-    def _prepare(self, batch: Batch) -> bytes | None:
-        """Step 2. Return the batch's bytes for the log; None if it is one long value."""
-        data = batch.data if isinstance(batch, Single) else encoded(batch)
-        if type(batch) is not Put:  # which needs nothing of the engine
-            self._need_memory(self.engine.prepare(batch), batch)
-        if data is not None and not self._is_reserved(len(data)):
-            self.reserve(len(data), batch)
-        return data
-
-    def _is_reserved(self, size_bytes: int) -> bool:
-        """The short cut of reserve(): whether its last call has made room for this, too."""
-        end = self.group_commit.log.end + self.positions.open.size_bytes + size_bytes
-        return end <= self.group_commit.log.roomy_until and self.positions.in_flight is None
+    def _prepare(self, batch: Batch, judged: Batch | None) -> None:
+        """Step 2. judged: as the batch of Room.check_memory()."""
+        size_bytes = self.engine.prepare(batch)
+        if size_bytes >= _LARGE_BYTES:  # reserve() covers small allocations
+            self.room.check_memory(self.engine, judged, size_bytes)
 
     def _number_and_apply(self, batch: Batch, data: bytes) -> int:
         """Steps 3 and 4, for a batch and its encoding; return its sequence number."""
@@ -281,10 +246,9 @@ class Writer:
         return self.may_block and (_IS_COMPILED or isinstance(batch, Single))
 
     def _write_long(self, batch: Batch) -> int:
-        """Steps 2 to 4 for a long value. An event loop does not copy it: that takes 1 ms a MB."""
+        """Steps 3 and 4 for a long value. An event loop does not copy it: that takes 1 ms a MB."""
         assert type(batch) is Put
         head, value = head_of(batch), batch.value
-        self.reserve(len(head) + len(value), batch)
         if self.may_block or self._unit is not None:
             return self._number_and_apply(batch, head + value)
         try:
@@ -297,8 +261,8 @@ class Writer:
 
     def _clean_up(self, batch: Batch) -> None:
         """Step 5."""
-        if self._is_limited and self.eviction.planned:
-            self.eviction.carry_out(self)
+        if self.room.planned:
+            self.room.evict_planned(self)
         self._new_deadlines += _deadlines_in(batch)
         if self._new_deadlines >= _DEADLINES_PER_SWEEP and self._unit is None:
             self._sweep()
@@ -329,22 +293,22 @@ class Writer:
         anything. Also raises StoreFailed, Closed.
         """
         batches = batches_of(frame, self.version_writer is not None or self.usage is not None)
-        self.hold_back()
+        self.room.hold_back(self.may_block)
         with self.lock:
             self.group_commit.check_open()
             check_follows(frame, self.positions.last, self.positions.newest_epoch)
             # A replica has no memory limit of its own, unless the engine cannot flush.
-            if self._is_behind:
-                self._check_flushes(largest(batches))
+            if self.room.is_behind:
+                self.room.check_flushes(largest(batches))
+            self.reserve(len(frame.payload) + FRAME_HEADER_SIZE, largest(batches))
             self._begin_change()
             try:
                 for batch in batches:
-                    self._need_memory(self.engine.prepare(batch), None)
-                self.reserve(len(frame.payload) + FRAME_HEADER_SIZE, largest(batches))
+                    self._prepare(batch, None)
                 sequence = self._number_and_apply_frame(frame, batches)
             finally:
                 self._is_applying = False
-        self.look_ahead()
+        self.room.look_ahead()
         return sequence
 
     def _number_and_apply_frame(self, frame: Frame, batches: list[Batch]) -> int:
@@ -357,7 +321,7 @@ class Writer:
                 self.positions.mark(batch, len(batches) > 1)
                 self.engine.apply(batch, sequence)
                 if self.usage is not None:
-                    self.eviction.note(batch)
+                    self.usage.note(batch)
         except BaseException as error:
             self.group_commit.fail(error)
             raise
@@ -369,16 +333,15 @@ class Writer:
         size_bytes: about what the parts take in the log. adds: some part may add data.
         may_exceed: admit the unit even above the memory limit. Raises what write() raises.
         """
-        if self._is_behind:
-            self.hold_back()
+        self.room.hold_back(self.may_block)
         try:
             self.lock.enter()  # inside `try`: an interrupt may come right after it
-            if self._needs_admission():
-                self.check_writable(None)
-                if adds and self._is_behind:
-                    self._check_flushes(None)
-                if adds and not may_exceed:
-                    self.eviction.admit_unit(self)
+            if self._is_refusing():
+                self._check_writable()
+            if adds and self.room.is_behind:
+                self.room.check_flushes(None)
+            if adds and self.room.max_bytes and not may_exceed:
+                self.room.check_unit(self.engine)
             self.reserve(size_bytes, None if adds else _DELETIONS)
             self._unit = Unit()
         except BaseException:
@@ -391,23 +354,21 @@ class Writer:
         unit, self._unit = self._unit, None
         try:
             sequence = 0 if unit is None else self.positions.end_unit(unit)
-            if sequence and self._is_limited:
+            if sequence and self.room.max_bytes:
                 try:  # noqa: SIM105 - suppress() is interpreted, and every script gets here
-                    self.eviction.shrink(self)
+                    self.room.shrink(self)
                 except _CLEAN_UP_ERRORS:
                     pass
             return sequence
         finally:
             self.lock.leave()
 
-    # -- admitting and preparing: the caller has the lock ----------------------------------------
+    # -- admitting: the caller has the lock ----------------------------------------
 
     def refuse(self, reason: str) -> None:
-        """Refuse all writes for this reason; "" takes them again. Also applies new limits."""
+        """Refuse all writes for this reason; "" takes them again."""
         self.read_only = reason
-        self.eviction.recount()
-        self.usage = self.eviction.usage
-        self.set_locked(self.is_locked)
+        self.room.cancel_credit()
 
     def get_write_lock(self) -> WriteLock:
         """Return the write lock, which is made on first use."""
@@ -420,8 +381,6 @@ class Writer:
     def set_locked(self, is_locked: bool) -> None:
         """Record whether the write lock is held."""
         self.is_locked = is_locked
-        limit = self.read_only or self.usage or self.eviction.max_bytes
-        self._is_limited = is_locked or bool(limit)
 
     def wait_for_turn(self, timeout_s: float = LOCK_WAIT_S) -> None:
         """Wait for all that write() waits for, with the store's lock released. Raises Locked.
@@ -429,12 +388,8 @@ class Writer:
         A caller that reads under the store's lock and then writes calls this before it reads. If it
         has entered the lock twice, it is part of a longer section that has waited already.
         """
-        if self._is_behind or self._has_log_grown:
-            try:
-                self.lock.release()
-                self.keep_pace()
-            finally:
-                self.lock.acquire()
+        if self.room.is_behind or self.room.has_log_grown:
+            self._keep_pace_unlocked()
         self.wait_if_locked(timeout_s)
 
     def wait_if_locked(self, timeout_s: float = LOCK_WAIT_S) -> None:
@@ -442,104 +397,54 @@ class Writer:
         if self.is_locked and self.write_lock is not None:
             self.write_lock.let_through(timeout_s)
 
-    def _needs_admission(self) -> bool:
-        if self._is_limited or self._is_behind:
-            return True
-        return self.group_commit.closed is not None or self.group_commit.failure is not None
+    def keep_pace(self) -> None:
+        """Start the checkpoint that is due, and wait if that is late; without the store's lock."""
+        self.room.look_ahead()
+        self.room.hold_back(self.may_block)
 
-    def check_writable(self, batch: Batch | None) -> None:
-        """Raise Closed, Forked, StoreFailed, ReadOnly; StoreFull if the batch exceeds a limit."""
+    def _keep_pace_unlocked(self) -> bool:
+        """keep_pace() with the lock released; return False if the caller has entered it twice."""
+        try:
+            self.lock.release()
+            self.keep_pace()
+            return not self.lock.is_mine()
+        finally:
+            self.lock.acquire()
+
+    def _is_refusing(self) -> bool:
+        if self.group_commit.closed is not None or self.group_commit.failure is not None:
+            return True
+        return len(self.read_only) > 0
+
+    def _check_writable(self) -> None:
+        """Raise Closed, Forked, StoreFailed or ReadOnly."""
         self.group_commit.check_open()
         if self.read_only:
             raise Closed(CLOSING) if self.read_only == CLOSING else ReadOnly(self.read_only)
-        if batch is not None:
-            if self._is_behind and self._unit is None:  # a unit was judged when it began
-                self._check_flushes(batch)
-            self.eviction.admit(self, batch, self._unit is not None)
-
-    def _check_flushes(self, batch: Batch | None) -> None:
-        """Raise StoreFull if the engine cannot flush. None stands for a batch that adds data."""
-        why = self._checkpoints.refusal()
-        if why and (batch is None or not frees_room(batch)):
-            self._checkpoints.start_if_due()
-            raise StoreFull(why)
 
     def reserve(self, size_bytes: int, batch: Batch | None) -> None:
-        """Make sure of memory, and of room in the log, for one more batch of this size.
-
-        A batch that frees room may use reserved space, so that a full disk can be emptied; None
-        stands for one that adds data. Raises StoreFull, StoreFailed, InvalidArgument.
-        """
-        log, unit, in_flight = self.group_commit.log, self._unit, self.positions.in_flight
+        """Room.reserve() for one more batch of this size. Also raises InvalidArgument."""
+        unit, in_flight = self._unit, self.positions.in_flight
         pending = self.positions.open.size_bytes + size_bytes
         check_size(size_bytes if unit is None or unit.frame is None else pending)
         if in_flight is not None:
             pending += in_flight.size_bytes
-        if log is not self._probed_log or log.end + pending > self._probed_until:
-            # For the value, for its frame, and for the small batches until the next probe.
-            self._need_memory(2 * size_bytes + _LARGE_BYTES, batch)
-            self._probed_log, self._probed_until = log, log.end + pending + _LARGE_BYTES
-        spare = _RESERVE
-        while True:
-            try:
-                self._has_log_grown = log.reserve(pending, spare) or self._has_log_grown
-                log.roomy_until = min(log.roomy_until, self._probed_until)
-                return
-            except OSError as error:
-                if error.errno not in SPACE_ERRORS:
-                    self.group_commit.fail(error)
-                    self.group_commit.check_not_failed()
-                if self._checkpoints.make_room(error):
-                    continue
-                self._is_behind = True  # the next write waits for a checkpoint that has begun
-                if batch is not None and frees_room(batch):
-                    if spare == _RESERVE:
-                        spare = LAST_RESERVE
-                        continue
-                    if self._checkpoints.take_reserved(error, pending, clears(batch)):
-                        continue
-                    if spare and clears(batch):
-                        spare = 0
-                        continue
-                raise StoreFull(f"no room for {size_bytes} bytes in the log: {error}") from error
-
-    def _need_memory(self, size_bytes: int, batch: Batch | None) -> None:
-        """Raise OutOfMemory if a large allocation would fail. reserve() covers the small ones."""
-        if size_bytes >= _LARGE_BYTES:
-            check_memory(self._env.has_memory, self.engine, batch, size_bytes)
+        self._begin_change()
+        try:
+            self.room.reserve(self.engine, batch, size_bytes, pending)
+        finally:
+            self._is_applying = False
 
     def release_dropped(self) -> None:
         """Unpin the snapshots that were released while the lock was taken."""
         while self.dropped:
             self.engine.release(self.dropped.pop())
 
-    # -- keeping pace with checkpoints: without the lock -----------------------------------------
 
-    def look_ahead(self) -> None:
-        """If the log has grown, start a checkpoint that is due, and see if the engine keeps up.
-
-        A write that is part of a longer section under the lock leaves this to the wait after it.
-        """
-        if self._has_log_grown and not self.lock.is_mine():
-            self._has_log_grown = False
-            self._checkpoints.start_if_due()
-            self._is_behind = self._checkpoints.is_behind()
-
-    def note_behind(self) -> None:
-        """Judge the next writes by the engine's state: an event loop has found it behind."""
-        self._is_behind = True
-
-    def keep_pace(self) -> None:
-        """look_ahead() and hold_back(), before a section under the lock that will write."""
-        self.look_ahead()
-        if self._is_behind and not self.lock.is_mine():
-            self.hold_back()
-
-    def hold_back(self) -> None:
-        """If the engine is behind, slow the caller down, or block it until that is over."""
-        if self._is_behind:
-            checkpoints = self._checkpoints
-            self._is_behind = checkpoints.hold_back() if self.may_block else checkpoints.is_behind()
+def _long_bytes(batch: Batch) -> int:
+    """Return the size in the log of a batch that is one long value."""
+    assert type(batch) is Put
+    return len(head_of(batch)) + len(batch.value)
 
 
 def _deadlines_in(batch: Batch) -> int:

@@ -12,7 +12,8 @@ row that a replay needs (rule keep-rows-for-replay). If a write comes to depend 
 the job runs, the job is cancelled.
 
 When nothing is due and the store is idle (idle.py), a memtable that is not small is flushed and
-level 0 is compacted early. A burst of writes cancels that job.
+level 0 is compacted early. A burst of writes cancels that job. When the disk runs short, hurry()
+makes all of level 0 due, and blobs with less garbage than usual.
 
 Not here: choosing a job (picker.py), the merge (merge.py), the helper process (worker.py).
 Threading: poke() and the statistics from any thread. Jobs run in one background task; compact()
@@ -65,6 +66,8 @@ _RETRY_NS = 10 * 10**9  # the delay after a job failed, for example on a full di
 _TIDY_NS = PROGRESS_MS * 10**6 // 2  # how long to tidy between two of the helper's messages
 _FLUSHED_SHARE = 8  # an idle store flushes a memtable that has this fraction of its budget
 _CATCH_UP_BYTES = 256 << 20  # what catch_up() lets compactions read: a few seconds' worth
+
+_HURRIED_BLOB_GARBAGE = 0.1  # LevelOptions.blob_garbage_ratio after hurry()
 
 # In a store with a limit, writers wait for compactions while the tables and blobs take this many
 # times the limit. The rest of three times is for the outputs of a job, a flush, and the logs.
@@ -119,6 +122,9 @@ class Compactor:
         self._closing = False
         self._broken = False
         self._retry_at_ns = 0
+        self._is_hurried = False
+        self._tight: ref[Version] | None = None  # the last version in which hurry() found no job
+        self._callers: list[int] = []  # the threads that are in compact()
         self._pressure: tuple[ref[Version], Pressure] | None = None
 
     @property
@@ -171,10 +177,19 @@ class Compactor:
         self._retry_at_ns = 0
         self.poke()
 
-    def try_again(self) -> None:
-        """poke() if the last job failed and the retry delay has passed."""
-        if self.error and self._context.env.monotonic_ns() >= self._retry_at_ns:
+    def hurry(self) -> None:
+        """Start the jobs that free some disk space, even if they are not due yet."""
+        is_delayed = self.error and self._context.env.monotonic_ns() < self._retry_at_ns
+        is_tight = self._tight is not None and self._tight() is self._map.tree.version
+        if not (is_delayed or is_tight or self._broken or self._is_stopped()):
+            self._is_hurried = True
             self.poke()
+
+    def is_running(self) -> bool:
+        """Whether another thread is running jobs, or is about to look for one."""
+        if self._is_stopped() or threading.get_ident() in self._callers:
+            return False
+        return self._busy or bool(self._callers)
 
     def pause(self) -> None:
         """Start no further job, and cancel the running one; until resume()."""
@@ -231,6 +246,13 @@ class Compactor:
         It ends even if writes go on. progress: gets about how many bytes were read. Raises
         Interrupted if compactions are paused; StoreFull, StoreFailed, Corruption, OSError, Closed.
         """
+        self._callers.append(threading.get_ident())
+        try:
+            self._compact(start, stop, progress)
+        finally:
+            self._callers.remove(threading.get_ident())
+
+    def _compact(self, start: bytes, stop: bytes | None, progress: Progress | None) -> None:
         map_ = self._map
         upto = max((t.max_sequence for n in map_.tree.version.levels for t in n.tables), default=0)
         blobs_below = self._editor.next_table
@@ -370,13 +392,14 @@ class Compactor:
             if table.range_deletions
             for deletion in self._map.tables.get(table).ranges
         ]
-        return pick(
-            version,
-            self.options,
-            now_ms=expired_ms,
-            deletions=deletions,
-            kept_after=self._map.kept_after(),
-        )
+        options, is_hurried = self.options, self._is_hurried
+        if is_hurried:
+            options = replace(options, level0_trigger=1, blob_garbage_ratio=_HURRIED_BLOB_GARBAGE)
+        kept_after = self._map.kept_after()
+        job = pick(version, options, now_ms=expired_ms, deletions=deletions, kept_after=kept_after)
+        if is_hurried and job is None:
+            self._is_hurried, self._tight = False, ref(version)
+        return job
 
     def _pick_when_idle(self, expired_ms: int) -> Job | None:
         """Return a job that is not due yet, if the store is idle; else have that watched for."""
@@ -467,7 +490,7 @@ class Compactor:
 
     def _install(self, edit: VersionEdit, expired_keys: tuple[bytes, ...], expired_ms: int) -> None:
         newest = self._editor.counted_keys(edit, expired_keys)
-        if newest:
+        if newest.rows:
             # A writer that read the clock before the job did, but took the lock after it, may have
             # come to depend on an expired row. This assumes that no writer is so late that it
             # arrives after the whole merge, while the edit is being written.

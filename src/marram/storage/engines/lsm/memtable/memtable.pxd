@@ -3,7 +3,6 @@
 cimport cython
 
 from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges
-from marram.storage.engines.lsm.memtable.tally cimport Tally
 from marram.storage.engines.memory.space cimport Space
 from marram.storage.engines.lsm.versions.version cimport Version
 from marram.storage.engines.memory.pins cimport Pins
@@ -27,6 +26,3 @@ cdef class Tree:
     cdef readonly Memtable active
     cdef readonly tuple frozen
     cdef readonly Version version
-
-    @cython.locals(memtable=Memtable, tally=Tally)
-    cpdef note_hidden(self, Py_ssize_t keyspace, bytes key)

@@ -29,7 +29,6 @@ from marram.foundation.coding.entry import (
     Pause,
     Stored,
     deadline_of,
-    entry_of,
     flat_values,
 )
 from marram.foundation.knobs import knob
@@ -230,26 +229,6 @@ class Tree:
     def memtables(self) -> tuple[Memtable, ...]:
         """All memtables, newest first."""
         return (self.active, *self.frozen)
-
-    def note_hidden(self, keyspace: int, key: bytes) -> None:
-        """Before the active memtable changes a key, count the frozen value that this will hide."""
-        for memtable in self.frozen:
-            entry = memtable.get(keyspace, key)
-            if entry is not None:
-                if entry is not DELETED and self.active.get(keyspace, key) is None:
-                    tally = memtable.tallies[keyspace]
-                    tally.hidden_keys += 1
-                    tally.hidden_bytes += len(key) + len(entry_of(entry).value)
-                return
-
-    def note_hidden_range(self, keyspace: int, start: bytes, stop: bytes | None) -> None:
-        """note_hidden() for all keys of [start, stop), before that range is deleted."""
-        keys: set[bytes] = set()
-        for memtable in self.frozen:
-            space = memtable.spaces[keyspace]
-            keys.update(space.keys(start, stop, len(space), False))
-        for key in keys:
-            self.note_hidden(keyspace, key)
 
 
 def stored_of(row: VersionRow) -> Stored:

@@ -6,7 +6,6 @@ from marram.foundation.native.packed cimport Packed
 
 @cython.final
 cdef class Tally:
-    cdef public Py_ssize_t hidden_keys, hidden_bytes
     cdef readonly Py_ssize_t tombstone_bytes
     cdef public bint is_unknown
     cdef readonly bint cleared

@@ -25,8 +25,6 @@ class Tally:
     cleared: the keyspace was cleared, so the older data counts for nothing, and no key is unsure.
     is_unknown: a range deletion hides an unknown number of older keys.
     tombstone_bytes: the size of the keys that are DELETED in the map.
-    hidden_keys, hidden_bytes: in a frozen memtable, how many of its values newer memtables have
-        overwritten or deleted, and their size with their keys.
     """
 
     __slots__ = (
@@ -38,8 +36,6 @@ class Tally:
         "_more_volatile",
         "_sure_count",
         "cleared",
-        "hidden_bytes",
-        "hidden_keys",
         "is_unknown",
         "tombstone_bytes",
     )
@@ -49,8 +45,6 @@ class Tally:
         self.cleared: bool = cleared
         self.is_unknown: bool = False
         self.tombstone_bytes: int = 0
-        self.hidden_keys: int = 0
-        self.hidden_bytes: int = 0
         self._map = entries
         self._deleted: set[bytes] = set()  # the keys that are DELETED in the map
         self._more_keys = self._more_volatile = 0  # the corrections

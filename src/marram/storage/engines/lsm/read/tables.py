@@ -46,7 +46,7 @@ from marram.storage.engines.lsm.read.cache import (
 from marram.storage.engines.lsm.read.chain import Part
 from marram.storage.engines.lsm.read.kept_files import KeptFiles
 from marram.storage.engines.lsm.read.key_ranges import KeyRanges
-from marram.storage.engines.lsm.versions.meta import TableMeta
+from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
 from marram.storage.engines.lsm.versions.version import Version, stop_after
 from marram.storage.engines.lsm.write.table_meta import check_table
 from marram.storage.engines.sstable.block import stored_key
@@ -260,6 +260,15 @@ class Tables:
     def get(self, meta: TableMeta) -> Table:
         """Return an open table. Raises Corruption, UnsupportedFormat, OSError, Closed."""
         return self._cache.get(meta.number)
+
+    def raw_bytes(self, meta: TableMeta) -> int:
+        """Return the uncompressed size of a table's keys and values. Raises what get() raises."""
+        properties = self.get(meta).properties
+        return sum([int(properties.get(f"table.{part}_bytes", 0)) for part in ("key", "value")])
+
+    def raw_blob_bytes(self, blob: BlobRef) -> int:
+        """Return the uncompressed size of all values in a blob. Raises what get() raises."""
+        return self._open_blobs.get(blob).value_bytes
 
     @property
     def large(self) -> LargeCollections:

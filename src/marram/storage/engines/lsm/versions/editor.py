@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.env.api import Env
@@ -28,7 +29,15 @@ from marram.storage.engines.lsm.memtable.memtable import Tree
 from marram.storage.engines.lsm.versions.manifest import Listing, LoadedManifest, Manifest, Record
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
+from marram.storage.engines.lsm.weights import Weights
 from marram.storage.engines.lsm.write.new_files import NewFiles, remove_tables, table_options
+
+
+class Expired(NamedTuple):
+    """The stored keys of expired rows that counted as keys, and Weights.weigh_expired() of them."""
+
+    rows: list[bytes]
+    weights: list[int]
 
 
 class TreeEditor:
@@ -43,6 +52,7 @@ class TreeEditor:
     def __init__(
         self,
         map_: LsmMap,
+        weights: Weights,
         env: Env,
         directory: str,
         options: Options,
@@ -56,6 +66,7 @@ class TreeEditor:
         self.forget_drifts()
         self.recounting: set[int] = set()
         self._map = map_
+        self._weights = weights
         self._env = env
         self._directory = directory
         self._options = options
@@ -147,22 +158,23 @@ class TreeEditor:
         map_.tables.retire(before.blobs)
         return old
 
-    def counted_keys(self, edit: VersionEdit, expired_keys: Sequence[bytes]) -> list[bytes]:
+    def counted_keys(self, edit: VersionEdit, expired_keys: Sequence[bytes]) -> Expired:
         """Of the expired rows that a compaction removes, return those that counted as keys.
 
         A row counted if no newer table has a row or a range deletion for its stored key.
         Raises Corruption, OSError: a table can't be read.
         """
         version, inputs = self._map.tree.version, {number for _, number in edit.removed}
-        return [row for row in expired_keys if not self._is_hidden(version, row, inputs)]
+        rows = [row for row in expired_keys if not self._is_hidden(version, row, inputs)]
+        return Expired(rows, self._weights.weigh_expired(rows))
 
-    def install_compaction(self, edit: VersionEdit, counted: Sequence[bytes], lock: Lock) -> None:
-        """Make a compaction's edit durable, then visible. counted: from counted_keys().
+    def install_compaction(self, edit: VersionEdit, expired: Expired, lock: Lock) -> None:
+        """Make a compaction's edit durable, then visible. expired: from counted_keys().
 
         Raises what Manifest.append() raises.
         """
         assert self._manifest is not None
-        map_ = self._map
+        map_, counted = self._map, expired.rows
         before = map_.tree.version
         version = before.apply(edit)
         inputs = {number for _, number in edit.removed}
@@ -181,6 +193,7 @@ class TreeEditor:
             for row in counted:
                 counts.take_expired(map_.tree.memtables, map_.table_counts, row)
                 self.drifts[row[0]].add(-1, -1)
+            self._weights.take_expired(counted, expired.weights)
             map_.tree = Tree(active, frozen, version)
         map_.tables.retire(inputs - {table.number for table in added})
         map_.tables.retire(before.blobs.keys() - version.blobs.keys())

@@ -1,4 +1,4 @@
-"""Which batches free room. A full store admits these, and refuses all others (writer.py).
+"""Which batches free room. A full store admits these, and refuses all others (policy.py).
 
 Rule freeing-has-room: neither max_bytes, nor a flush that has failed, nor a full disk refuses a
 batch that frees room. Only the batch is judged, so all handles and protocols get the same answer.
@@ -7,7 +7,7 @@ A batch that adds no data frees room: it deletes keys or elements, or changes de
 batch that moves a queue's jobs from one state to another, because a job must be taken before it can
 be deleted. That adds a lease, or the reason of a failure: a few hundred bytes for each job.
 
-Not here: the room on a full disk that these batches get (disk_reserve.py).
+Not here: the room on a full disk that these batches get (reserve.py).
 Threading: pure functions.
 """
 

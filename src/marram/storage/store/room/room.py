@@ -1,0 +1,506 @@
+"""Room: whether a batch may go in. It gathers the figures for policy.judge(), and acts on it.
+
+A batch needs room in three places, which the Writer asks for in this order:
+
+    within max_bytes   admit() takes the batch's size from a credit, and has it judged only when
+                       that is used up. Expired keys are deleted first, and then victims are chosen.
+    in memory          reserve() probes for it, once in many small batches.
+    in the log         reserve() lets the file grow, as far as the disk's reserve allows.
+
+Victims are deleted in the batch after the one that they make room for, because that one may have
+been computed from them. An eviction is a deletion in the log, so recovery, replicas, watchers and
+snapshots see it as they see DEL. A replica evicts nothing by itself.
+
+A unit (EXEC, a script) is refused only if the store is over its limit when it begins, and nothing
+can be evicted. Its parts are never refused for the limit; what they have added is evicted after it.
+
+Not here: choosing victims (removal/eviction.py), and waiting (pace.py).
+Threading: under the store's lock, unless a method says otherwise.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Sequence
+from typing import Final, Protocol, TypedDict
+
+from marram.errors import OutOfMemory, StoreFull
+from marram.foundation.coding.batch import (
+    DATABASES,
+    DELETE,
+    EDIT,
+    PATCH,
+    PUT,
+    Batch,
+    Change,
+    Put,
+    adds_data,
+    changes_of,
+    clears,
+)
+from marram.foundation.env.api import Env
+from marram.foundation.knobs import knob
+from marram.storage.engines.contract import SPACE_ERRORS
+from marram.storage.engines.engine import LARGE_BYTES, Engine
+from marram.storage.log.writer import LAST_RESERVE, RESERVE, LogWriter
+from marram.storage.store.removal.expiry import Deleter, Expiry
+from marram.storage.store.removal.key_usage import KeyUsage
+from marram.storage.store.room.freeing import frees_room
+from marram.storage.store.room.pace import Pace
+from marram.storage.store.room.policy import (
+    Admit,
+    Evict,
+    Figures,
+    Refuse,
+    Rules,
+    Wait,
+    judge,
+    limit_error,
+)
+from marram.storage.store.room.reserve import NO_SPACE, DiskReserve
+from marram.storage.store.write.group_commit import GroupCommit
+
+_logger = logging.getLogger("marram.store")
+
+KEYS_MAX: Final = 1000
+"""How many keys a write deletes at most beyond those that it needs the room of."""
+
+_AT_ONCE: Final = knob("store.eviction.at_once", 100)  # the same for shrink()
+_DUE: Final = 200  # expired keys that are deleted in one batch
+
+
+class Victims(Protocol):
+    """Chooses the keys to evict (removal/eviction.py).
+
+    usage: the scores of the keys; None if nothing needs them. served: as Store.served.
+    """
+
+    usage: KeyUsage | None
+    served: bytes | None
+
+    def follow(self, rules: Rules) -> None:
+        """Use these rules from now on."""
+        ...
+
+    def remember(self) -> KeyUsage:
+        """Return `usage`. If no policy needs it, start recording times of use now."""
+        ...
+
+    def keep_up(self, engine: Engine) -> None:
+        """Adapt to the time and to the number of keys."""
+        ...
+
+    def spared_by(self, engine: Engine, changes: Sequence[Change]) -> Collection[bytes]:
+        """Return the keys that must not be evicted for these changes."""
+        ...
+
+    def choose(
+        self, engine: Engine, wanted: Evict, most: int, spared: Collection[bytes]
+    ) -> tuple[list[Change], int]:
+        """Choose keys of the needed size, and up to `most` more for the excess.
+
+        Returns their deletions and their size, which is less if there are too few.
+        """
+        ...
+
+
+class EvictionStats(TypedDict):
+    """The figures about the limit, in Store.stats(). Without a limit the bytes are not counted."""
+
+    policy: str
+    max_bytes: int
+    bounded_bytes: int
+    evicted_keys: int
+
+
+class Room:
+    """The room of one open store.
+
+    rules: the limit and the eviction settings; follow() changes them.
+    planned: the deletions that follow the current write.
+    on_evict: called with the deletions before they are written.
+    is_behind: writers may have to wait, as of the last look at `pace`. Also used without the lock.
+    has_log_grown: since look_ahead(). Likewise.
+    """
+
+    __slots__ = (
+        "_credit_bytes",
+        "_env",
+        "_exceeded_ms",
+        "_exceeded_since_ms",
+        "_expiry",
+        "_group_commit",
+        "_is_weighed",
+        "_now_ms",
+        "_probed_log",
+        "_probed_until",
+        "_reserve",
+        "_unit_bytes",
+        "evicted_keys",
+        "eviction",
+        "has_log_grown",
+        "is_behind",
+        "max_bytes",
+        "on_evict",
+        "pace",
+        "planned",
+        "rules",
+    )
+
+    def __init__(
+        self,
+        env: Env,
+        group_commit: GroupCommit,
+        now_ms: Callable[[], int],
+        expiry: Expiry,
+        eviction: Victims,
+        pace: Pace,
+        reserve: DiskReserve,
+    ) -> None:
+        """now_ms: the store's clock."""
+        self.eviction: Victims = eviction
+        self.pace: Pace = pace
+        self.rules: Rules = Rules()
+        self.max_bytes: int = 0
+        self.planned: list[Change] = []
+        self.evicted_keys: int = 0
+        self.on_evict: Callable[[list[Change]], None] | None = None
+        self.is_behind: bool = False
+        self.has_log_grown: bool = False
+        self._env = env
+        self._group_commit = group_commit
+        self._now_ms = now_ms
+        self._expiry = expiry
+        self._reserve = reserve
+        self._credit_bytes = 0  # what may be added before a batch is judged again
+        self._unit_bytes = 0  # the most that the parts of the current unit have added
+        self._probed_log: LogWriter | None = None  # there was memory for the batches of this log
+        self._probed_until = 0  # up to this offset
+        self._is_weighed = False  # the store's exact size has been known since it was opened
+        self._exceeded_since_ms = 0
+        self._exceeded_ms = 0
+
+    def follow(self, engine: Engine, rules: Rules) -> None:
+        """Use these rules from now on."""
+        self.rules, self.planned = rules, []
+        self.max_bytes = self.pace.max_bytes = rules.max_bytes
+        self._is_weighed = self._is_weighed or not rules.max_bytes
+        self.eviction.follow(rules)
+        engine.follow_limit(rules.max_bytes)
+        self.cancel_credit()
+
+    def cancel_credit(self) -> None:
+        """Have the next batch judged: the store's size may have changed without admit()."""
+        self._credit_bytes = 0
+
+    # -- max_bytes -------------------------------------------------------------------------------
+
+    def admit(self, writer: Deleter, batch: Batch, is_part: bool) -> None:
+        """Check that a batch may be written, and plan its evictions.
+
+        is_part: it is a part of a unit, which was judged when it began. Raises StoreFull.
+        """
+        if self.planned:  # left by a write that failed after it was admitted
+            self.planned = []
+        if self.is_behind and not is_part:
+            self.check_flushes(batch)
+        if self.max_bytes and adds_data(batch):
+            size_bytes = _most_added(batch, writer.engine.key_bytes)
+            if is_part:
+                self._unit_bytes += size_bytes
+                self._credit_bytes = 0
+            elif size_bytes <= self._credit_bytes:
+                self._credit_bytes -= size_bytes
+            else:
+                self._judge(writer, batch, size_bytes)
+
+    def check_flushes(self, batch: Batch | None) -> None:
+        """Raise StoreFull if the engine cannot flush. None stands for a batch that adds data."""
+        if error := self.pace.flush_error():
+            verdict = judge(Rules(), Figures(flush_error=error), 0, _frees(batch))
+            if isinstance(verdict, Refuse):
+                self.pace.start_due()
+                raise verdict.error
+
+    def check_unit(self, engine: Engine) -> None:
+        """Check that a unit which may add data may begin. Raises LimitReached."""
+        if self.is_stuck(engine):
+            raise limit_error(self.rules, 0)
+
+    def is_stuck(self, engine: Engine) -> bool:
+        """Whether the store is over its limit, and nothing can be evicted. Takes the lock."""
+        if not self.max_bytes:
+            return False
+        with self._group_commit.lock:
+            figures = self._figures(engine)
+            is_over = figures.is_exact and figures.held_bytes > self.max_bytes
+            return is_over and not self.eviction.choose(engine, Evict(1, 0), 0, ())[0]
+
+    def evict_planned(self, writer: Deleter) -> None:
+        """Delete the planned keys, after the batch that they make room for was written."""
+        planned, self.planned = self.planned, []
+        self._delete(writer, planned)
+
+    def shrink(self, writer: Deleter) -> bool:
+        """If the store is over its limit, evict what the last unit has added, and some keys more.
+
+        Returns whether more should follow.
+        """
+        added_bytes, self._unit_bytes = self._unit_bytes, 0
+        if not self.max_bytes or self.rules.eviction == "none":
+            return False
+        excess_bytes = self._figures(writer.engine).held_bytes - self.max_bytes
+        if excess_bytes <= 0:
+            return False
+        self._credit_bytes = 0
+        wanted = Evict(min(added_bytes, excess_bytes), excess_bytes)
+        victims, size_bytes = self.eviction.choose(writer.engine, wanted, _AT_ONCE, ())
+        return self._delete(writer, victims) and size_bytes < excess_bytes
+
+    def keep_up(self, engine: Engine) -> None:
+        """Adapt to the time and to the store's size. Call this now and then. Raises OSError."""
+        if self.max_bytes or self._exceeded_since_ms:
+            self._figures(engine)
+        self.eviction.keep_up(engine)
+
+    def _judge(self, writer: Deleter, batch: Batch, most_bytes: int) -> None:
+        """admit() for a batch that the credit does not cover. most_bytes: from _most_added()."""
+        engine, rules = writer.engine, self.rules
+        self._credit_bytes = 0
+        self.eviction.keep_up(engine)
+        verdict = judge(rules, self._figures(engine), most_bytes, False)
+        if isinstance(verdict, Admit):  # whatever the batch replaces, and so without a lookup
+            self._credit_bytes = verdict.credit_bytes
+            return
+        changes = changes_of(batch)
+        added_bytes, spared = _added(changes, engine), self.eviction.spared_by(engine, changes)
+        may_exceed = frees_room(batch) or _has_own_rows_only(changes)
+        expiry_rounds = KEYS_MAX // _DUE
+        while True:
+            figures = self._figures(engine)
+            verdict = judge(rules, figures, added_bytes, may_exceed)
+            if isinstance(verdict, Evict):
+                if expiry_rounds and self._expiry.delete_due(writer, _DUE, 0, spared):
+                    expiry_rounds -= 1
+                    continue
+                victims, size_bytes = self.eviction.choose(engine, verdict, KEYS_MAX, spared)
+                if size_bytes >= verdict.needed_bytes:
+                    self.planned, held_bytes = victims, figures.held_bytes - size_bytes
+                    figures = figures._replace(held_bytes=held_bytes)
+                else:
+                    figures = figures._replace(evictable_bytes=size_bytes)
+                verdict = judge(rules, figures, added_bytes, may_exceed)
+            if isinstance(verdict, Refuse):
+                raise verdict.error
+            if isinstance(verdict, Admit):
+                self._credit_bytes = verdict.credit_bytes
+            # An event loop cannot wait for the exact size, and an estimate refuses nothing.
+            if not (isinstance(verdict, Wait) and writer.may_block):
+                return
+            while not self._figures(engine).is_exact:
+                self._env.pause()
+
+    def _figures(self, engine: Engine) -> Figures:
+        """Ask the engine for the store's size, and note when it goes over or below the limit."""
+        held_bytes, is_exact = engine.bounded_bytes(), engine.is_weighed()
+        is_over = 0 < self.max_bytes < held_bytes
+        if is_over and not self._exceeded_since_ms:
+            self._exceeded_since_ms = self._now_ms()
+        elif self._exceeded_since_ms and not is_over:
+            self._exceeded_ms += self._now_ms() - self._exceeded_since_ms
+            self._exceeded_since_ms = 0
+        if is_exact and not self._is_weighed:
+            self._is_weighed = True
+            if is_over:
+                _logger.warning(
+                    "the store holds %d bytes, and max_bytes is %d: writes will %s",
+                    held_bytes,
+                    self.max_bytes,
+                    "be refused" if self.rules.eviction == "none" else "evict the excess",
+                )
+        return Figures(held_bytes, is_exact)
+
+    def _delete(self, writer: Deleter, changes: list[Change]) -> bool:
+        """Write the deletions, if there are any and the log has room; return whether it did."""
+        if not changes:
+            return False
+        if self.on_evict is not None:
+            self.on_evict(changes)
+        try:
+            writer.write(Batch(None, changes))
+        except StoreFull:  # the disk is full; the next write that gets through tries again
+            self._credit_bytes = 0
+            return False
+        self.evicted_keys += len(changes)
+        return True
+
+    # -- memory and the log ----------------------------------------------------------------------
+
+    def reserve(self, engine: Engine, batch: Batch | None, size_bytes: int, pending: int) -> None:
+        """Make sure of memory, and of room in the log, for one more batch of this size.
+
+        batch: None stands for one that adds data. pending: its size with that of the batches that
+        are not written yet. Raises StoreFull, which is NoRoomYet if waiting may help; StoreFailed.
+        """
+        log = self._group_commit.log
+        if log is not self._probed_log or log.end + pending > self._probed_until:
+            # For the value, for its frame, and for the small batches until the next probe.
+            self.check_memory(engine, batch, 2 * size_bytes + LARGE_BYTES)
+            self._probed_log, self._probed_until = log, log.end + pending + LARGE_BYTES
+        error = self._grow(log, size_bytes, pending, RESERVE)
+        if error is not None:
+            self._reserve_on_full_disk(log, batch, size_bytes, pending, error)
+        log.roomy_until = min(log.roomy_until, self._probed_until)
+
+    def check_memory(self, engine: Engine, batch: Batch | None, size_bytes: int) -> None:
+        """Raise OutOfMemory unless `size_bytes` and a reserve can be allocated.
+
+        A batch that adds data must leave what the engine's indexes may need to grow, so that
+        deletions still work afterwards. batch: None stands for one that adds data.
+        """
+        left_bytes = engine.growth_bytes() if batch is None or adds_data(batch) else LARGE_BYTES
+        if not self._env.has_memory(size_bytes + left_bytes):
+            raise OutOfMemory(f"not enough memory for a write that needs about {size_bytes} bytes")
+
+    def _grow(self, log: LogWriter, size_bytes: int, pending: int, spare: int) -> OSError | None:
+        """Let the log grow if it must; return the error if there is no room. Raises StoreFailed.
+
+        spare: as for LogWriter.reserve(). With less than RESERVE it may take the reserve's room.
+        """
+        try:
+            missing_bytes = log.missing_bytes(pending, spare)
+            if missing_bytes:
+                is_data = spare == RESERVE
+                log.max_step = self._reserve.claim(missing_bytes, size_bytes) if is_data else 0
+            self.has_log_grown = log.reserve(pending, spare) or self.has_log_grown
+        except OSError as error:
+            if error.errno not in SPACE_ERRORS:
+                self._group_commit.fail(error)
+                self._group_commit.check_not_failed()
+            return error
+        return None
+
+    def _reserve_on_full_disk(
+        self, log: LogWriter, batch: Batch | None, size_bytes: int, pending: int, error: OSError
+    ) -> None:
+        """reserve(), after the log could not grow."""
+        is_full, is_freeing = error.errno in NO_SPACE, False
+        if is_full:
+            while self.pace.remove_kept_logs():
+                if self._grow(log, size_bytes, pending, RESERVE) is None:
+                    return
+            self.pace.start_due(is_short=True)
+            self.is_behind, is_freeing = True, self.pace.is_freeing()
+            # A step may have ended since the first try, and then there is none to wait for.
+            if not is_freeing and self._grow(log, size_bytes, pending, RESERVE) is None:
+                return
+        if batch is not None and frees_room(batch):
+            is_last = clears(batch)
+            while self._grow(log, size_bytes, pending, LAST_RESERVE) is not None:
+                if not (is_full and self._reserve.take(pending, is_last=is_last)):
+                    break
+            else:
+                return
+            if is_last and self._grow(log, size_bytes, pending, 0) is None:
+                return
+        figures = Figures(disk_error=str(error), is_freeing=is_freeing)
+        verdict = judge(self.rules, figures, size_bytes, False)
+        assert isinstance(verdict, Wait | Refuse)
+        raise verdict.error from error
+
+    # -- keeping pace: without the lock ----------------------------------------------------------
+
+    def look_ahead(self) -> None:
+        """If the log has grown, start the steps that are due, and see whether they keep up.
+
+        A write that is part of a longer section under the lock leaves this to the wait after it.
+        """
+        if self.has_log_grown and not self._group_commit.lock.is_mine():
+            self.has_log_grown = False
+            self.pace.start_due()
+            self.is_behind = self.pace.is_behind()
+
+    def hold_back(self, may_block: bool) -> None:
+        """If those steps are behind, slow the caller down, or block it until that is over."""
+        if self.is_behind and not self._group_commit.lock.is_mine():
+            if may_block:
+                self.pace.wait()
+            self.is_behind = self.pace.is_behind()
+
+    def must_wait(self) -> bool:
+        """Whether an event loop should hold its writes back now."""
+        self.is_behind = self.pace.is_behind()
+        return self.is_behind and self.pace.must_wait()
+
+    # -- figures ---------------------------------------------------------------------------------
+
+    def stats(self, engine: Engine) -> EvictionStats:
+        """Return the figures about the limit. Takes the lock."""
+        with self._group_commit.lock:
+            return {
+                "policy": self.rules.eviction,
+                "max_bytes": self.max_bytes,
+                "bounded_bytes": engine.bounded_bytes() if self.max_bytes else 0,
+                "evicted_keys": self.evicted_keys,
+            }
+
+    def exceeded_ms(self) -> tuple[int, int]:
+        """Return how long the store was over its limit: in total, and since it last went over."""
+        since_ms = self._exceeded_since_ms
+        current_ms = self._now_ms() - since_ms if since_ms else 0
+        return self._exceeded_ms + current_ms, current_ms
+
+    def reset(self) -> None:
+        """Reset the figures."""
+        self.evicted_keys = self._exceeded_ms = 0
+        if self._exceeded_since_ms:
+            self._exceeded_since_ms = self._now_ms()
+
+
+def _frees(batch: Batch | None) -> bool:
+    return batch is not None and frees_room(batch)
+
+
+def _has_own_rows_only(changes: Sequence[Change]) -> bool:
+    """Whether these change only the store's own rows, such as a user's password."""
+    return all(change[1] >= DATABASES for change in changes)
+
+
+def _most_added(batch: Batch, key_bytes: int) -> int:
+    """Return the most that a batch can add to a store's size: as if all its keys were new."""
+    if type(batch) is Put:
+        put: Put = batch
+        return len(put.key) + len(put.value) + key_bytes
+    total = 0
+    for kind, _, key, value, number, _ in changes_of(batch):
+        if kind in (PUT, PATCH) or (kind == EDIT and not number):
+            total += len(key) + len(value or b"") + key_bytes
+            if kind == PATCH:
+                total += number  # the gap before the patch is filled with zeros
+    return total
+
+
+def _added(changes: Sequence[Change], engine: Engine) -> int:
+    """Return about how much these changes add to a store's size; negative if it shrinks."""
+    total = 0
+    sizes: dict[tuple[int, bytes], int] = {}  # of the keys, after the changes so far
+    for kind, keyspace, key, value, number, _ in changes:
+        if kind not in (PUT, PATCH, EDIT, DELETE):
+            continue
+        place = keyspace, key
+        before = sizes.get(place)
+        if before is None:
+            found = engine.spaces[keyspace].weigh(key)
+            before = 0 if found is None else found[0]
+        size = len(value or b"")
+        if kind == DELETE:
+            after = 0
+        elif kind == EDIT:
+            after = (before or len(key) + engine.key_bytes) + (-size if number else size)
+        else:
+            after = len(key) + engine.key_bytes + size
+            if kind == PATCH:
+                after = max(before, after + number)
+        sizes[place] = after
+        total += after - before
+    return total

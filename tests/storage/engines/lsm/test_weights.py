@@ -1,0 +1,107 @@
+"""weights.py: the size of the live data is exact, whatever happens to the rows."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from marram.api.embedded.db import DB
+from marram.errors import StoreFull
+from marram.foundation.coding.batch import Batch, delete_range, patch, put, swap
+from marram.foundation.coding.entry import entry_of
+from marram.storage.engines.lsm import weights
+from tests.depth import SEED, deep
+from tests.simulated.disk import MemoryEnv
+from tests.storage.engines.lsm.stores import engine_of, freeze, open_lsm
+
+ROOMY = {"max_bytes": 10**9, "durability": "none", "blob_bytes": 200}
+
+
+@pytest.fixture
+def in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(weights, "_AT_ONCE", 10)
+    monkeypatch.setattr(weights, "SLICE_KEYS", 2)
+
+
+def scanned_bytes(db: DB) -> int:
+    rows = (row for space in engine_of(db).spaces for row in space.rows(b"", None, 10**6, False))
+    return sum(len(key) + len(entry_of(entry).value) for key, entry in rows)
+
+
+def total_bytes(db: DB) -> int:
+    """The sum of the accounts, which compression does not change."""
+    engine = engine_of(db)
+    engine.bounded_bytes()
+    return sum(account.total_bytes for account in engine.weights.accounts)
+
+
+def change(db: DB, env: MemoryEnv, random: Random) -> None:
+    space, value = db.keyspace(random.randrange(2)), random.randbytes(random.choice((0, 9, 300)))
+    key, other = (b"%02d" % random.randrange(60) for _ in range(2))
+    name = key[1:]
+    ranges = [put(0, key, value), delete_range(0, key, other), put(0, other, value)]
+    steps = [
+        lambda: space.put(key, value, ttl=random.choice((None, 1))),
+        lambda: space.put_many({b"%02d" % n: value for n in random.sample(range(60), 12)}),
+        lambda: space.delete(key),
+        lambda: space.expire(key, 1),
+        lambda: space.hash(b"h" + name).update({other: value}),
+        lambda: space.hash(b"h" + name).pop(other, None),
+        lambda: space.hash(b"h" + name).expire(other, 1),
+        lambda: space.list(b"l" + name).append(value),
+        lambda: space.sorted_set(b"z" + name).update({other: 1.5}),
+        lambda: db.store.write(Batch(None, [patch(0, key, 5, value)])),
+        lambda: db.store.write(Batch(None, ranges)),
+        lambda: db.store.write(Batch(None, [swap(0, 1), put(0, key, value)])),
+        lambda: random.random() < 0.1 and space.clear(),
+        lambda: env.advance(700),
+        lambda: random.choice((db.checkpoint, db.compact, lambda: freeze(db)))(),
+    ]
+    random.choice(steps)()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(SEED, SEED + deep(15)))
+@pytest.mark.usefixtures("in_slices")
+def test_the_total_is_exact_after_any_history(seed: int) -> None:
+    env, random, compared = MemoryEnv(), Random(seed), 0
+    for _ in range(3):
+        with open_lsm(env, **ROOMY) as db:
+            for _ in range(200):
+                change(db, env, random)
+                if random.random() < 0.8:
+                    found = total_bytes(db)
+                    if engine_of(db).is_weighed():
+                        assert found == scanned_bytes(db)
+                        compared += 1
+    assert compared > 50
+
+
+@pytest.mark.usefixtures("in_slices")
+def test_a_small_range_deletion_needs_no_scan() -> None:
+    with open_lsm(**ROOMY) as db:
+        db.put_many({b"%03d" % number: b"value" for number in range(200)})
+        db.checkpoint()
+        db.store.write(Batch(None, [delete_range(0, b"010", b"015")]))
+        db.put(b"new", b"value")
+
+        assert total_bytes(db) == 196 * 8
+        assert engine_of(db).is_weighed()
+
+
+@pytest.mark.usefixtures("in_slices")
+@pytest.mark.parametrize("eviction", ["none", "lru"])
+def test_an_estimate_that_is_too_high_refuses_nothing_and_evicts_little(eviction: str) -> None:
+    env, random = MemoryEnv(), Random(1)
+    with open_lsm(env) as db:
+        db.put_many({b"%03d" % number: b"" for number in range(200)})
+        db.put(b"large", random.randbytes(500_000))
+        db.checkpoint()
+        db.delete(b"large")
+    with open_lsm(env, max_bytes=100_000, eviction=eviction) as db:
+        assert not engine_of(db).is_weighed()
+        db.put(b"new", random.randbytes(20))
+        assert len(db) > (200 if eviction == "none" else 180)
+        with pytest.raises(StoreFull):
+            db.put(b"too large", bytes(100_000))
