@@ -37,7 +37,7 @@ from marram.storage.bucket.archive import BLOCK, Archive, Copy, block_name, segm
 from marram.storage.bucket.copies import Contents, write_contents
 from marram.storage.bucket.segment import End, Segment, pack
 from marram.storage.store.history.history import Mark
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 
 URL = "s3://bucket/measured"
 
@@ -103,7 +103,7 @@ def upload_day(scratch: Path, count: int) -> None:
     env = posix_env()
     archive, block, start = Archive.open(env, URL), list[memoryview](), Mark(0, 0, 0)
     options = Options(durability="none", checkpoint_log_bytes=0)
-    with closing(Store.open(str(scratch / "data"), env, options)) as store:
+    with closing(open_store(str(scratch / "data"), env, options)) as store:
         began_ms = env.wall_ms() - count * 1000
         write_contents(archive.bucket, Copy(1, 0, began_ms), Contents.empty(store))
         tail = store.history.tail(0)

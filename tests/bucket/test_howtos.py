@@ -24,7 +24,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.storage.bucket.archive import Archive
 from marram.storage.bucket.uploader import upload_once
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 from tests.e2e.cluster import until
 from tests.repo.test_documents import ROOT
 from tests.simulated.disk import MemoryEnv
@@ -131,7 +131,7 @@ def test_a_laptop_with_yesterdays_data(tmp_path: Path) -> None:
     point_ms = round(datetime.fromisoformat(restore.split()[-1]).timestamp() * 1000)
     archive = Archive.open(posix_env(), laptop.url)
     then = MemoryEnv(wall_ms=point_ms - 3600_000)  # production, on a simulated clock
-    with closing(Store.open("/data", then, Options())) as production:
+    with closing(open_store("/data", then, Options())) as production:
         for text in b"yesterday", b"today":
             production.write(Batch(None, [put(0, b"a", text)]))
             upload_once(production, archive)

@@ -25,7 +25,7 @@ from marram.foundation.options import Options
 from marram.foundation.protocol.replies import OK
 from marram.server.app import Server
 from marram.storage.store.history.rollback import truncate
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 from tests.cli.running import Cli
 from tests.depth import DEPTH
 from tests.e2e.cluster import until
@@ -219,7 +219,7 @@ def test_diverged_writes_are_listed_shown_and_replayed(cli: Cli, tmp_path: Path)
         db[b"both"] = b"new"
         db[b"lost"] = b"\xff2"
         del db[b"kept"]
-    store = Store.open(str(path), posix_env(), Options())
+    store = open_store(str(path), posix_env(), Options())
     truncate(store, 1)
     store.close()
     (each,) = json.loads(cli.ok("diverged", path, "--json"))
@@ -269,7 +269,7 @@ def test_a_replay_writes_the_whole_values_and_fails_for_the_others(
         for command in commands:
             client.ask(*command.encode().split())
     path = tmp_path / "old" / "data"
-    store = Store.open(str(path), posix_env(), Options())
+    store = open_store(str(path), posix_env(), Options())
     truncate(store, 1)
     store.close()
     (each,) = json.loads(cli.ok("diverged", path, "--json"))
@@ -295,7 +295,7 @@ def test_diverged_writes_are_replayed_unchanged(cli: Cli, tmp_path: Path) -> Non
         client.ask(b"SET", b"third", b"3")
         client.ask(b"ACL", b"SETUSER", b"bob")
     path = tmp_path / "old" / "data"
-    store = Store.open(str(path), posix_env(), Options())
+    store = open_store(str(path), posix_env(), Options())
     value, _, type_ = entry_of(store.engine.spaces[0].get(b"h") or b"")
     truncate(store, 2)
     store.write(Batch(None, [(PUT, 0, b"copied", bytes(value), 0, type_)]))  # as COPY has it

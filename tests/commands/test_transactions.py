@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, QUEUED, ErrorReply, Push
 from marram.server.node.settings import Settings
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 from tests.depth import deep
 from tests.server.node.harness import Client, World
 from tests.simulated.disk import MemoryEnv
@@ -172,7 +172,7 @@ def test_a_crash_leaves_all_of_a_transaction_or_nothing(survival: float) -> None
         world.settle()
         transaction(client, ("SET", "a", "new"), ("DEL", "c"), ("SET", "b", "new"))
         clone = cut_within_a_sync(world, survival, seed)
-        store = Store.open("/data", clone, Options())
+        store = open_store("/data", clone, Options())
         held = [store.engine.spaces[0].get(key) for key in (b"a", b"b", b"c")]
         assert held in ([b"old", b"old", b"old"], [b"new", b"new", None])
         store.close()

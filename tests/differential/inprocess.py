@@ -21,10 +21,10 @@ from marram.foundation.protocol.resp_client import ReplyParser
 from marram.server.control.table import lookup
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.store.opening import open_store
 from marram.storage.store.read.keyspace_reader import KeyspaceReader
 from marram.storage.store.removal.expiry import Expiry
 from marram.storage.store.removal.random_numbers import Random
-from marram.storage.store.store import Store
 from marram.storage.store.write.writer import Writer
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.parts import make_writer
@@ -120,7 +120,7 @@ class InProcessOnLsm(InProcess):
         self._machine = MemoryEnv()
         self._machine.advance(now_ms - self._machine.wall_ms())
         options = Options(engine="lsm", durability="none", memtable_bytes=4096)
-        self._store = Store.open("/data", self._machine, options)
+        self._store = open_store("/data", self._machine, options)
         self.engine = self._store.engine
         self._readers = [
             KeyspaceReader(self.engine, _idle_writer(now_ms), n, Random(0)) for n in range(16)

@@ -18,6 +18,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.server.commit import SHORT_NS, Committer, PendingReplies
 from marram.server.replication.sockets import EventLoopHooks
+from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.storage.store.write.positions import LogPositions
 from tests.server.serving import GatedEnv
@@ -52,7 +53,7 @@ def on_a_store(
 
     async def main() -> None:
         the_env = env or posix_env()
-        store = Store.open(str(directory / "data"), the_env, Options(**options))
+        store = open_store(str(directory / "data"), the_env, Options(**options))
         committer = Committer(store, posix_env(), asyncio.get_running_loop())
         try:
             await asyncio.wait_for(scenario(store, committer), 20)

@@ -150,12 +150,12 @@ def _copy(location: Location, target: str) -> Position:
 def _open(location: Location, advice: str) -> closing[Store]:
     from marram.foundation.env import posix_env
     from marram.foundation.options import Options
-    from marram.storage.store.store import Store
+    from marram.storage.store.opening import open_store
 
     assert location.directory is not None
     directory = os.path.abspath(location.directory)
     with needing_the_store(directory, advice):
-        return closing(Store.open(directory, posix_env(), Options(create=False)))
+        return closing(open_store(directory, posix_env(), Options(create=False)))
 
 
 def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:

@@ -50,6 +50,7 @@ from marram.server.reload import Reloader
 from marram.server.replication.figures import stats as replication_stats
 from marram.server.replication.sockets import EventLoopHooks
 from marram.server.tls import GOODBYE_S, HANDSHAKE_S, Files, Tls
+from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.storage.tools.series import HOLDER
 from marram.version import __version__
@@ -152,7 +153,7 @@ class Server:
         holder = HOLDER if is_backed_up else ""
         local_address = f"unix:{self.directory}/{OWNER_SOCKET}"
         with ExitStack() as undo:
-            self.store = Store.open(self.directory, self.env, config.store_options(), holder)
+            self.store = open_store(self.directory, self.env, config.store_options(), holder)
             undo.callback(self.store.close)
             sockets: dict[str, socket.socket] = {}
             if self._local is not None:

@@ -148,12 +148,12 @@ def open_async(
         return open_embedded_async(directory, durability=durability or "sync", **options)
     import asyncio
 
-    from marram.api.embedded.preloading import load_for_stores
+    from marram.api.embedded.preloading import load_for_store
     from marram.api.handles.awaitables import Opening
     from marram.shared.aio import AsyncSharedDB
 
     async def opened() -> AsyncRemoteDB:
-        load_for_stores()
+        load_for_store(directory, options.get("engine"))
         # If this is cancelled, the thread's result is dropped, which closes it.
         sharing = await asyncio.to_thread(_found, directory, durability=durability, **options)
         return AsyncSharedDB(sharing)

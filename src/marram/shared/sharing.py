@@ -29,7 +29,7 @@ from typing import Any, Final, Protocol
 from weakref import WeakSet, WeakValueDictionary, ref
 
 from marram.api.embedded.db import open_db
-from marram.api.embedded.preloading import load_for_stores
+from marram.api.embedded.preloading import load_for_store
 from marram.errors import Closed, Locked, Moved, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.forks import in_child, notice_fork
@@ -102,7 +102,7 @@ class Sharing(OwnerConnector):
     ) -> None:
         """Nothing is opened before find()."""
         notice_fork()
-        load_for_stores()  # the renewal of a lease may be what opens the store here
+        load_for_store(directory, options.get("engine"))
         super().__init__(directory, options, linger_s, near_bytes)
         self.handles: WeakSet[Handle] = WeakSet()
         self.limits: Options = options_from(options)
@@ -127,6 +127,8 @@ class Sharing(OwnerConnector):
             self._adopt(self._owner_info())
         else:
             self.adopt_options()
+        # Another process may have just made the store, and the renewal of a lease may open it here.
+        load_for_store(self.name, self.options.get("engine"))
         self.limits = options_from(self.options)
 
     def store(self) -> Store | None:

@@ -28,6 +28,7 @@ from marram.server.node.context import Context
 from marram.server.node.maintenance.upkeep import EXPIRY_KEYS
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
+from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.testing.env import FakeEnv
 
@@ -66,7 +67,7 @@ class Instance:
         """Use take()."""
         self.is_reusable = True
         self.env = env = FakeEnv()
-        self.store = _Store.open("/data", env, _OPTIONS)
+        self.store = open_store("/data", env, _OPTIONS, kind=_Store)
         env.keeps_writes = False
         self.node = Node(self.store, Settings(), env, env, TABLE.values(), Context)
         self.pause_s = TICK_MS / 1000

@@ -16,6 +16,7 @@ from marram.storage.store.history.diverged import save_diverged
 from marram.storage.store.history.history import Mark
 from marram.storage.store.history.install import Installation
 from marram.storage.store.history.rollback import truncate
+from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from tests.cluster.replication.model_store import State
 from tests.simulated.disk import MemoryEnv
@@ -42,7 +43,7 @@ class RealStore:
 
     def __init__(self, env: MemoryEnv, options: Options) -> None:
         self.env = env
-        self.store = Store.open(DIRECTORY, env, options)
+        self.store = open_store(DIRECTORY, env, options)
         self.store.writer.may_block = False  # the simulation has no thread that could wait
         self.store.writer.expiry.is_active = False  # the shell knows of every batch
         self.history = self.store.history

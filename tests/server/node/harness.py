@@ -23,7 +23,7 @@ from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.session import Session
 from marram.server.node.settings import Settings
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 
@@ -149,7 +149,7 @@ class World:
         self.name = ""
         self.machine = machine or MemoryEnv()
         self.env = FaultyEnv(self.machine)
-        self.store = Store.open("/data", self.env, Options(**{**defaults, **options}))
+        self.store = open_store("/data", self.env, Options(**{**defaults, **options}))
         self.loop = FakeLoop(self.machine)
         self.settings = settings or Settings()
         self.node = Node(self.store, self.settings, self.env, self.loop, TABLE.values(), Context)

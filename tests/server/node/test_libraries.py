@@ -8,7 +8,7 @@ from marram.foundation.coding.batch import OWN_KEYSPACE
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.node.settings import Settings
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 from tests.server.node.harness import World
 from tests.server.node.replicas import Net, told
 
@@ -196,7 +196,7 @@ def test_a_backup_has_the_libraries() -> None:
     client = world.client()
     client("FUNCTION", "LOAD", COUNTER)
     client("BACKUP", "monday")
-    copy = Store.open("/backups/monday", world.machine, Options(engine=world.store.engine.name))
+    copy = open_store("/backups/monday", world.machine, Options(engine=world.store.engine.name))
     assert copy.engine.spaces[OWN_KEYSPACE].get(b"functions") == client("FUNCTION", "DUMP")
     copy.close()
     world.close()

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from marram.foundation.coding.entry import entry_of, is_expired
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, QUEUED, ErrorReply
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 from tests.depth import deep
 from tests.server.node.harness import ENGINES, Client, World
 
@@ -292,7 +292,7 @@ class Sessions(RuleBasedStateMachine):
         if self.world.store.has_uncommitted:
             return
         clone = self.world.machine.crash_clone(survival, seed)
-        store = Store.open("/data", clone, Options())
+        store = open_store("/data", clone, Options())
         now_ms = self.world.store.now_ms()
         for database in (0, 1):
             space = store.engine.spaces[database]

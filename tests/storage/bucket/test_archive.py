@@ -28,6 +28,7 @@ from marram.storage.bucket.segment import pack, unpack
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.bucket.uploader import OtherStore, Replaced, Uploader, upload_once
 from marram.storage.store.directory import make_directory
+from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup
 from marram.storage.tools.restore import RestorePoint
@@ -58,7 +59,7 @@ class World:
         return f"/data{next(self._names)}"
 
     def open(self, directory: str = "", **options: Any) -> Writer:
-        self.stores.append(Store.open(directory or self.directory(), self.env, Options(**options)))
+        self.stores.append(open_store(directory or self.directory(), self.env, Options(**options)))
         return Writer(self, self.stores[-1])
 
     def restore(

@@ -13,6 +13,7 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
+from marram.storage.store import opening
 from marram.storage.store.history.history import Mark
 from marram.storage.store.history.install import Installation
 from marram.storage.store.store import Store
@@ -28,7 +29,7 @@ State = dict[tuple[int, bytes], tuple[bytes, int, int]]
 def open_store(
     env: Env, engine: str = "memory", directory: str = DIRECTORY, **options: object
 ) -> Store:
-    return Store.open(directory, env, Options(**options_of(engine, **options)))
+    return opening.open_store(directory, env, Options(**options_of(engine, **options)))
 
 
 def put(store: Store, *keys: bytes, value: bytes = b"v") -> int:

@@ -17,7 +17,7 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import File
 from marram.foundation.options import Options
 from marram.storage.log.format import FRAME_MAGIC
-from marram.storage.store import recovery
+from marram.storage.store import opening, recovery
 from marram.storage.store.history.history import Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.convert import convert
@@ -670,7 +670,7 @@ def test_copies_continue_the_history_of_their_original(engine: str) -> None:
         copy = open_store(env, engine, directory)
         assert (copy.history.newest(), copy.epoch) == (newest, epoch)
         copy.close()
-    copy = Store.open("/data/fourth", env, Options())
+    copy = opening.open_store("/data/fourth", env, Options())
     assert (copy.history.newest(), copy.epoch) == (newest, 90)
     copy.close()
 

@@ -30,6 +30,7 @@ from marram.foundation.coding.position import Position
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.options import ENGINES, Options
 from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.store import opening
 from marram.storage.store.store import Store
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
@@ -39,7 +40,7 @@ DIRECTORY = "/data/db"
 
 
 def open_store(env: MemoryEnv, **options: object) -> Store:
-    return Store.open(DIRECTORY, env, Options(**options))  # type: ignore[arg-type]
+    return opening.open_store(DIRECTORY, env, Options(**options))  # type: ignore[arg-type]
 
 
 # -- P5: one owner ---------------------------------------------------------------------------------
@@ -393,7 +394,7 @@ def test_a_growing_log_starts_its_own_checkpoint() -> None:
 def test_a_checkpoint_that_found_no_room_is_not_tried_again_at_once() -> None:
     inner = MemoryEnv()
     env = FaultyEnv(inner, Fault("write", "*checkpoint.*", error=errno.ENOSPC, nth=2, times=None))
-    store = Store.open(DIRECTORY, env, Options(checkpoint_log_bytes=1000))
+    store = opening.open_store(DIRECTORY, env, Options(checkpoint_log_bytes=1000))
     store.wait(store.write(put_of(None, 0, b"k", b"x" * 5000)))
     assert store.checkpoint_due()
     with pytest.raises(StoreFull):
@@ -406,7 +407,7 @@ def test_a_checkpoint_that_found_no_room_is_not_tried_again_at_once() -> None:
 
 
 def test_a_checkpoint_is_due_at_once_if_the_data_shrank_while_the_last_one_failed() -> None:
-    store = Store.open(DIRECTORY, MemoryEnv(), Options(checkpoint_log_bytes=1000))
+    store = opening.open_store(DIRECTORY, MemoryEnv(), Options(checkpoint_log_bytes=1000))
     store.wait(store.write(put_of(None, 0, b"k", b"x" * 5000)))
 
     def shrink_and_fail(*_):

@@ -20,6 +20,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
+from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.storage.tools import waiting
 from marram.storage.tools.backup import backup, extend
@@ -43,7 +44,7 @@ class Written:
         self, env: Env, machine: MemoryEnv, options: Options, directory: str = "/data"
     ) -> None:
         self.env, self.machine = env, machine
-        self.store = Store.open(directory, env, options)
+        self.store = open_store(directory, env, options)
         self.id = self.store.store_id
         self.state: dict[bytes, bytes] = {}
         self.states: dict[int, dict[bytes, bytes]] = {}  # by position

@@ -9,6 +9,7 @@ from marram.foundation.coding.batch import PUT, Batch, expire, put
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.position import Position
 from marram.foundation.options import Options
+from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from marram.storage.tools.convert import convert
 from marram.storage.tools.verify import verify_directory
@@ -43,7 +44,7 @@ def files_of(env: MemoryEnv, directory: str) -> dict[str, bytes]:
 
 
 def opened(env: MemoryEnv, directory: str, engine: str | None = None) -> Store:
-    return Store.open(directory, env, Options(engine=engine, memtable_bytes=2000))
+    return open_store(directory, env, Options(engine=engine, memtable_bytes=2000))
 
 
 def filled(env: MemoryEnv, engine: str) -> Store:

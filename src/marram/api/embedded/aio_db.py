@@ -25,7 +25,7 @@ from typing import Any, NoReturn, ParamSpec, Self, TypeVar, overload
 from marram.api.aio_handle import AsyncHandle
 from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.embedded.db import BACKUP_ARGUMENTS, DB, open_db
-from marram.api.embedded.preloading import load_for_buckets, load_for_stores
+from marram.api.embedded.preloading import load_for_buckets, load_for_store
 from marram.api.embedded.snapshot import SnapshotReader
 from marram.api.embedded.transaction import ExclusiveReader, HeldLock
 from marram.api.embedded.worker import LoopCommitter, Worker, run_in_thread
@@ -76,7 +76,7 @@ def open_async(
     """
 
     async def opened() -> AsyncDB:
-        load_for_stores()
+        load_for_store(directory, engine)
         if not BACKUP_ARGUMENTS.isdisjoint(options):
             load_for_buckets()
         worker = Worker(env or posix_env(), "marram-commit")

@@ -23,6 +23,7 @@ from marram.storage.bucket.objects import check_apart
 from marram.storage.bucket.restore import Purpose, restore_if_empty
 from marram.storage.bucket.uploader import upload_once
 from marram.storage.engines.contract import Progress
+from marram.storage.store import opening
 from marram.storage.store.store import Store
 from marram.storage.tools.series import HOLDER
 
@@ -72,7 +73,7 @@ def open_store(
         purpose = Purpose.TAKE_OVER if is_home else Purpose.NEW_HISTORY
         restore_if_empty(source, path, purpose, options.engine)
     holder = "" if target is None else HOLDER
-    store = env.uninterrupted(partial(Store.open, path, env, options, holder))
+    store = env.uninterrupted(partial(opening.open_store, path, env, options, holder))
     if target is None:
         return store
     try:

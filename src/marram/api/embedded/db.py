@@ -32,7 +32,7 @@ from marram.api.embedded.key_methods import (
     no_replicas_error,
     signal_safe,
 )
-from marram.api.embedded.preloading import load_for_buckets, load_for_stores
+from marram.api.embedded.preloading import load_for_buckets, load_for_store
 from marram.api.embedded.snapshot import SnapshotReader
 from marram.api.embedded.transaction import (
     DBBatch,
@@ -75,9 +75,11 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.forks import notice_fork
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.paths import expand_home
+from marram.foundation.env.posix import PosixEnv
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import Options, options_from
 from marram.storage.engines.contract import SLICE_KEYS, Progress
+from marram.storage.store import opening
 from marram.storage.store.checkpoint.catch_up import catch_up
 from marram.storage.store.read import counting
 from marram.storage.store.read.counting import Counted
@@ -124,16 +126,14 @@ def open_db(
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError.
     """
     if env is None:
-        from marram.foundation.env.posix import PosixEnv
-
         env = PosixEnv()
     path = os.path.abspath(expand_home(os.fspath(directory)))
     if isinstance(path, bytes):
         raise InvalidArgument("give the directory as str")
     chosen = {"engine": engine, "durability": durability, "create": create, **options}
-    load_for_stores()
+    load_for_store(path, engine)
     if BACKUP_ARGUMENTS.isdisjoint(options):
-        store = env.uninterrupted(partial(Store.open, path, env, options_from(chosen)))
+        store = env.uninterrupted(partial(opening.open_store, path, env, options_from(chosen)))
     else:
         load_for_buckets()
         from marram.api.embedded.bucket import open_store

@@ -8,6 +8,7 @@ Threading: the caller's thread.
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
@@ -15,6 +16,9 @@ from typing import Final
 
 from marram.errors import UnsupportedFormat
 from marram.foundation.coding.compression import load_zstd
+from marram.foundation.env.paths import expand_home
+from marram.foundation.env.posix import posix_env
+from marram.storage.engines.choice import import_engine, import_lsm
 
 _FOR_BUCKETS: Final = (
     "marram.api.embedded.bucket",
@@ -24,9 +28,15 @@ _FOR_BUCKETS: Final = (
 )
 
 
+def load_for_store(directory: str | os.PathLike[str], engine: str | None) -> None:
+    """Import what opening the store in this directory may need. engine: as in the options."""
+    _load_for_stores()
+    import_engine(posix_env(), os.path.abspath(expand_home(os.fspath(directory))), engine)
+
+
 @cache
-def load_for_stores() -> None:
-    """Import what opening a store may need: only its files say whether it uses zstd."""
+def _load_for_stores() -> None:
+    """Import what any store may need: only its files say whether it uses zstd."""
     with suppress(UnsupportedFormat):
         load_zstd()
     with suppress(ImportError):
@@ -34,7 +44,8 @@ def load_for_stores() -> None:
 
 
 def load_for_buckets() -> None:
-    """Import what backups at a URL may need."""
+    """Import what backups at a URL may need. A restored store may have either engine."""
+    import_lsm()
     for name in _FOR_BUCKETS:
         with suppress(ImportError):
             import_module(name)

@@ -42,7 +42,7 @@ from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
 from marram.storage.store.checkpoint.catch_up import catch_up
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 
 CONNECT_TIMEOUT_S = 10.0
 _TICK_S = 0.1
@@ -157,7 +157,7 @@ class Embedded:
         self.label: str = os.path.basename(path) or path
         self.goodbye = "Shutting down..."
         self.on_push: Callable[[Push], None] = lambda push: None
-        self._store = Store.open(path, env, Options(create=create, engine=engine))
+        self._store = open_store(path, env, Options(create=create, engine=engine))
         catch_up(self._store)
         self._loop = _EventLoop(env)
         self._node = Node(

@@ -3,6 +3,8 @@
 An existing store's engine is recognised by its checkpoint file, which is a sorted table for the
 memory engine and a manifest for the lsm engine.
 
+The lsm engine is imported only where it is needed: it has as many modules as the rest of a store.
+
 Not here: what an engine does (contract.py).
 Threading: one thread, which holds the directory's lock.
 """
@@ -10,36 +12,68 @@ Threading: one thread, which holds the directory's lock.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 
-from marram.errors import InvalidArgument
+from marram.errors import Corruption, Error, InvalidArgument, UnsupportedFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.engine import Engine
-from marram.storage.engines.lsm import verify as tree
-from marram.storage.engines.lsm.engine import LsmEngine
-from marram.storage.engines.lsm.versions import manifest
-from marram.storage.engines.lsm.write.loading import write_store
 from marram.storage.engines.memory import checkpoint
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.sstable.block import Row
-from marram.storage.engines.sstable.format import MAGIC
+from marram.storage.engines.sstable.format import MAGIC, has_header
 from marram.storage.engines.sstable.reader import Table
+from marram.storage.log.format import FILE_HEADER_SIZE, MANIFEST, unpack_header
 
 MEMORY = MemoryEngine.name
 LSM = "lsm"
 
 
 def engine_of(env: Env, directory: str, generation: int) -> str:
-    """Return the name of the engine that wrote checkpoint.N. Raises Corruption, OSError."""
-    file = checkpoint.open_checkpoint(env, layout.checkpoint_path(directory, generation))
+    """Return the name of the engine that wrote checkpoint.N.
+
+    Raises Corruption if the file is missing, or is of neither; UnsupportedFormat, OSError.
+    """
+    path = layout.checkpoint_path(directory, generation)
+    file = checkpoint.open_checkpoint(env, path)
     try:
-        if file.read(len(MAGIC), 0) == MAGIC:
-            return MEMORY
+        data = file.read(FILE_HEADER_SIZE, 0)
     finally:
         file.close()
-    return manifest.engine_of(env, directory, generation)
+    if data.startswith(MAGIC):
+        return MEMORY
+    if data.startswith(MANIFEST.magic):
+        return LSM
+    if not has_header(data):  # else it is a table with a damaged magic
+        try:
+            unpack_header(data, MANIFEST)
+        except UnsupportedFormat as error:
+            raise UnsupportedFormat(f"{path}: {error}") from None
+    raise Corruption("neither a sorted table nor a manifest", path, 0)
+
+
+def import_engine(env: Env, directory: str, wanted: str | None) -> None:
+    """Import what the store in a directory needs, before a thread of marram's opens it.
+
+    See rule threads-import-nothing. wanted: the engine that the options name, if any. It needs no
+    lock, and leaves all errors to the opening.
+    """
+    found = None
+    with suppress(Error, OSError, ValueError):
+        generation = layout.read_version(env, directory)
+        found = LSM  # in case the store's owner replaces the checkpoint right now
+        found = engine_of(env, directory, generation)
+    if LSM in (wanted, found):
+        import_lsm()
+
+
+def import_lsm() -> None:
+    """Import all of the lsm engine."""
+    import marram.storage.engines.lsm.engine
+    import marram.storage.engines.lsm.verify
+    import marram.storage.engines.lsm.write.loading  # noqa: F401
 
 
 def state_of(
@@ -58,6 +92,8 @@ def state_of(
             ), None
         finally:
             file.close()
+    from marram.storage.engines.lsm import verify as tree
+
     origin, tables, blobs = tree.listed(env, directory, generation, store_id)
     names = [f"{meta.number}.sst" for meta in tables] + [f"{ref.number}.blob" for ref in blobs]
     return origin, names
@@ -77,6 +113,8 @@ def load(
             "`marram convert` makes a copy with another engine"
         )
     if found == LSM:
+        from marram.storage.engines.lsm.engine import LsmEngine
+
         return LsmEngine.load(env, directory, generation, store_id, options)
     engine = MemoryEngine()
     origin = checkpoint.load_checkpoint(env, directory, generation, store_id, engine.spaces)
@@ -88,6 +126,8 @@ def write_first(
 ) -> None:
     """Write checkpoint.0, and the files it lists, from rows in table order. Raises OSError."""
     if options.engine == LSM:
+        from marram.storage.engines.lsm.write.loading import write_store
+
         write_store(env, directory, options, origin, slices)
     else:
         checkpoint.write_checkpoint(env, directory, 0, origin, slices, options.compression)

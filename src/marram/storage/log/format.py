@@ -65,6 +65,11 @@ class FileKind(NamedTuple):
 
 LOG = FileKind("log", b"marramLG", 1, (KIND_BATCHES, KIND_MARK), b"")
 
+KIND_LISTING = 3
+KIND_EDIT = 4
+MANIFEST = FileKind("manifest", b"marramMF", 1, (KIND_MARK, KIND_LISTING, KIND_EDIT), b"marramMF")
+"""The lsm engine's manifest (engines/lsm/versions/manifest.py) is a file of frames, too."""
+
 
 class LogHeader(NamedTuple):
     """The file header of a log; a manifest has the same fields.

@@ -1,6 +1,7 @@
 """The durable store: one directory, one owner, one order of batches.
 
-store.py        Store: opens the directory and puts the parts together; start reading here
+opening.py      opens a directory, and passes in its engine and eviction; start reading here
+store.py        Store: builds the parts of an open store, and closes them
 access.py       its compiled half: positions, reads, snapshots and writes
 write/          the write path and group commit
 read/           readers, counts and the change feed
@@ -8,7 +9,8 @@ clock.py        the clock that deadlines are measured by
 removal/        expiry and eviction
 room/           whether a write may go in: the memory limit, and room on the disk
 checkpoint/     checkpoints and log files
-recovery.py     opening: from the files to a map
+recovery.py     from the files to a map
+creation.py     writes the first generation of a new store
 directory.py    creates and empties a store's directory
 compression.py  the file that remembers how blocks are compressed
 history/        what replication needs

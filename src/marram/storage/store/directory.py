@@ -4,7 +4,7 @@ A copy of a store (a backup, a restore, a conversion) is made in a new directory
 leaves nothing behind, so the same command can be run again. If a crash interrupts it, a marker file
 stays: the rest then counts neither as a store nor as empty, and the next copy removes it.
 
-Not here: the files of a store (recovery.py).
+Not here: the files of a store (creation.py, recovery.py).
 Threading: any thread. Two callers may race to create the same directory, which is harmless.
 """
 

@@ -1,4 +1,4 @@
-"""Opening: recovers a store from its files, or creates the first generation of a new one.
+"""Recovery: makes the map and the log of a store from its files.
 
 Recovery loads the checkpoint that `version` names, and replays the logs after it. The result is a
 prefix of the commit order that has every synced batch (P1, P2).
@@ -13,31 +13,31 @@ gap. They have no influence on what is recovered, or on whether recovery succeed
 
 A directory that has foreign files is never made into a store.
 
-Not here: the formats (log/, engines/sstable/).
+Not here: the formats (log/, engines/sstable/), and making a new store (creation.py).
 Threading: runs alone, under the directory's lock.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable
 
 from marram.errors import Corruption, NotAStore
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote
 from marram.foundation.options import Options
-from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.engine import Engine
-from marram.storage.engines.sstable.block import Row
 from marram.storage.log.format import FILE_HEADER_SIZE, LogHeader
 from marram.storage.log.reader import LogReader, ends_before, read_header
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import read_ahead
-from marram.storage.store.compression import with_compression, write_compression
 
 _logger = logging.getLogger("marram.recovery")
+
+LoadEngine = Callable[[Env, str, int, bytes, Options], tuple[Engine, Origin]]
+"""load(env, directory, generation, store_id, options): the engine, as that generation begins."""
 
 
 class Recovered:
@@ -77,60 +77,6 @@ class Recovered:
         self.replayed_batches = replayed_batches
         self.cut_bytes = cut_bytes
         self.removed = removed
-
-
-def create_store(env: Env, directory: str, options: Options) -> None:
-    """Make a new, empty store: durable when this returns. Raises OSError."""
-    for name in env.list_dir(directory):
-        if name == layout.UPGRADE:
-            layout.remove_folder(env, f"{directory}/{name}")
-        elif layout.is_ours(name) and not (
-            name in (layout.LOCK, layout.TABLES) or layout.is_diverged(name)
-        ):
-            env.remove(f"{directory}/{name}")  # left by a creation that a crash cut short
-    # Time 0: a replica's clock must continue from its primary's, whatever the wall clock says here.
-    origin = Origin(env.random_bytes(16), epoch=1, sequence=0, time_ms=0)
-    write_first_generation(env, directory, options, origin, [])
-
-
-def write_first_generation(
-    env: Env,
-    directory: str,
-    options: Options,
-    origin: Origin,
-    slices: Iterable[list[Row]],
-    epoch: int = 0,
-    closed_ms: int = 0,
-) -> None:
-    """Make generation 0 of a store from rows in order: durable when this returns.
-
-    options.engine: the new store's; None for the memory engine.
-    epoch, closed_ms: as for start_first_log().
-    """
-    options = with_compression(env, directory, options)
-    write_compression(env, directory, options.compression)
-    engines.write_first(env, directory, options, origin, slices)
-    start_first_log(env, directory, origin, epoch, closed_ms)
-
-
-def start_first_log(
-    env: Env, directory: str, origin: Origin, epoch: int = 0, closed_ms: int = 0
-) -> None:
-    """Write logfile.0 and then `version`, durably. That makes a store of a checkpoint.0.
-
-    epoch: the store's, if it is higher than that of its last batch.
-    closed_ms: for a backup, a time after its last batch. The log begins and is closed at that time.
-    """
-    header = header_at(origin, 0, max(epoch, origin.epoch))
-    if closed_ms:
-        header = header._replace(time_ms=closed_ms)
-    log = LogWriter.create(env, directory, header, 0, spare=0)  # recovery truncates spare space
-    if closed_ms:
-        log.mark(origin.sequence, header.epoch, closed_ms)
-        log.trim()
-    log.close()
-    layout.write_version(env, directory, 0)
-    layout.switch_version(env, directory)
 
 
 def header_at(origin: Origin, number: int, epoch: int) -> LogHeader:
@@ -174,7 +120,13 @@ def is_store(env: Env, directory: str) -> bool:
 
 
 def recover(
-    env: Env, directory: str, note: CloseNote | None, options: Options, *, is_held: bool = False
+    env: Env,
+    directory: str,
+    note: CloseNote | None,
+    options: Options,
+    load: LoadEngine,
+    *,
+    is_held: bool = False,
 ) -> Recovered:
     """Recover the store in `directory`.
 
@@ -195,7 +147,7 @@ def recover(
         older = [number for number in found["logfile"] if number < generation]
         kept = kept_headers(env, directory, headers[0], older)
     ahead_ms = read_ahead(env, directory)
-    engine, origin = engines.load(env, directory, generation, headers[0].store_id, options)
+    engine, origin = load(env, directory, generation, headers[0].store_id, options)
     state = replay_logs(env, directory, engine, origin, headers, note)
     removed: list[str] = []
     if options.read_only:

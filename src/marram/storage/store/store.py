@@ -1,7 +1,7 @@
 """The store: one directory, one owner, one order of batches.
 
-Store opens a directory, puts the parts together, makes checkpoints, and closes. Everything above
-it, the embedded DB and the server's node, reads and changes data through it alone.
+Store builds its parts on a recovered directory, makes checkpoints, and closes. Everything above it,
+the embedded DB and the server's node, reads and changes data through it alone.
 
 After close(), every read and write raises Closed, also through a reader or a snapshot. A store that
 is garbage-collected while open is closed, with a ResourceWarning.
@@ -9,7 +9,7 @@ is garbage-collected while open is closed, with a ResourceWarning.
 hand_over() closes a store that other threads are using, so that another process can open it. They
 get Moved, and only from calls that have changed nothing. Snapshots go on in the old state.
 
-Not here: reads, snapshots and writes (access.py), and when a checkpoint is due (room/pace.py).
+Not here: opening a directory (opening.py); reads, snapshots and writes (access.py).
 Threading: any thread. follow() and lead() are called by the one thread that follows the primary.
 This module is not compiled: a caller on a program's main thread has to be `shielded`.
 """
@@ -20,40 +20,35 @@ import contextlib
 import logging
 import sys
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
-from marram.errors import BackupFailed, Closed, Forked, Moved, OutOfMemory, StoreFailed
+from marram.errors import BackupFailed, Closed, Forked, Moved, StoreFailed
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch
 from marram.foundation.coding.entry import NEVER_MS, entry_of
 from marram.foundation.env.api import Env
 from marram.foundation.env.forks import fork_count, in_child
-from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.engines.closed import ClosedEngine
 from marram.storage.engines.contract import Absent, Origin, Progress, Range
 from marram.storage.engines.engine import Engine
-from marram.storage.store import recovery
 from marram.storage.store.access import StoreAccess
 from marram.storage.store.checkpoint.checkpointer import Checkpointer
 from marram.storage.store.checkpoint.generations import Generations
 from marram.storage.store.checkpoint.log_files import LogFiles
 from marram.storage.store.checkpoint.retention import Retention
 from marram.storage.store.clock import StoreClock, watch_clocks
-from marram.storage.store.compression import with_compression, write_compression
-from marram.storage.store.directory import prepare_directory
-from marram.storage.store.earlier.upgrade import readable, upgrade
 from marram.storage.store.history.history import History
-from marram.storage.store.removal.eviction import Eviction
+from marram.storage.store.recovery import Recovered
 from marram.storage.store.removal.expiry import Expiry
 from marram.storage.store.room.pace import Pace
 from marram.storage.store.room.policy import rules_of
 from marram.storage.store.room.reserve import DiskReserve
-from marram.storage.store.room.room import Room
+from marram.storage.store.room.room import Room, Victims
 from marram.storage.store.write.group_commit import GroupCommit
 from marram.storage.store.write.invalidation import version_writer_for
 from marram.storage.store.write.positions import LogPositions
@@ -105,9 +100,10 @@ class Store(StoreAccess):
         env: Env,
         options: Options,
         lock: DirectoryLock,
-        recovered: recovery.Recovered,
+        recovered: Recovered,
+        make_eviction: Callable[[Callable[[], int]], Victims],
     ) -> None:
-        """Use Store.open()."""
+        """Use open_store(). make_eviction: gets the store's clock."""
         self._forks = fork_count()
         self.directory = directory
         self.options = options
@@ -132,7 +128,7 @@ class Store(StoreAccess):
         self.generations = Generations(
             env, directory, group_commit, clock, self.logs, retention, recovered
         )
-        expiry, eviction = Expiry(clock.now_ms, self.watch_clocks), Eviction(clock.now_ms)
+        expiry, eviction = Expiry(clock.now_ms, self.watch_clocks), make_eviction(clock.now_ms)
 
         def delete_expired() -> None:  # the one circle: writes start checkpoints, and those write
             writer.delete_expired()
@@ -179,62 +175,26 @@ class Store(StoreAccess):
 
     # -- opening ---------------------------------------------------------------------------------
 
-    @classmethod
-    def open(cls, directory: str, env: Env, options: Options, holder: str = "") -> Store:
-        """Open the store in `directory`, an absolute path; create it if the options say so.
-
-        holder: a reader for which the old logs are kept, until it moves its hold (History.hold).
-        Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError.
-        """
-        prepare_directory(env, directory, options)
-        writes = not options.read_only
-        lock = DirectoryLock.acquire(env, directory, write=writes, alone=writes)
-        env = lock.env  # from here on: no other directory at that path is touched
-        try:
-            if writes:
-                invalidate_all(env, directory)
-            note = lock.read_note()
-            options = with_compression(env, directory, options)
-            if not recovery.is_store(env, directory):
-                if note is not None:  # left from a store whose files were removed
-                    lock.forget_note()
-                    note = None
-                recovery.create_store(env, directory, options)
-            elif writes:
-                note = upgrade(lock, directory, options, note)
-            else:
-                env, note = readable(env, directory, note)
-            recovered = recovery.recover(env, directory, note, options, is_held=bool(holder))
-            if not options.read_only:
-                with contextlib.suppress(OSError):  # a full disk must not keep the store closed
-                    write_compression(env, directory, options.compression)
-                lock.write_owner()
-        except BaseException as error:
-            lock.release()
-            if type(error) is MemoryError:
-                why = f"not enough memory to open {directory}; its files are as they were"
-                raise OutOfMemory(why) from error
-            raise
-        store = cls(directory, env, options, lock, recovered)
-        _open_stores.add(store)
-        if options.read_only:
-            with store.lock:
-                store.writer.refuse(f"{directory} was opened for reading")
-            return store
-        since = store.engine.spaces[OWN_KEYSPACE].get(ARRIVES_KEY)
+    def start(self, holder: str) -> None:
+        """Start the background work, unless the store is only read. holder: as for open_store()."""
+        _open_stores.add(self)
+        if self.options.read_only:
+            with self.lock:
+                self.writer.refuse(f"{self.directory} was opened for reading")
+            return
+        since = self.engine.spaces[OWN_KEYSPACE].get(ARRIVES_KEY)
         if since is not None:  # before anything is compacted
-            store.serve(None, int(entry_of(since).value))
-        store.watch_clocks()
+            self.serve(None, int(entry_of(since).value))
+        self.watch_clocks()
         if holder:
-            store.history.hold(holder, store.history.oldest)
-        store.generations.open()
-        store.logs.open()
-        store.engine.open(store.checkpointer.context, store.group_commit.fail)
-        store.reserve.open()
-        if store.room.max_bytes:
-            with store.lock, contextlib.suppress(OSError):  # warns if the store is above its limit
-                store.room.keep_up(store.engine)
-        return store
+            self.history.hold(holder, self.history.oldest)
+        self.generations.open()
+        self.logs.open()
+        self.engine.open(self.checkpointer.context, self.group_commit.fail)
+        self.reserve.open()
+        if self.room.max_bytes:
+            with self.lock, contextlib.suppress(OSError):  # warns if the store is above its limit
+                self.room.keep_up(self.engine)
 
     def set_address(self, address: str) -> None:
         """Record in LOCK where this store is served, for processes that find it locked."""

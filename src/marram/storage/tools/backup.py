@@ -39,8 +39,9 @@ from marram.storage.log.reader import FrameReader, mark_before
 from marram.storage.log.writer import GROW_MAX, LogWriter
 from marram.storage.store.clock import write_ahead
 from marram.storage.store.compression import write_compression
+from marram.storage.store.creation import start_first_log, write_first_generation
 from marram.storage.store.directory import new_directory
-from marram.storage.store.recovery import log_headers, start_first_log, write_first_generation
+from marram.storage.store.recovery import log_headers
 from marram.storage.store.store import Store
 from marram.storage.tools.waiting import lock_backup
 

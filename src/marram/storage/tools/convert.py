@@ -34,6 +34,7 @@ from marram.storage.engines.sstable.block import Row
 from marram.storage.store import recovery
 from marram.storage.store.clock import StoreClock, read_ahead, write_ahead
 from marram.storage.store.compression import with_compression
+from marram.storage.store.creation import write_first_generation
 from marram.storage.store.directory import new_directory
 from marram.storage.store.earlier.upgrade import readable
 
@@ -153,7 +154,7 @@ def _write(
     try:
         slices = rows_of(pin, origin.time_ms, _NO_LOCK, check, progress)
         own = origin._replace(store_id=env.random_bytes(16))  # a new id; the header says why
-        recovery.write_first_generation(env, target, options, own, map(counted, slices), epoch)
+        write_first_generation(env, target, options, own, map(counted, slices), epoch)
     finally:
         engine.release(pin)
     assert options.engine is not None

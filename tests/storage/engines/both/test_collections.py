@@ -17,6 +17,7 @@ from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, entry_of, fla
 from marram.foundation.coding.live import decoded
 from marram.foundation.native.elements import read_steps, step
 from marram.foundation.options import Options
+from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
 from tests.depth import SEED, deep
 from tests.foundation.coding.edits import TYPES, Edits
@@ -33,7 +34,7 @@ class History:
         self.random = Random(seed)
         self.env = MemoryEnv()
         self.options = Options(engine=engine)  # type: ignore[arg-type]
-        self.store = Store.open("/data", self.env, self.options)
+        self.store = open_store("/data", self.env, self.options)
         self.type = type_
         self.edits = Edits(type_, self.random)
         self.model = decoded(None, type_, 0)
@@ -104,7 +105,7 @@ def test_snapshots_and_checkpoints_keep_their_state_while_a_collection_changes(
         history.check_the_newest(store)
         store.sync()
         with closing(
-            Store.open("/data", history.env.crash_clone(0.0, seed), history.options)
+            open_store("/data", history.env.crash_clone(0.0, seed), history.options)
         ) as again:
             history.check_the_newest(again)
         monkeypatch.undo()
@@ -118,12 +119,12 @@ def test_a_change_after_a_new_deadline_does_not_reach_a_collection_that_is_being
     env, options = MemoryEnv(), Options(engine=engine)  # type: ignore[arg-type]
     pushes = [edit(keyspace, b"list", LIST, step(PUSH_TAIL, [b"x"])) for keyspace in (0, 1)]
     todo = [Batch(None, [expire(1, b"list", FAR_MS), pushes[1]])]
-    with closing(Store.open("/data", env, options)) as store:
+    with closing(open_store("/data", env, options)) as store:
         store.write(Batch(None, pushes))
         # The first pause comes after keyspace 0 is written, and before keyspace 1.
         monkeypatch.setattr(env, "pause", lambda: todo and store.write(todo.pop()))
         store.checkpoint()
     assert not todo
-    with closing(Store.open("/data", env, options)) as store:
+    with closing(open_store("/data", env, options)) as store:
         found = flat(entry_of(store.engine.spaces[1].get(b"list") or b""))
         assert found.value == step(PUSH_TAIL, [b"x", b"x"])

@@ -24,7 +24,7 @@ from marram.storage.engines.lsm.write.new_files import NewFiles, NewTable, table
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table
-from marram.storage.store.recovery import start_first_log
+from marram.storage.store.creation import start_first_log
 from tests.simulated.disk import MemoryEnv
 
 DIRECTORY = "/db"

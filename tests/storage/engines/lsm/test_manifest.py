@@ -18,16 +18,13 @@ from hypothesis import strategies as st
 from marram.errors import Corruption, InvalidArgument, StoreFailed, StoreFull, UnsupportedFormat
 from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.layout import checkpoint_path
+from marram.storage.engines.choice import engine_of
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm.versions import manifest as module
 from marram.storage.engines.lsm.versions.manifest import (
-    KIND_EDIT,
-    KIND_LISTING,
-    MANIFEST,
     LoadedManifest,
     Manifest,
     Record,
-    engine_of,
     load,
 )
 from marram.storage.engines.lsm.versions.meta import TableMeta
@@ -37,8 +34,11 @@ from marram.storage.log.format import (
     FRAME_HEADER_SIZE,
     FRAME_MAGIC,
     KIND_BATCHES,
+    KIND_EDIT,
+    KIND_LISTING,
     KIND_MARK,
     LOG,
+    MANIFEST,
     FileKind,
     LogHeader,
     pack_header,

@@ -21,7 +21,7 @@ from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.pins import Snapshot
 from marram.storage.engines.sstable.block import Row
 from marram.storage.engines.sstable.writer import TableWriter
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 from tests.depth import deep
 from tests.simulated.disk import MemoryEnv
 
@@ -98,7 +98,7 @@ def test_a_snapshot_by_column_is_the_snapshot_by_row(seed: int) -> None:
             change = rng.choice((put(0, key, b"new"), delete(0, key), expire(0, key, 9)))
             engine.apply(Batch(None, [change]), sequence)
 
-    store = Store.open("/db", MemoryEnv(), Options())
+    store = open_store("/db", MemoryEnv(), Options())
     expected = [row for rows in rows_of(pin, 100, store.lock, store.check_open) for row in rows]
     store.close()
 
@@ -189,7 +189,7 @@ def test_a_key_that_was_deleted_during_a_checkpoint_and_written_again_stays(
 ) -> None:
     monkeypatch.setattr(checkpoint, "_SLICE", 1)
     monkeypatch.setattr(checkpoint, "_COPIES", 1)
-    store = Store.open("/db", MemoryEnv(), Options())
+    store = open_store("/db", MemoryEnv(), Options())
     for key in (b"a", b"b"):
         store.write(put_of(None, 0, key, b"old"))
     deletion = [delete_of(None, 0, b"b")]

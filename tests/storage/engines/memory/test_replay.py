@@ -23,7 +23,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.options import Options
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
-from marram.storage.store.store import Store
+from marram.storage.store.opening import open_store
 from tests.depth import deep
 from tests.simulated.disk import MemoryEnv
 
@@ -142,7 +142,7 @@ def test_a_memtable_is_replayed_to_the_state_that_apply_left(
 ) -> None:
     options = Options(engine="lsm")
     env = MemoryEnv()
-    store = Store.open("/db", env, options)
+    store = open_store("/db", env, options)
     for batch in flushed:
         store.write(Batch(None, batch))
     store.checkpoint()
@@ -152,7 +152,7 @@ def test_a_memtable_is_replayed_to_the_state_that_apply_left(
     expected = lsm_state(store.engine, len(flushed), last)
     store.close()
 
-    store = Store.open("/db", env, options)
+    store = open_store("/db", env, options)
 
     assert lsm_state(store.engine, len(flushed), last) == expected
     store.close()

@@ -29,7 +29,7 @@ from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.wrappers import EnvWrapper
 from marram.foundation.options import Options
 from marram.storage.engines import choice as engines
-from marram.storage.log.format import FILE_HEADER_SIZE, LOG, unpack_header
+from marram.storage.log.format import FILE_HEADER_SIZE, LOG, MANIFEST, unpack_header
 from marram.storage.store import recovery
 from marram.storage.store.earlier import formats_0_1
 
@@ -110,7 +110,9 @@ def _translate(env: Env, directory: str, options: Options, note: CloseNote | Non
     """Write the whole store to the folder in the current formats, durably."""
     folder = f"{directory}/{layout.UPGRADE}"
     through, note = readable(env, directory, note)
-    found = recovery.recover(through, directory, note, replace(options, read_only=True))
+    found = recovery.recover(
+        through, directory, note, replace(options, read_only=True), engines.load
+    )
     found.log.close()
     found.engine.close()
     generation, logs = found.generation, [header.number for header in found.kept]
@@ -199,9 +201,7 @@ class EarlierFiles(EnvWrapper):
         if layout.table_number(name) is None and layout.blob_number(name) is None:
             if not layout.numbered([name])["checkpoint"]:
                 return None
-            from marram.storage.engines.lsm.versions.manifest import MAGIC, MANIFEST  # loads much
-
-            if file.read(len(MAGIC), 0) == MAGIC:
+            if file.read(len(MANIFEST.magic), 0) == MANIFEST.magic:
                 return formats_0_1.translated(file, MANIFEST)
         return formats_0_1.resealed(file)
 

@@ -19,7 +19,7 @@ compaction changes no answer.
 
 Not here: the framing (log/), an edit's bytes (edit.py), and the switch to a new generation.
 
-Threading: append() by one thread at a time; load() and engine_of() by any.
+Threading: append() by one thread at a time; load() by any.
 """
 
 from __future__ import annotations
@@ -39,27 +39,21 @@ from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Origin
 from marram.storage.engines.lsm.versions.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.versions.version import Counts, Version, VersionEdit
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, U64_LIMIT
-from marram.storage.engines.sstable.format import MAGIC as TABLE_MAGIC
-from marram.storage.engines.sstable.format import has_header
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,
+    KIND_EDIT,
+    KIND_LISTING,
     KIND_MARK,
-    FileKind,
+    MANIFEST,
     FrameHeader,
     LogHeader,
     pack_header,
-    unpack_header,
 )
 from marram.storage.log.reader import FrameReader, read_header
 from marram.storage.log.writer import FrameWriter
 
 _logger = logging.getLogger("marram.recovery")
-
-MAGIC = b"marramMF"
-KIND_LISTING = 3
-KIND_EDIT = 4
-MANIFEST = FileKind("manifest", MAGIC, 1, (KIND_MARK, KIND_LISTING, KIND_EDIT), MAGIC)
 
 # next table u64, bits of the keyspaces whose counts are known u16
 _FIXED = struct.Struct("<QH")
@@ -108,29 +102,6 @@ class LoadedManifest(NamedTuple):
     records: int
     vouched: bool
     chain: int
-
-
-def engine_of(env: Env, directory: str, generation: int) -> str:
-    """Return the engine that wrote checkpoint.N: "memory" or "lsm".
-
-    Raises Corruption if the file is missing, or is of neither.
-    """
-    path = checkpoint_path(directory, generation)
-    file = _open(env, path)
-    try:
-        data = file.read(FILE_HEADER_SIZE, 0)
-    finally:
-        file.close()
-    if data.startswith(MAGIC):
-        return "lsm"
-    if data.startswith(TABLE_MAGIC):
-        return "memory"
-    if not has_header(data):  # else it is a table with a damaged magic
-        try:
-            unpack_header(data, MANIFEST)
-        except UnsupportedFormat as error:
-            raise UnsupportedFormat(f"{path}: {error}") from None
-    raise Corruption("neither a sorted table nor a manifest", path, 0)
 
 
 def load(env: Env, directory: str, number: int, store_id: bytes) -> LoadedManifest:

@@ -1,0 +1,69 @@
+"""Opens a store: locks its directory, recovers it, and passes in what the core leaves open.
+
+Store and all that it imports know no particular engine but the memory engine, no way to choose keys
+for eviction, and no format but the current one. This module passes those in, and `lint-imports`
+checks that it stays so.
+
+Not here: recovery (recovery.py), and the open store (store.py).
+Threading: any thread. One of marram's own needs choice.import_engine() to have been called.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from marram.errors import OutOfMemory
+from marram.foundation.env.api import Env
+from marram.foundation.env.key_versions import invalidate_all
+from marram.foundation.env.lock import DirectoryLock
+from marram.foundation.options import Options
+from marram.storage.engines import choice as engines
+from marram.storage.store.compression import with_compression, write_compression
+from marram.storage.store.creation import create_store
+from marram.storage.store.directory import prepare_directory
+from marram.storage.store.earlier.upgrade import readable, upgrade
+from marram.storage.store.recovery import is_store, recover
+from marram.storage.store.removal.eviction import Eviction
+from marram.storage.store.store import Store
+
+
+def open_store(
+    directory: str, env: Env, options: Options, holder: str = "", kind: type[Store] = Store
+) -> Store:
+    """Open the store in `directory`, an absolute path; create it if the options say so.
+
+    holder: a reader for which the old logs are kept, until it moves its hold (History.hold).
+    Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError.
+    """
+    prepare_directory(env, directory, options)
+    writes = not options.read_only
+    lock = DirectoryLock.acquire(env, directory, write=writes, alone=writes)
+    env = lock.env  # from here on: no other directory at that path is touched
+    try:
+        if writes:
+            invalidate_all(env, directory)
+        note = lock.read_note()
+        options = with_compression(env, directory, options)
+        if not is_store(env, directory):
+            if note is not None:  # left from a store whose files were removed
+                lock.forget_note()
+                note = None
+            create_store(env, directory, options)
+        elif writes:
+            note = upgrade(lock, directory, options, note)
+        else:
+            env, note = readable(env, directory, note)
+        recovered = recover(env, directory, note, options, engines.load, is_held=bool(holder))
+        if writes:
+            with contextlib.suppress(OSError):  # a full disk must not keep the store closed
+                write_compression(env, directory, options.compression)
+            lock.write_owner()
+    except BaseException as error:
+        lock.release()
+        if type(error) is MemoryError:
+            why = f"not enough memory to open {directory}; its files are as they were"
+            raise OutOfMemory(why) from error
+        raise
+    store = kind(directory, env, options, lock, recovered, Eviction)
+    store.start(holder)
+    return store
