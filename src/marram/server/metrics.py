@@ -403,7 +403,7 @@ def _about_shard(membership: Membership) -> Iterator[Metric]:
     yield _counter("elections", "Elections that this node won.", membership.elections)
 
 
-def _about_lsm(figures: dict[str, Any] | None) -> Iterator[Metric]:
+def _about_lsm(figures: Mapping[str, Any] | None) -> Iterator[Metric]:
     """Yield the metrics for Store.stats()["lsm"]; none for another engine."""
     if figures is None:
         return

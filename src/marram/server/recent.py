@@ -20,6 +20,7 @@ from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.node.node import Node
 from marram.server.node.reports.process import usage
 from marram.storage.log.figures import Figures
+from marram.storage.store.stats import StoreStats
 from marram.storage.store.store import Store
 
 EVERY_S: Final = 2
@@ -100,12 +101,12 @@ class Recent:
             )
         )
 
-    def _disk_bytes(self, figures: dict[str, Any]) -> int:
+    def _disk_bytes(self, figures: StoreStats) -> int:
         """Return the size of the store's files, leaving out the small ones."""
-        logs: int = figures["log"]["bytes"] + figures["history"]["kept_bytes"]
+        logs = figures["log"]["bytes"] + figures["history"]["kept_bytes"]
         if "lsm" in figures:
             lsm = figures["lsm"]
-            return int(logs + lsm["table_bytes"] + lsm["blobs"]["bytes"])
+            return logs + lsm["table_bytes"] + lsm["blobs"]["bytes"]
         path = layout.checkpoint_path(self._store.directory, figures["generation"])
         try:
             with closing(self._env.open(path)) as checkpoint:

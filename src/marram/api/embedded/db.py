@@ -246,7 +246,7 @@ class DB(KeyMethods, Handle):
     def stats(self) -> dict[str, Any]:
         """Return statistics of the store, as nested dicts; the names include units."""
         self._store.group_commit.check_not_closed()
-        return self._store.stats()
+        return dict(self._store.stats())
 
     @shielded
     def close(self) -> None:

@@ -21,7 +21,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from marram.errors import Interrupted, InvalidArgument, StoreFailed, UnsupportedFormat
 from marram.foundation.env.api import Task
@@ -31,6 +31,9 @@ from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.bucket.uploader import NewCopy, OtherStore, Replaced, Uploader
 from marram.storage.store.store import Store
 from marram.storage.store.write.writer import CLOSING
+
+if TYPE_CHECKING:
+    from marram.storage.store.stats import BackupStats
 
 _logger = logging.getLogger("marram.backup")
 
@@ -145,7 +148,7 @@ class ContinuousBackup:
                 store.wait(store.last)
         return self.close()
 
-    def figures(self) -> dict[str, Any]:
+    def figures(self) -> BackupStats:
         """Return the statistics; see server/node/maintenance/backups.py."""
         uploader, job, end = self._uploader, self._job, self._uploader.end
         return {

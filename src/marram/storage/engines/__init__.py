@@ -6,6 +6,7 @@ memory/      the memory engine: the whole map in memory, and checkpoints of it o
 sstable/     sorted tables, the file format that both engines write
 lsm/         the lsm engine: a log-structured merge tree, for data larger than memory
 choice.py    finding out which engine a directory has, and loading it
+stats.py     the shapes of an engine's statistics
 closed.py    what a closed store has in place of its engine
 
 How a value is represented, with its deadline and type, is in foundation/coding/entry.py.

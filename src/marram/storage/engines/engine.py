@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from marram.foundation.coding.batch import Batch
 from marram.foundation.knobs import knob
@@ -38,6 +38,7 @@ from marram.storage.engines.contract import (
     Lock,
     NewGeneration,
     Origin,
+    Pin,
     Progress,
     Range,
     Replacement,
@@ -45,6 +46,9 @@ from marram.storage.engines.contract import (
     Sizes,
     Space,
 )
+
+if TYPE_CHECKING:
+    from marram.storage.engines.stats import EngineStats
 
 GROWTH_BYTES: Final = 40 * 1024 * 1024
 """What an engine may allocate at once as it grows: a region of native/slabs.pxd, and some more."""
@@ -107,17 +111,17 @@ class Engine:
 
     # -- snapshots and counts ----------------------------------------------------------------------
 
-    def snapshot(self, position: int) -> Any:
+    def snapshot(self, position: int) -> Pin:
         """Return a Pin of the current state, which is the state at `position`."""
         raise AssertionError(_ABSTRACT)
 
-    def release(self, snapshot: Any) -> list[dict[bytes, Any]]:
-        """Release a Pin. Returns old versions of values, so the caller can free them later."""
+    def release(self, snapshot: Pin) -> object:
+        """Release a Pin of its own. Returns the old values, which the caller may free later."""
         raise AssertionError(_ABSTRACT)
 
     def changed_since(
         self,
-        snapshot: Any,
+        snapshot: Pin,
         keys: Sequence[tuple[int, bytes]],
         ranges: Sequence[Range],
         has_expired: Callable[[int, bytes], bool],
@@ -136,17 +140,16 @@ class Engine:
         """
         return True
 
-    def counting_step(self, snapshot: Any, keyspace: int, now_ms: int) -> CountingStep | None:
+    def counting_step(self, snapshot: Pin, keyspace: int, now_ms: int) -> CountingStep | None:
         """Return work that brings counts_at_once() nearer; None if there is no such work.
 
         snapshot: of the newest state. Keep it until the step has ended.
         """
         return None
 
-    def scan_keys(self, snapshot: Any, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
+    def scan_keys(self, snapshot: Pin, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
         """Like Pin.scan(), for counting: a value that takes an extra read may be left empty."""
-        found: Iterator[Rows] = snapshot.scan(*where, now_ms, chunk=COUNTED_KEYS, lock=lock)
-        return found
+        return snapshot.scan(*where, now_ms, chunk=COUNTED_KEYS, lock=lock)
 
     # -- generations and files ---------------------------------------------------------------------
 
@@ -172,7 +175,7 @@ class Engine:
         """
         raise AssertionError(_ABSTRACT)
 
-    def roll_back_to(self, earlier: Any) -> None:
+    def roll_back_to(self, earlier: Engine) -> None:
         """Roll back: take over the state of `earlier`, an engine loaded from the same directory.
 
         Call it within hold_files() and under the store's lock, and close `earlier` afterwards.
@@ -251,6 +254,6 @@ class Engine:
         """Return how far its background work is behind: from 0.0, not at all, to 1.0, too far."""
         return 0.0
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> EngineStats:
         """Return this engine's own statistics, as nested dicts with units in the names."""
         return {}

@@ -13,6 +13,7 @@ recovery.py     from the files to a map
 creation.py     writes the first generation of a new store
 directory.py    creates and empties a store's directory
 compression.py  the file that remembers how blocks are compressed
+stats.py        the shapes of its statistics
 history/        what replication needs
 earlier/        stores of earlier releases
 """

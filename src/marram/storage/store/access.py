@@ -164,8 +164,7 @@ class StoreAccess:
         with self.lock:
             self.check_open()
             self.writer.release_dropped()
-            pin: Pin = self.engine.snapshot(self.positions.last)
-            return pin
+            return self.engine.snapshot(self.positions.last)
 
     def marked_snapshot(self) -> tuple[Pin, Mark]:
         """Return a snapshot() and its mark in the history, once its position is durable here.
@@ -175,7 +174,7 @@ class StoreAccess:
         with self.lock:
             self.check_open()
             self.writer.release_dropped()
-            pin: Pin = self.engine.snapshot(self.positions.last)
+            pin = self.engine.snapshot(self.positions.last)
             not_durable = self.positions.not_durable()
         try:
             self.wait_durable(pin.position)

@@ -22,7 +22,7 @@ import sys
 import warnings
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 from weakref import WeakSet
 
 from marram.errors import BackupFailed, Closed, Forked, Moved, StoreFailed
@@ -54,6 +54,9 @@ from marram.storage.store.write.invalidation import version_writer_for
 from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.writer import Writer
 
+if TYPE_CHECKING:
+    from marram.storage.store.stats import BackupStats, StoreStats
+
 ARRIVES_KEY: Final = b"arrives"
 """The row of the store's own keyspace that says since when slots are imported: Store.serve()."""
 
@@ -80,7 +83,7 @@ class Arrival(Protocol):
 class Backup(Protocol):
     """A continuous backup of the store (bucket/continuous.py)."""
 
-    def figures(self) -> dict[str, Any]:
+    def figures(self) -> BackupStats:
         """Return its statistics."""
         ...
 
@@ -492,18 +495,18 @@ class Store(StoreAccess):
 
     # -- figures -----------------------------------------------------------------------------------
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> StoreStats:
         """Return figures about the store, as nested plain values with units in their names."""
         engine = self.engine  # once: a hand-over may replace it meanwhile
-        positions, spaces = self.positions, engine.spaces
+        positions, position, spaces = self.positions, self.position, engine.spaces
         figures = self.group_commit.figures
-        return {
+        found: StoreStats = {
             "engine": engine.name,
             "durability": self.options.durability,
             "directory": self.directory,
             "num_keys": sum(space.estimate_count() for space in spaces[:DATABASES]),
             "data_bytes": engine.data_bytes(),
-            "position": self.position._asdict(),
+            "position": {"epoch": position.epoch, "sequence": position.sequence},
             "unsettled_batches": positions.last - positions.committed,
             "durable_sequence": positions.durable,
             "read_only": self.read_only,
@@ -539,9 +542,12 @@ class Store(StoreAccess):
             },
             "failure": None if self.failure is None else str(self.failure),
             "failed_threads": dict(self.env.failed_threads),
-            **({} if self.backup is None else {"backup": self.backup.figures()}),
-            **engine.stats(),
         }
+        if (lsm := engine.stats().get("lsm")) is not None:
+            found["lsm"] = lsm
+        if self.backup is not None:
+            found["backup"] = self.backup.figures()
+        return found
 
 
 _open_stores: WeakSet[Store] = WeakSet()

@@ -117,7 +117,7 @@ class Backups:
         uploaded_bytes: of batches. upload_s: how long the last upload took.
         """
         if self.continuous is not None:
-            return self.continuous.figures()
+            return dict(self.continuous.figures())
         newest = self._newest
         return {
             "every_s": self.every_s,

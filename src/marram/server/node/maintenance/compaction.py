@@ -73,6 +73,7 @@ class Compaction:
             b"level0_depth": lsm.get("level0_depth", 0),
         }
         for name, value in lsm.get("compaction", {}).items():
+            assert isinstance(value, str | int)
             found[name.encode()] = value.encode() if isinstance(value, str) else int(value)
         return found
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import platform
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 
@@ -270,7 +270,7 @@ def _machine(node: Node) -> Fields:
 
 def _lsm(node: Node) -> Fields | None:
     """Return the lsm engine's nested statistics as flat fields; None for another engine."""
-    figures: Fields | None = node.store.engine.stats().get("lsm")
+    figures: Mapping[str, Any] | None = node.store.engine.stats().get("lsm")
     if figures is None:
         return None
     fields: Fields = {}

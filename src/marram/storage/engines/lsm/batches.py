@@ -44,6 +44,7 @@ from marram.foundation.coding.entry import (
 from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, edited, live_in
 from marram.storage.engines.contract import (
     BackgroundWork,
+    Pin,
     Range,
 )
 from marram.storage.engines.engine import LARGE_BYTES, Engine
@@ -233,8 +234,9 @@ class BatchEngine(Engine):
             self._numbers = tuple([space.number for space in self.spaces])
         return LsmPin(self.map.tables, tree, self._numbers, position, self.incarnation)
 
-    def release(self, pin: LsmPin) -> list[dict[bytes, Link]]:
+    def release(self, pin: Pin) -> list[dict[bytes, Link]]:
         """Unpin a snapshot. Returns old values that it kept alive; the caller frees them later."""
+        assert isinstance(pin, LsmPin)
         memtable = pin.memtable
         spaces: Collection[Space] = pin.spaces
         if tuple(memtable.spaces) != spaces:  # one was cleared since
@@ -250,12 +252,13 @@ class BatchEngine(Engine):
 
     def changed_since(
         self,
-        pin: LsmPin,
+        pin: Pin,
         keys: Sequence[tuple[int, bytes]],
         ranges: Sequence[Range],
         has_expired: Callable[[int, bytes], bool],
     ) -> bool:
         """See Engine."""
+        assert isinstance(pin, LsmPin)
         if pin.incarnation != self.incarnation:
             return bool(keys or ranges)
         return any(

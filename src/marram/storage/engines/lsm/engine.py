@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Set
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from marram.errors import Closed, Moved
 from marram.foundation.coding.batch import (
@@ -32,12 +32,13 @@ from marram.storage.engines.contract import (
     EngineContext,
     Lock,
     Origin,
+    Pin,
     Progress,
     Range,
     Rows,
     Sizes,
 )
-from marram.storage.engines.engine import GROWTH_BYTES
+from marram.storage.engines.engine import GROWTH_BYTES, Engine
 from marram.storage.engines.lsm import counts, recount
 from marram.storage.engines.lsm.batches import BatchEngine
 from marram.storage.engines.lsm.budget import Budget
@@ -56,6 +57,9 @@ from marram.storage.engines.lsm.versions.version import LAST_LEVEL
 from marram.storage.engines.lsm.write.flush_steps import LsmGeneration
 from marram.storage.engines.lsm.write.replacement import LsmReplacement
 from marram.storage.log.writer import GROW_MAX, GROW_MIN
+
+if TYPE_CHECKING:
+    from marram.storage.engines.stats import EngineStats
 
 _LATE_LOGS = 4  # with a limit, the logs may have so many memtables: the next flush is due by then
 _ROW_BYTES = 100  # what a dict or a set allocates at once for each of its keys when it grows
@@ -154,15 +158,17 @@ class LsmEngine(BatchEngine):
             )
         return found is not None and unsure <= recount.FEW_UNSURE and not space.has_expired(now_ms)
 
-    def counting_step(self, snapshot: LsmPin, keyspace: int, now_ms: int) -> CountingStep | None:
+    def counting_step(self, snapshot: Pin, keyspace: int, now_ms: int) -> CountingStep | None:
         """See Engine."""
         space = self.spaces[keyspace]
         if space.has_expired(now_ms):
             return None  # only a scan can tell how many
+        assert isinstance(snapshot, LsmPin)
         return recount.next_step(self.map, self.editor, self.compactor, snapshot, space.number)
 
-    def scan_keys(self, snapshot: LsmPin, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
+    def scan_keys(self, snapshot: Pin, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
         """See Engine."""
+        assert isinstance(snapshot, LsmPin)
         return snapshot.scan_keys(*where, now_ms, lock)
 
     # -- generations -------------------------------------------------------------------------------
@@ -199,8 +205,9 @@ class LsmEngine(BatchEngine):
             self.map, self.editor, self.compactor, context, number, position, frozen, spaces, asked
         )
 
-    def roll_back_to(self, earlier: LsmEngine) -> None:
+    def roll_back_to(self, earlier: Engine) -> None:
         """Roll back: take the memtable of an engine that replayed less of the log."""
+        assert isinstance(earlier, LsmEngine)
         with self.map.counting:
             self.map.table_counts[:] = earlier.map.table_counts
             self.editor.forget_drifts()
@@ -336,7 +343,7 @@ class LsmEngine(BatchEngine):
         """Return the tables and blobs that are kept only for readers of an older version."""
         return self.map.tables.obsolete_names()
 
-    def stats(self) -> dict[str, Any]:
+    def stats(self) -> EngineStats:
         """Return the statistics of the tree, the caches and compactions, under "lsm"."""
         return {"lsm": describe(self.map, self.editor, self.compactor, self.budget)}
 

@@ -6,13 +6,16 @@ Threading: any thread; the numbers may be slightly out of date.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compaction.compactor import Compactor
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.read.cache import CacheStats
 from marram.storage.engines.lsm.versions.editor import TreeEditor
+
+if TYPE_CHECKING:
+    from marram.storage.engines.stats import CacheFigures, LsmStats, PressureStats
 
 
 def memory_bytes(map_: LsmMap) -> int:
@@ -25,7 +28,7 @@ def memory_bytes(map_: LsmMap) -> int:
 
 def describe(
     map_: LsmMap, editor: TreeEditor, compactor: Compactor | None, budget: Budget
-) -> dict[str, Any]:
+) -> LsmStats:
     """Return levels, amplification, caches, memory and compactions as nested plain values."""
     tree = map_.tree
     blocks, tables = map_.tables.stats()
@@ -33,6 +36,8 @@ def describe(
     memtable_bytes = sum(memtable.memory_bytes() for memtable in tree.memtables)
     blobs = tree.version.blobs.values()
     deepest = max((n for n, level in enumerate(tree.version.levels) if level.tables), default=0)
+    flushed = editor.flushed_bytes
+    compacted = 0 if compactor is None else compactor.totals.written_bytes
     return {
         "levels": [
             {
@@ -77,18 +82,18 @@ def describe(
         "block_cache": _cache(blocks),
         "row_cache": _cache(rows),
         "table_cache": _cache(tables),
-        **_compaction(compactor, editor.flushed_bytes),
+        "flushed_bytes": flushed,
+        "write_amplification": _ratio(flushed + compacted, flushed),
+        **_pressure(compactor),
     }
 
 
-def _compaction(compactor: Compactor | None, flushed: int) -> dict[str, Any]:
+def _pressure(compactor: Compactor | None) -> PressureStats:
     if compactor is None:
-        return {"flushed_bytes": flushed, "write_amplification": 0.0}
+        return {}
     totals, pressure = compactor.totals, compactor.pressure()
     running = compactor.running
     return {
-        "flushed_bytes": flushed,
-        "write_amplification": _ratio(flushed + totals.written_bytes, flushed),
         "compaction_debt_bytes": pressure.debt_bytes,
         "level0_depth": pressure.level0_depth,
         "throttle": round(pressure.throttle, 3),
@@ -110,7 +115,7 @@ def _compaction(compactor: Compactor | None, flushed: int) -> dict[str, Any]:
     }
 
 
-def _cache(stats: CacheStats) -> dict[str, Any]:
+def _cache(stats: CacheStats) -> CacheFigures:
     return {
         "bytes": stats.bytes,
         "limit_bytes": stats.capacity_bytes,

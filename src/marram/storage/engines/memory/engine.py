@@ -40,6 +40,7 @@ from marram.storage.engines.contract import (
     SMALLEST_LIMIT_BYTES,
     EngineContext,
     Origin,
+    Pin,
     Range,
     Sizes,
 )
@@ -186,8 +187,9 @@ class MemoryEngine(Engine):
             space.streamed_to = b""
         return Snapshot(self._pins, position, tuple(self.spaces))
 
-    def release(self, snapshot: Snapshot) -> list[dict[bytes, Link]]:
+    def release(self, snapshot: Pin) -> list[dict[bytes, Link]]:
         """Unpin a snapshot. Returns old versions of values, so the caller can free them later."""
+        assert isinstance(snapshot, Snapshot)
         pins = snapshot.pins
         spaces: Collection[Space] = snapshot.spaces
         if pins is not self._pins:  # taken before roll_back_to()
@@ -200,12 +202,13 @@ class MemoryEngine(Engine):
 
     def changed_since(
         self,
-        snapshot: Snapshot,
+        snapshot: Pin,
         keys: Sequence[tuple[int, bytes]],
         ranges: Sequence[Range],
         has_expired: Callable[[int, bytes], bool],
     ) -> bool:
         """See Engine."""
+        assert isinstance(snapshot, Snapshot)
         spaces = self.spaces
         position = snapshot.position
         return any(
@@ -240,8 +243,9 @@ class MemoryEngine(Engine):
             context, number, origin, into.spaces, lambda: self.roll_back_to(into)
         )
 
-    def roll_back_to(self, earlier: MemoryEngine) -> None:
+    def roll_back_to(self, earlier: Engine) -> None:
         """Take over another engine's keyspaces. Existing snapshots keep the old ones."""
+        assert isinstance(earlier, MemoryEngine)
         self.spaces[:] = earlier.spaces
         # Their positions belong to another history, and cannot be compared with new ones.
         self._pins = Pins()

@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from threading import get_ident
-from typing import Final, TypedDict
+from typing import TYPE_CHECKING, Final
 
 from marram.errors import Closed, ReadOnly, StoreFull
 from marram.foundation.env.api import Env, Task
@@ -29,21 +29,13 @@ from marram.storage.store.removal.expiry import Expiry
 from marram.storage.store.room.reserve import NO_SPACE, DiskReserve
 from marram.storage.store.write.group_commit import GroupCommit
 
+if TYPE_CHECKING:
+    from marram.storage.store.stats import CheckpointStats
+
 _logger = logging.getLogger("marram.store")
 
 _FIRST_PAUSE_S: Final = 1
 _LONGEST_PAUSE_S: Final = 64
-
-
-class CheckpointStats(TypedDict):
-    """The figures about checkpoints, in Store.stats()."""
-
-    count: int
-    running: bool
-    last_ms: int
-    last_error: str
-    failures: int
-    pause_s: int
 
 
 class Checkpointer:

@@ -27,7 +27,7 @@ import contextlib
 import logging
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakSet
 
 from marram.errors import Corruption, InvalidArgument, LogGone
@@ -43,6 +43,9 @@ from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, res
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.write.group import Point
 from marram.storage.store.write.positions import LogPositions
+
+if TYPE_CHECKING:
+    from marram.storage.store.stats import HistoryStats
 
 _logger = logging.getLogger("marram.store")
 
@@ -223,8 +226,8 @@ class History:
         with self._lock:
             self._holds.pop(name, None)
 
-    def stats(self) -> dict[str, Any]:
-        """Return the figures for Store.stats(). "kept" counts what recovery does not need."""
+    def stats(self) -> HistoryStats:
+        """Return the figures for Store.stats()."""
         with self._lock:
             older = [log for log in self._logs if log.header.number < self._first_live]
             return {

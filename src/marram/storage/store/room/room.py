@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Sequence
-from typing import Final, Protocol, TypedDict
+from typing import TYPE_CHECKING, Final, Protocol
 
 from marram.errors import OutOfMemory, StoreFull
 from marram.foundation.coding.batch import (
@@ -59,6 +59,9 @@ from marram.storage.store.room.policy import (
 )
 from marram.storage.store.room.reserve import NO_SPACE, DiskReserve
 from marram.storage.store.write.group_commit import GroupCommit
+
+if TYPE_CHECKING:
+    from marram.storage.store.stats import EvictionStats
 
 _logger = logging.getLogger("marram.store")
 
@@ -102,15 +105,6 @@ class Victims(Protocol):
         Returns their deletions and their size, which is less if there are too few.
         """
         ...
-
-
-class EvictionStats(TypedDict):
-    """The figures about the limit, in Store.stats(). Without a limit the bytes are not counted."""
-
-    policy: str
-    max_bytes: int
-    bounded_bytes: int
-    evicted_keys: int
 
 
 class Room:
