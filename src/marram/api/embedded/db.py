@@ -26,6 +26,7 @@ from marram.api.embedded import conditional
 from marram.api.embedded.key_methods import (
     KeyMethods,
     briefly,
+    briefly_if_plain,
     committed_entry,
     live_entry,
     newest_entry,
@@ -439,7 +440,7 @@ class DB(KeyMethods, Handle):
         self._wait(sequence)
         return list(found.values())
 
-    @shielded_if_plain
+    @briefly_if_plain
     def _commit_if(
         self,
         expected: Values,

@@ -239,11 +239,17 @@ def briefly(
     return call  # type: ignore[return-value]  # mypy gives `self` a name
 
 
+def briefly_if_plain(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
+    """Like briefly(), for a method that needs no shield on either engine when it is compiled."""
+    return method if cython.compiled else briefly(method)
+
+
 def _shield() -> None:
     """Keep signal handlers from interrupting the interpreted methods (env/uninterrupted.py).
 
     Compiled methods need no shield, because handlers don't run in C code. Nor does get() on the
-    memory engine, which takes no lock and changes nothing, so it stays fast.
+    memory engine, which takes no lock and changes nothing, so it stays fast; nor a get() of a
+    committed string in the lsm engine's memtable.
     """
     get_shielded = briefly(KeyMethods._get, writes=False)
 
@@ -253,6 +259,12 @@ def _shield() -> None:
             self._check_reached(at_least)
         if type(self._writer.engine) is MemoryEngine:
             return self._get(key, default)
+        committed = self._positions.committed
+        value = self._store.engine.recent(self._keyspace, key) if type(key) is bytes else None
+        if type(value) is bytes and self._positions.last == committed:
+            if self._writer.usage is not None:
+                self._writer.usage.touch(key)
+            return value
         return get_shielded(self, key, default)
 
     KeyMethods.get = get  # type: ignore

@@ -28,6 +28,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Final
 
 from marram.foundation.coding.batch import Batch
+from marram.foundation.coding.entry import Stored
 from marram.foundation.knobs import knob
 from marram.foundation.options import Options
 from marram.storage.engines.contract import (
@@ -81,6 +82,10 @@ class Engine:
     @property
     def compactor(self) -> BackgroundWork | None:
         """The engine's compactions; None if it has none."""
+        return None
+
+    def recent(self, keyspace: int, key: bytes) -> Stored | None:
+        """Return a key's newest entry if one lookup in memory finds it; otherwise None."""
         return None
 
     # -- changing ----------------------------------------------------------------------------------

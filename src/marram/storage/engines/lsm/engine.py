@@ -22,6 +22,7 @@ from marram.errors import Closed, Moved
 from marram.foundation.coding.batch import (
     KEYSPACES,
 )
+from marram.foundation.coding.entry import Stored
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
@@ -44,7 +45,7 @@ from marram.storage.engines.lsm.batches import BatchEngine
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compaction.compactor import Compactor
 from marram.storage.engines.lsm.map import LsmMap
-from marram.storage.engines.lsm.memtable.memtable import MAX_RANGES, Memtable, Tree
+from marram.storage.engines.lsm.memtable.memtable import DELETED, MAX_RANGES, Memtable, Tree
 from marram.storage.engines.lsm.read.key_ranges import stored_range
 from marram.storage.engines.lsm.read.snapshot import LsmPin
 from marram.storage.engines.lsm.read.tables import Tables
@@ -146,6 +147,13 @@ class LsmEngine(BatchEngine):
         self.map.hashes.clear()
         if self.compactor is not None:
             self.compactor.drop_map(absent)
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def recent(self, keyspace: int, key: bytes) -> Stored | None:
+        """See Engine. It is in the active memtable."""
+        entry = self.map.tree.active.spaces[self.spaces[keyspace].number].get(key)
+        return None if entry is DELETED else entry
 
     # -- counts ------------------------------------------------------------------------------------
 
