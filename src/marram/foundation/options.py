@@ -319,7 +319,7 @@ class Options:
     max_bytes: int = option(
         0, "how much data the store may hold, like Redis's maxmemory; 0 for no limit. The memory "
         "engine counts keys and values, plus 40 bytes a key (160 if interpreted). The lsm engine "
-        "counts about what they take on disk, without what compactions have yet to remove",
+        "counts the live keys and values, and less as far as its files compress them",
         unit="bytes", redis="maxmemory", changeable=True, redis_bounds=(0, INT64_MAX),
     )
     eviction: str = option(

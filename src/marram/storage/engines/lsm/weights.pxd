@@ -6,7 +6,7 @@ from marram.storage.engines.lsm.map cimport LsmMap
 from marram.storage.engines.lsm.memtable.memtable cimport Memtable
 
 
-cdef long long _weight(bytes key, entry) except -1
+cdef Py_ssize_t _weight(bytes key, entry) except -1
 
 
 @cython.final
@@ -40,4 +40,4 @@ cdef class Weights:
     @cython.locals(account=Account, physical=Py_ssize_t, key=bytes)
     cdef _settle(self)
 
-    cdef long long _weight_now(self, Py_ssize_t physical, bytes key) except -1
+    cdef Py_ssize_t _weight_now(self, Py_ssize_t physical, bytes key) except -1

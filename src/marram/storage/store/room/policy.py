@@ -174,16 +174,23 @@ class Disk(NamedTuple):
     room_bytes: int
     file_bytes: int
 
+    def has_whole_reserve(self) -> bool:
+        """Whether the whole reserve fits, or the size of its file shows that it has fitted.
+
+        It may never have, as when an earlier release has filled the disk.
+        """
+        whole_bytes = _with_deletions(self.sizes.freeing_bytes)
+        return max(self.room_bytes - LEFT_FREE_BYTES, 2 * self.file_bytes) >= whole_bytes
+
     def reserve_bytes(self, added_bytes: int = 0) -> int:
         """Return what new data must leave for the reserve, once the log has grown by that much.
 
-        That is what the engine needs to free space, and an eighth more for deletions. But a store
-        may never have had room for that, as when an earlier release has filled the disk. It is not
-        refused for the reserve's sake: it keeps what its file has, and at least room for a flush.
+        The whole reserve is what the engine needs to free space, and an eighth more for deletions.
+        A store without it is not refused for its sake: it keeps what the file has, and at least the
+        room for a flush.
         """
         sizes = self.sizes
-        full_bytes = _with_deletions(sizes.freeing_bytes)
-        if self.room_bytes - LEFT_FREE_BYTES >= full_bytes or 2 * self.file_bytes >= full_bytes:
+        if self.has_whole_reserve():
             return _with_deletions(sizes.freeing_bytes + added_bytes)
         flush_bytes = sizes.checkpoint_bytes + added_bytes if sizes.is_incremental else 0
         return max(_with_deletions(flush_bytes), self.file_bytes)

@@ -48,7 +48,7 @@ class DiskReserve:
         self._path = f"{directory}/{layout.RESERVE}"
         self.engine = engine
         self.is_short: bool = False
-        self.credit_bytes: int = LOW_BYTES
+        self.credit_bytes: int = 0
         self.step_bytes: int = PIECE_BYTES
         self._lock = threading.RLock()  # reentrant: a signal handler may write, and so get here
         # Guarded by the lock:
@@ -65,8 +65,10 @@ class DiskReserve:
         with self._lock, contextlib.suppress(OSError):
             if self._env.exists(self._path):
                 self._size_bytes = layout.size_of(self._env, self._path)
-                if not self._size_bytes:
-                    self._lent_bytes = self._env.free_bytes(self._directory)
+                disk = self.disk()
+                as_lent = disk._replace(file_bytes=disk.room_bytes)
+                if not self._size_bytes and as_lent.has_whole_reserve():
+                    self._lent_bytes = disk.room_bytes
                     self._take_back()
 
     def close(self) -> None:
