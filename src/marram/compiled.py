@@ -5,6 +5,9 @@ reads the list). The C types of its inner loops are in a .pxd file of the same n
 interpreter never sees. So there is one source with one behaviour, and it is tested both ways. The
 exception is foundation/native/, where a .pyx is compiled and the .py is its pure-Python fallback.
 
+A module without a .pxd is here only if compiling it gains a tenth in a call that users make, or if
+no signal handler may run in it (foundation/env/uninterrupted.py).
+
 The modules use each other's C types, so either all of them run compiled or none does. They are
 linked into one library (_library.c), and run interpreted if that could not be built. In a checkout
 they also run interpreted, with a warning, if a source has changed since the build.
@@ -46,8 +49,6 @@ MODULES: Final = (
     "marram.api.handles.operations",
     "marram.api.handles.operators",
     "marram.api.handles.pending",
-    "marram.api.handles.readers",
-    "marram.api.handles.scans",
     "marram.api.handles.writes",
     "marram.api.recipes.columns",
     "marram.api.recipes.plain_bytes",
@@ -98,7 +99,6 @@ MODULES: Final = (
     "marram.foundation.native.rdb_items",
     "marram.foundation.native.requests",
     "marram.foundation.native.sockets",
-    "marram.foundation.protocol.replies",
     "marram.foundation.protocol.resp",
     "marram.foundation.protocol.resp_client",
     "marram.server.commit",
@@ -118,9 +118,7 @@ MODULES: Final = (
     "marram.shared.key_methods",
     "marram.storage.engines.engine",
     "marram.storage.engines.lsm.batches",
-    "marram.storage.engines.lsm.blob",
     "marram.storage.engines.lsm.compaction.coverage",
-    "marram.storage.engines.lsm.compaction.survivors",
     "marram.storage.engines.lsm.map",
     "marram.storage.engines.lsm.memtable.memtable",
     "marram.storage.engines.lsm.memtable.tally",
@@ -147,7 +145,6 @@ MODULES: Final = (
     "marram.storage.engines.sstable.packing",
     "marram.storage.engines.sstable.reader",
     "marram.storage.log.figures",
-    "marram.storage.log.format",
     "marram.storage.log.reader",
     "marram.storage.log.tail",
     "marram.storage.log.writer",
@@ -163,7 +160,6 @@ MODULES: Final = (
     "marram.storage.store.write.group_commit",
     "marram.storage.store.write.invalidation",
     "marram.storage.store.write.positions",
-    "marram.storage.store.write.uncommitted",
     "marram.storage.store.write.wait_queue",
     "marram.storage.store.write.write_lock",
     "marram.storage.store.write.writer",
