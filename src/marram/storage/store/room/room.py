@@ -53,6 +53,7 @@ from marram.storage.store.room.policy import (
     Figures,
     Refuse,
     Rules,
+    Verdict,
     Wait,
     judge,
     limit_error,
@@ -211,7 +212,8 @@ class Room:
     def check_flushes(self, batch: Batch | None) -> None:
         """Raise StoreFull if the engine cannot flush. None stands for a batch that adds data."""
         if error := self.pace.flush_error():
-            verdict = judge(Rules(), Figures(flush_error=error), 0, _frees(batch))
+            frees = batch is not None and frees_room(batch)
+            verdict = judge(self.rules, Figures(flush_error=error), 0, frees)
             if isinstance(verdict, Refuse):
                 self.pace.start_due()
                 raise verdict.error
@@ -259,40 +261,44 @@ class Room:
 
     def _judge(self, writer: Deleter, batch: Batch, most_bytes: int) -> None:
         """admit() for a batch that the credit does not cover. most_bytes: from _most_added()."""
-        engine, rules = writer.engine, self.rules
+        engine = writer.engine
         self._credit_bytes = 0
         self.eviction.keep_up(engine)
-        verdict = judge(rules, self._figures(engine), most_bytes, False)
-        if isinstance(verdict, Admit):  # whatever the batch replaces, and so without a lookup
-            self._credit_bytes = verdict.credit_bytes
-            return
-        changes = changes_of(batch)
-        added_bytes, spared = _added(changes, engine), self.eviction.spared_by(engine, changes)
-        may_exceed = frees_room(batch) or _has_own_rows_only(changes)
-        expiry_rounds = KEYS_MAX // _DUE
-        while True:
-            figures = self._figures(engine)
-            verdict = judge(rules, figures, added_bytes, may_exceed)
-            if isinstance(verdict, Evict):
-                if expiry_rounds and self._expiry.delete_due(writer, _DUE, 0, spared):
-                    expiry_rounds -= 1
-                    continue
-                victims, size_bytes = self.eviction.choose(engine, verdict, KEYS_MAX, spared)
-                if size_bytes >= verdict.needed_bytes:
-                    self.planned, held_bytes = victims, figures.held_bytes - size_bytes
-                    figures = figures._replace(held_bytes=held_bytes)
-                else:
-                    figures = figures._replace(evictable_bytes=size_bytes)
-                verdict = judge(rules, figures, added_bytes, may_exceed)
-            if isinstance(verdict, Refuse):
-                raise verdict.error
-            if isinstance(verdict, Admit):
-                self._credit_bytes = verdict.credit_bytes
-            # An event loop cannot wait for the exact size, and an estimate refuses nothing.
-            if not (isinstance(verdict, Wait) and writer.may_block):
-                return
+        # As if it replaced nothing, which needs no lookups.
+        verdict = judge(self.rules, self._figures(engine), most_bytes, False)
+        if not isinstance(verdict, Admit):
+            verdict = self._plan(writer, batch)
+        # An event loop cannot wait for the exact size. An estimate refuses nothing, so it goes on.
+        if isinstance(verdict, Wait) and writer.may_block:
             while not self._figures(engine).is_exact:
                 self._env.pause()
+            verdict = self._plan(writer, batch)
+        if isinstance(verdict, Refuse):
+            raise verdict.error
+        if isinstance(verdict, Admit):
+            self._credit_bytes = verdict.credit_bytes
+
+    def _plan(self, writer: Deleter, batch: Batch) -> Verdict:
+        """Judge a batch by what it adds. If need be, delete expired keys, and choose victims."""
+        engine, expiry, rules, changes = writer.engine, self._expiry, self.rules, changes_of(batch)
+        added_bytes, spared = _added(changes, engine), self.eviction.spared_by(engine, changes)
+        may_exceed = frees_room(batch) or _has_own_rows_only(changes)
+        figures = self._figures(engine)
+        verdict = judge(rules, figures, added_bytes, may_exceed)
+        for _ in range(KEYS_MAX // _DUE):
+            if not isinstance(verdict, Evict) or not expiry.delete_due(writer, _DUE, 0, spared):
+                break
+            figures = self._figures(engine)
+            verdict = judge(rules, figures, added_bytes, may_exceed)
+        if not isinstance(verdict, Evict):
+            return verdict
+        victims, size_bytes = self.eviction.choose(engine, verdict, KEYS_MAX, spared)
+        if size_bytes < verdict.needed_bytes:
+            figures = figures._replace(evictable_bytes=size_bytes)
+        else:
+            self.planned = victims
+            figures = figures._replace(held_bytes=figures.held_bytes - size_bytes)
+        return judge(rules, figures, added_bytes, may_exceed)
 
     def _figures(self, engine: Engine) -> Figures:
         """Ask the engine for the store's size, and note when it goes over or below the limit."""
@@ -388,19 +394,26 @@ class Room:
             # A step may have ended since the first try, and then there is none to wait for.
             if not is_freeing and self._grow(log, size_bytes, pending, RESERVE) is None:
                 return
-        if batch is not None and frees_room(batch):
-            is_last = clears(batch)
-            while self._grow(log, size_bytes, pending, LAST_RESERVE) is not None:
-                if not (is_full and self._reserve.take(pending, is_last=is_last)):
-                    break
-            else:
-                return
-            if is_last and self._grow(log, size_bytes, pending, 0) is None:
-                return
         figures = Figures(disk_error=str(error), is_freeing=is_freeing)
-        verdict = judge(self.rules, figures, size_bytes, False)
+        verdict = judge(self.rules, figures, size_bytes, batch is not None and frees_room(batch))
+        if isinstance(verdict, Admit) and batch is not None:
+            if self._grow_into_reserve(log, pending, is_full, clears(batch)):
+                return
+            verdict = judge(self.rules, figures, size_bytes, False)  # it has no privilege left
         assert isinstance(verdict, Wait | Refuse)
         raise verdict.error from error
+
+    def _grow_into_reserve(
+        self, log: LogWriter, pending: int, is_full: bool, is_last: bool
+    ) -> bool:
+        """Find room for a batch that frees room, in the log's spare space and then in the reserve.
+
+        is_full: the disk is, so that the reserve helps. is_last: as for DiskReserve.take().
+        """
+        while self._grow(log, 0, pending, LAST_RESERVE) is not None:
+            if not (is_full and self._reserve.take(pending, is_last=is_last)):
+                return is_last and self._grow(log, 0, pending, 0) is None
+        return True
 
     # -- keeping pace: without the lock ----------------------------------------------------------
 
@@ -449,10 +462,6 @@ class Room:
         self.evicted_keys = self._exceeded_ms = 0
         if self._exceeded_since_ms:
             self._exceeded_since_ms = self._now_ms()
-
-
-def _frees(batch: Batch | None) -> bool:
-    return batch is not None and frees_room(batch)
 
 
 def _has_own_rows_only(changes: Sequence[Change]) -> bool:
