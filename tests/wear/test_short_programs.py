@@ -117,7 +117,7 @@ def test_doctor_reports_checkpoints_that_were_never_finished(tmp_path: Path) -> 
     with marram.open(tmp_path / "db") as db:
         for _ in range(4):
             db.put(b"key", VALUE)
-            db.store.logs.switch(db.store.store_id)  # what a checkpoint begins with
+            db.store.logs.switch(db.store.store_id, None)  # what a checkpoint begins with
     assert "backlog" in findings()
 
     with marram.open(tmp_path / "db") as db:

@@ -274,7 +274,7 @@ class Pressed(ForwardingEngine):
         self._pressure = pressure
 
     def throttle(self) -> float:
-        return self._pressure.pop() if self._pressure else 0.0
+        return self._pressure[-1] if self._pressure else 0.0
 
 
 def test_a_writer_waits_for_the_engine_and_the_loop_goes_on(tmp_path: Path) -> None:
@@ -282,19 +282,17 @@ def test_a_writer_waits_for_the_engine_and_the_loop_goes_on(tmp_path: Path) -> N
         async with marram.open_async(tmp_path / "d") as db:
             store = db._store
             assert store.writer.may_block is False
-            pressure = [1.0, 1.0, 1.0]
-            store.writer.engine = Pressed(store.engine, pressure)
-            turns = 0
+            pressure = [1.0]
+            store.writer.engine = store.checkpointer.engine = Pressed(store.engine, pressure)
+            writing = asyncio.ensure_future(db.put(b"k", b"v"))
+            while not store.committed:
+                await asyncio.sleep(0)
+            for _ in range(100):  # turns of the loop, in which the put() would have returned
+                await asyncio.sleep(0)
+            assert not writing.done()
 
-            async def others() -> None:
-                nonlocal turns
-                while pressure:
-                    turns += 1
-                    await asyncio.sleep(0)
-
-            await asyncio.gather(db.put(b"k", b"v"), others())
-            assert not pressure
-            assert turns > 1
+            pressure.clear()
+            await writing
             assert (await db.stats())["stalls"]["count"] == 1
 
     asyncio.run(work())

@@ -104,8 +104,7 @@ class TransactionReader(SnapshotReader):
     def __init__(self, db: KeyMethods) -> None:
         self._wait = db._wait
         self._until_ms = 0  # the earliest deadline of the values that it read, or 0
-        if db._store.room.is_behind:
-            db._store.writer.keep_pace()  # now: the snapshot would keep what compactions free
+        db._store.writer.keep_pace()  # now: the snapshot would keep what compactions free
         SnapshotReader.__init__(self, db._store, db._keyspace, db._wait)
 
     def get(self, key: bytes) -> bytes | None:

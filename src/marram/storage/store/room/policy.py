@@ -226,7 +226,7 @@ class Disk(NamedTuple):
 
     def margin_bytes(self, batch_bytes: int) -> int:
         """Return the spare room below which batches of this size may soon find none."""
-        return _BASE_BYTES + min(COPIES * batch_bytes, self.reserve_bytes() // 2)
+        return _BASE_BYTES + min(COPIES * (GROW_MIN + batch_bytes), self.reserve_bytes() // 2)
 
     def is_checkpoint_due(self, log_bytes: int, is_short: bool) -> bool:
         """Whether a checkpoint should free space now. is_short: writes may soon find no room.

@@ -71,6 +71,8 @@ KEYS_MAX: Final = 1000
 
 _AT_ONCE: Final = knob("store.eviction.at_once", 100)  # the same for shrink()
 _DUE: Final = 200  # expired keys that are deleted in one batch
+# While a step is freeing space, new data may use the log's spare room for deletions, down to this.
+_OVERDRAWN_SPARE: Final = (RESERVE + LAST_RESERVE) // 2
 
 
 class Victims(Protocol):
@@ -400,6 +402,8 @@ class Room:
             if self._grow_into_reserve(log, pending, is_full, clears(batch)):
                 return
             verdict = judge(self.rules, figures, size_bytes, False)  # it has no privilege left
+        elif isinstance(verdict, Wait) and not log.missing_bytes(pending, _OVERDRAWN_SPARE):
+            return  # its caller may be unable to wait; the next write waits in its place
         assert isinstance(verdict, Wait | Refuse)
         raise verdict.error from error
 
