@@ -76,7 +76,6 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.forks import notice_fork
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.paths import expand_home
-from marram.foundation.env.posix import PosixEnv
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import Options, options_from
 from marram.storage.engines.contract import SLICE_KEYS, Progress
@@ -127,6 +126,8 @@ def open_db(
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError.
     """
     if env is None:
+        from marram.foundation.env.posix import PosixEnv
+
         env = PosixEnv()
     path = os.path.abspath(expand_home(os.fspath(directory)))
     if isinstance(path, bytes):

@@ -17,7 +17,6 @@ from typing import Final
 from marram.errors import UnsupportedFormat
 from marram.foundation.coding.compression import load_zstd
 from marram.foundation.env.paths import expand_home
-from marram.foundation.env.posix import posix_env
 from marram.storage.engines.choice import import_engine, import_lsm
 
 _FOR_BUCKETS: Final = (
@@ -30,6 +29,8 @@ _FOR_BUCKETS: Final = (
 
 def load_for_store(directory: str | os.PathLike[str], engine: str | None) -> None:
     """Import what opening the store in this directory may need. engine: as in the options."""
+    from marram.foundation.env.posix import posix_env  # it loads `socket`
+
     _load_for_stores()
     import_engine(posix_env(), os.path.abspath(expand_home(os.fspath(directory))), engine)
 
