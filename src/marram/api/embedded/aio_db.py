@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Self, TypeVar, overl
 from marram.api.aio_handle import AsyncHandle
 from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.embedded.db import BACKUP_ARGUMENTS, DB, open_db
-from marram.api.embedded.preloading import load_for_buckets, load_for_stores
+from marram.api.embedded.preloading import load_for_buckets, load_for_store
 from marram.api.embedded.snapshot import SnapshotReader
 from marram.api.embedded.transaction import ExclusiveReader, HeldLock
 from marram.api.embedded.worker import LoopCommitter, Worker, run_in_thread
@@ -79,7 +79,7 @@ def open_async(
     """
 
     async def opened() -> AsyncDB:
-        load_for_stores()
+        load_for_store(directory, engine)
         if not BACKUP_ARGUMENTS.isdisjoint(options):
             load_for_buckets()
         worker = Worker(env or posix_env(), "marram-commit")
@@ -157,19 +157,14 @@ class _AsyncWrapper:
 
     async def _await_commit(self) -> None:
         await self._committer.reach_noted()
-        if self._store.engine.throttle() >= 1.0:
+        if self._store.room.must_wait():
             await self._wait_for_engine()
 
     async def _wait_for_engine(self) -> None:
         """Wait while the engine can't keep up. The store's own stall would block the whole loop."""
         store = self._store
         started_ns = store.env.monotonic_ns()
-        while (
-            store.closed is None
-            and store.failure is None
-            and store.engine.throttle() >= 1.0
-            and not store.checkpointer.stats()["last_error"]  # then writes are refused anyway
-        ):
+        while store.room.must_wait():
             await asyncio.sleep(_STALL_POLL_S)
         figures = store.group_commit.figures
         figures.stalls += 1

@@ -26,13 +26,14 @@ from marram.api.embedded import conditional
 from marram.api.embedded.key_methods import (
     KeyMethods,
     briefly,
+    briefly_if_plain,
     committed_entry,
     live_entry,
     newest_entry,
     no_replicas_error,
     signal_safe,
 )
-from marram.api.embedded.preloading import load_for_buckets, load_for_stores
+from marram.api.embedded.preloading import load_for_buckets, load_for_store
 from marram.api.embedded.snapshot import SnapshotReader
 from marram.api.embedded.transaction import (
     DBBatch,
@@ -78,6 +79,7 @@ from marram.foundation.env.paths import expand_home
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import Options, options_from
 from marram.storage.engines.contract import SLICE_KEYS, Progress
+from marram.storage.store import opening
 from marram.storage.store.checkpoint.catch_up import catch_up
 from marram.storage.store.read import counting
 from marram.storage.store.read.counting import Counted
@@ -132,9 +134,9 @@ def open_db(
     if isinstance(path, bytes):
         raise InvalidArgument("give the directory as str")
     chosen = {"engine": engine, "durability": durability, "create": create, **options}
-    load_for_stores()
+    load_for_store(path, engine)
     if BACKUP_ARGUMENTS.isdisjoint(options):
-        store = env.uninterrupted(partial(Store.open, path, env, options_from(chosen)))
+        store = env.uninterrupted(partial(opening.open_store, path, env, options_from(chosen)))
     else:
         load_for_buckets()
         from marram.api.embedded.bucket import open_store
@@ -247,7 +249,7 @@ class DB(KeyMethods, Handle):
     def stats(self) -> dict[str, Any]:
         """Return statistics of the store, as nested dicts; the names include units."""
         self._store.group_commit.check_not_closed()
-        return self._store.stats()
+        return dict(self._store.stats())
 
     @shielded
     def close(self) -> None:
@@ -462,7 +464,7 @@ class DB(KeyMethods, Handle):
         self._wait(sequence)
         return list(found.values())
 
-    @shielded_if_plain
+    @briefly_if_plain
     def _commit_if(
         self,
         expected: Values,

@@ -15,6 +15,7 @@ Every engine keeps these rules:
   expired key stays in the map until it is removed, and a reader must check the deadline.
 * apply() applies a whole batch and must not fail. All that can fail is done by prepare(), which
   changes nothing. The store's rule refuse-before-apply depends on this.
+* It reports its sizes, and never looks at the disk's free space: store/room/ decides about room.
 * A pin shows the state at its position until it is released, whatever is written meanwhile.
 
 Threading: apply(), snapshot() and release() are called under the store's lock.
@@ -24,10 +25,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from marram.foundation.coding.batch import Batch
+from marram.foundation.coding.entry import Stored
 from marram.foundation.knobs import knob
+from marram.foundation.options import Options
 from marram.storage.engines.contract import (
     COUNTED_KEYS,
     BackgroundWork,
@@ -36,12 +39,17 @@ from marram.storage.engines.contract import (
     Lock,
     NewGeneration,
     Origin,
+    Pin,
     Progress,
     Range,
     Replacement,
     Rows,
+    Sizes,
     Space,
 )
+
+if TYPE_CHECKING:
+    from marram.storage.engines.stats import EngineStats
 
 GROWTH_BYTES: Final = 40 * 1024 * 1024
 """What an engine may allocate at once as it grows: a region of native/slabs.pxd, and some more."""
@@ -76,6 +84,10 @@ class Engine:
         """The engine's compactions; None if it has none."""
         return None
 
+    def recent(self, keyspace: int, key: bytes) -> Stored | None:
+        """Return a key's newest entry if one lookup in memory finds it; otherwise None."""
+        return None
+
     # -- changing ----------------------------------------------------------------------------------
 
     def prepare(self, batch: Batch) -> int:
@@ -104,17 +116,17 @@ class Engine:
 
     # -- snapshots and counts ----------------------------------------------------------------------
 
-    def snapshot(self, position: int) -> Any:
+    def snapshot(self, position: int) -> Pin:
         """Return a Pin of the current state, which is the state at `position`."""
         raise AssertionError(_ABSTRACT)
 
-    def release(self, snapshot: Any) -> list[dict[bytes, Any]]:
-        """Release a Pin. Returns old versions of values, so the caller can free them later."""
+    def release(self, snapshot: Pin) -> object:
+        """Release a Pin of its own. Returns the old values, which the caller may free later."""
         raise AssertionError(_ABSTRACT)
 
     def changed_since(
         self,
-        snapshot: Any,
+        snapshot: Pin,
         keys: Sequence[tuple[int, bytes]],
         ranges: Sequence[Range],
         has_expired: Callable[[int, bytes], bool],
@@ -133,19 +145,16 @@ class Engine:
         """
         return True
 
-    def counting_step(self, snapshot: Any, keyspace: int, now_ms: int) -> CountingStep | None:
+    def counting_step(self, snapshot: Pin, keyspace: int, now_ms: int) -> CountingStep | None:
         """Return work that brings counts_at_once() nearer; None if there is no such work.
 
         snapshot: of the newest state. Keep it until the step has ended.
         """
         return None
 
-    def scan_keys(self, snapshot: Any, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
+    def scan_keys(self, snapshot: Pin, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
         """Pin.scan() for counting: in long lists, and with `keys_only`."""
-        found: Iterator[Rows] = snapshot.scan(
-            *where, now_ms, chunk=COUNTED_KEYS, lock=lock, keys_only=True
-        )
-        return found
+        return snapshot.scan(*where, now_ms, chunk=COUNTED_KEYS, lock=lock, keys_only=True)
 
     # -- generations and files ---------------------------------------------------------------------
 
@@ -155,9 +164,8 @@ class Engine:
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
         """Start the background work. On a fatal error it calls fail(), to stop the store (P4)."""
-        raise AssertionError(_ABSTRACT)
 
-    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
+    def generation_due(self, log_bytes: int, options: Options) -> bool:
         """Whether it is time for a new generation. log_bytes: the size of the live logs."""
         raise AssertionError(_ABSTRACT)
 
@@ -172,7 +180,7 @@ class Engine:
         """
         raise AssertionError(_ABSTRACT)
 
-    def roll_back_to(self, earlier: Any) -> None:
+    def roll_back_to(self, earlier: Engine) -> None:
         """Roll back: take over the state of `earlier`, an engine loaded from the same directory.
 
         Call it within hold_files() and under the store's lock, and close `earlier` afterwards.
@@ -217,21 +225,12 @@ class Engine:
         """
         raise AssertionError(_ABSTRACT)
 
-    @property
-    def log_step_bytes(self) -> int:
-        """How much the log may grow before the store asks generation_due() again."""
-        raise AssertionError(_ABSTRACT)
-
-    def generation_bytes(self) -> int:
-        """Return an estimate of how many bytes a new generation would write."""
+    def sizes(self) -> Sizes:
+        """Return what it needs on the disk now."""
         raise AssertionError(_ABSTRACT)
 
     def growth_bytes(self) -> int:
         """Return the most memory that its indexes may allocate at once when keys are added."""
-        raise AssertionError(_ABSTRACT)
-
-    def reserve_bytes(self) -> int:
-        """Return the most disk space that a new generation and a compaction need to free more."""
         raise AssertionError(_ABSTRACT)
 
     def data_bytes(self) -> int:
@@ -242,14 +241,24 @@ class Engine:
         """Return an estimate of the memory that it uses."""
         raise AssertionError(_ABSTRACT)
 
+    def follow_limit(self, limit_bytes: int) -> None:
+        """Keep track of bounded_bytes() for this limit, or with 0 no longer. Needs the lock.
+
+        While there is a limit, the store calls prepare() for every batch.
+        """
+
     def bounded_bytes(self) -> int:
-        """Return the size that options.max_bytes limits."""
+        """Return the size that options.max_bytes limits. Needs the lock. Raises OSError."""
         return self.memory_bytes()
 
-    def throttle(self) -> float:
-        """Return how much to slow writers down: from 0.0, not at all, to 1.0, stop them."""
-        raise AssertionError(_ABSTRACT)
+    def is_weighed(self) -> bool:
+        """Whether the last bounded_bytes() was exact. If not, further calls make it so."""
+        return True
 
-    def stats(self) -> dict[str, Any]:
+    def throttle(self) -> float:
+        """Return how far its background work is behind: from 0.0, not at all, to 1.0, too far."""
+        return 0.0
+
+    def stats(self) -> EngineStats:
         """Return this engine's own statistics, as nested dicts with units in the names."""
         return {}
