@@ -28,6 +28,7 @@ from marram.cli.render import size_text
 from marram.cli.sharing import needing_the_store
 from marram.errors import InvalidArgument
 from marram.foundation.coding.position import Position
+from marram.foundation.coding.slots import SLOTS
 
 if TYPE_CHECKING:
     from marram.storage.bucket.archive import Archive
@@ -287,10 +288,29 @@ def restore(
         else:
             path = choose(env, path, to).path if is_series(env, path) else path
             restore_backup(env, path, target, on_progress, to)
+    slots = _slots_of_part(target)
     if as_json:
-        print_json({"ok": True, "target": target, "source": path})
-    else:
-        click.echo(f"OK ({location.directory} holds what {path} holds{_as_of(moment)})")
+        part = {} if slots is None else {"slots": slots}
+        print_json({"ok": True, "target": target, "source": path, **part})
+        return
+    click.echo(f"OK ({location.directory} holds what {path} holds{_as_of(moment)})")
+    if slots is not None:
+        click.echo(
+            f"That is one shard of a cluster, with {slots} of {SLOTS} slots. If the shard is lost, "
+            "`marram cluster recover` brings it back"
+        )
+
+
+def _slots_of_part(directory: str) -> int | None:
+    """How many slots a store has, if it is one of several shards."""
+    from marram.foundation.env import posix_env
+    from marram.foundation.options import Options
+    from marram.server.shard.own_slots import part_held
+    from marram.storage.store.store import Store
+
+    with closing(Store.open(directory, posix_env(), Options(read_only=True))) as store:
+        part = part_held(store)
+    return None if part is None else len(part)
 
 
 def _as_of(moment: str | None) -> str:

@@ -52,7 +52,7 @@ def test_a_repaired_group_has_what_it_had() -> None:
     told = SlotMap(groups={B: neighbour(5, A)})
     merged = mine.merged(told, C)
     assert set(merged.claims) == {Claim(1, B)}
-    assert merged.groups.keys() == {B}
+    assert merged.present.keys() == {B}
     assert merged.merged(mine, C) == merged  # an old tale changes nothing
 
 

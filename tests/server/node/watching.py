@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from marram.api.client.feeds import Feeds, Question, places_of
-from marram.api.client.leader import Route, read_cluster_reader
+from marram.api.client.leader import Route, read_topology
 from marram.api.client.refusals import Redirected
 from marram.api.client.shards import Shards
 from marram.api.client.url import parse_url
@@ -65,7 +65,7 @@ class Watcher:
         client = self._clients.get(route)
         if client is None or client.world is not world:
             client = self._clients[route] = world.client()
-            told = read_cluster_reader(
+            told = read_topology(
                 {b"mode": b"cluster"}, client("CLUSTER", "MYID"), client("CLUSTER", "SLOTS")
             )
             part = world.node.replication.membership

@@ -89,7 +89,8 @@ class Stream(asyncio.Protocol):
             raise ConnectionLost(f"cannot connect to {target.address}: {reason(error)}") from error
         try:
             greeting, count = handshake(target)
-            stream.topology = read_handshake(await stream.exchange(greeting, count), leads=leads)
+            replies = await stream.exchange(greeting, count)
+            stream.topology = read_handshake(replies, target, leads=leads)
         except BaseException as error:
             explain_handshake(error, target)
             stream.close()

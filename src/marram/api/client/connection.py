@@ -18,7 +18,15 @@ from dataclasses import replace
 from typing import TypeVar
 
 from marram.api.client.calls import Call
-from marram.api.client.leader import LOST, Route, Topology, check_leads, read_topology
+from marram.api.client.leader import (
+    LOST,
+    OtherCluster,
+    Route,
+    Topology,
+    check_cluster,
+    check_leads,
+    read_topology,
+)
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.target import DEFAULT_PORT, Target
 from marram.errors import ConnectionLost, OutcomeUnknown, ProtocolError, Unsupported
@@ -63,12 +71,13 @@ def handshake(target: Target) -> tuple[bytes, int]:
     return b"".join(map(encode_command, commands)), len(commands)
 
 
-def read_handshake(replies: list[Reply], *, leads: bool) -> Topology | None:
+def read_handshake(replies: list[Reply], target: Target, *, leads: bool) -> Topology | None:
     """Return the topology that the server knows; None if it is not a cluster node.
 
     leads: raise Redirected if the server is a cluster node, but not its shard's leader.
-    Raises the error with which the server refused HELLO or SELECT, and Unsupported if it is not
-    marram's. The other commands of the handshake are optional, and their errors are ignored.
+    Raises the error with which the server refused HELLO or SELECT, Unsupported if it is not
+    marram's, and OtherCluster. The other commands of the handshake are optional, and their errors
+    are ignored.
     """
     hello, _, _, node, slots, position, *selected = replies
     for reply in (hello, *selected):
@@ -80,6 +89,7 @@ def read_handshake(replies: list[Reply], *, leads: bool) -> Topology | None:
             "its data with `marram import`"
         )
     topology = read_topology(hello, node, slots)
+    check_cluster(target, topology)
     if leads:
         check_leads(hello, topology)
     return topology
@@ -87,7 +97,8 @@ def read_handshake(replies: list[Reply], *, leads: bool) -> Topology | None:
 
 def explain_handshake(error: BaseException, target: Target) -> None:
     """Add the likely cause to the error of a handshake that the server did not answer in RESP."""
-    is_unanswered = isinstance(error, ConnectionLost | ProtocolError)
+    is_lost = isinstance(error, ConnectionLost | ProtocolError)
+    is_unanswered = is_lost and not isinstance(error, OtherCluster)
     if is_unanswered and target.connector is None and not isinstance(error.__cause__, TimeoutError):
         lacks_certificate = target.tls is not None and target.tls.cert is None
         hints = [_NO_CERTIFICATE, _WRONG_PORT] if lacks_certificate else [_WRONG_PORT]
@@ -171,7 +182,7 @@ class Connection:
         greeting, count = handshake(target)
         try:
             self.topology: Topology | None = read_handshake(
-                self.exchange(greeting, count), leads=leads
+                self.exchange(greeting, count), target, leads=leads
             )
         except BaseException as error:
             explain_handshake(error, target)

@@ -48,13 +48,13 @@ from marram.errors import (
     Unsupported,
 )
 from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
-from marram.foundation.coding.position import PartPosition, Position, Positions, RecentPosition
+from marram.foundation.coding.position import NamedPosition, PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 _DIGITS: Final = 12  # of a shard's id, in a position
 _FIRST: Final = FeedPosition(0, 0)
-_RECENT: Final = ","  # the name for a RecentPosition's place; no position's text can have it
+_NO_SHARD: Final = "0" * _DIGITS  # the source of slots whose keys were lost
 _RESTLESS_S: Final = 3.0  # if a shard is unreachable for so long, check whether it was removed
 
 Places = Mapping[str, FeedPosition]
@@ -385,8 +385,7 @@ class Feeds:
     def _feed_at(self, name: str, place: FeedPosition) -> Feed:
         """Return a feed that resumes from one place of a position. Raises LogGone."""
         for own, status in self._statuses.items():
-            is_unnamed = not name or (name == _RECENT and status.slots == ALL_SLOTS)
-            is_first = is_unnamed and status.origin == _FIRST
+            is_first = not name and status.origin == _FIRST
             if is_first or name == own or any(name == each for each in status.ids):
                 return Feed(own, self._routes[own], place)
         feed = Feed(name, None, place)
@@ -462,6 +461,8 @@ class Feeds:
     def _may_pass(self, feed: Feed, event: Event) -> bool:
         """Return whether a feed may continue past a move of slots. Raises LogGone."""
         name = self._name(event.key.decode()[:_DIGITS])
+        if name == _NO_SHARD:
+            raise LogGone("a shard was lost, and some of its slots have begun again without keys")
         other, status = self._feeds.get(name), self._statuses.get(name)
         if status is None and name not in self._removed:
             self._seek(name, feed)
@@ -574,9 +575,7 @@ def places_of(after: str | Position | None) -> Places | None:
         return None
     if isinstance(after, PartPosition):
         raise Unsupported("this position covers one shard, not all; start from db.position")
-    if isinstance(after, RecentPosition):
-        return {_RECENT: FeedPosition(after.epoch, after.sequence)}
-    if isinstance(after, Positions):
+    if isinstance(after, NamedPosition):
         after = after.text
     elif isinstance(after, tuple) and len(after) == 2:
         after = "{}-{}".format(*after)

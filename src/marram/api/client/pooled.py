@@ -19,7 +19,7 @@ from marram.api.client.aio_server import AsyncServerDB
 from marram.api.client.blocking import BlockingDB
 from marram.api.client.calls import Call
 from marram.api.client.key_calls import KeyCalls
-from marram.api.client.leader import LOST
+from marram.api.client.leader import LOST_OR_READ_ONLY
 from marram.api.client.router import Router
 from marram.api.client.run_sync import block_on
 from marram.api.client.target import Target
@@ -52,7 +52,7 @@ class PooledDB(KeyCalls, BlockingDB):
             return block_on(self._db._send(call))
         try:
             return home.run_blocking(call)  # as Router.run() does, without its coroutines
-        except LOST as error:
+        except LOST_OR_READ_ONLY as error:
             return block_on(self._db._send_again(call, error))
 
     def _send_read(self, call: Call[T], at_least: Position | None) -> T:

@@ -31,8 +31,9 @@ from marram.api.client.refusals import Redirected
 from marram.api.client.router import SnapshotConnection, Transport
 from marram.api.client.shards import (
     Merge,
+    Shards,
     owner_of,
-    per_shard_error,
+    several_positions_error,
     slot_of_range,
 )
 from marram.api.handles.acks import Acks
@@ -209,18 +210,20 @@ async def _of_transaction(reading: Awaitable[T]) -> T:
 class RemoteReader(AsyncReader):
     """A snapshot that is kept on the servers."""
 
-    __slots__ = ("_snapshots",)
+    __slots__ = ("_shards", "_snapshots")
 
-    def __init__(self, snapshots: list[SnapshotConnection]) -> None:
+    def __init__(self, snapshots: list[SnapshotConnection], shards: Shards) -> None:
         """snapshots: one for each shard."""
+        self._shards = shards
         self._snapshots = snapshots
 
     @property
     def position(self) -> Position:
         if len(self._snapshots) > 1:
-            raise per_shard_error("positions")
+            raise several_positions_error()
         position = self._snapshots[0].opened.position
-        return position if self._snapshots[0].slots == ALL_SLOTS else PartPosition(*position)
+        is_part = self._shards.is_sharded or self._snapshots[0].slots != ALL_SLOTS
+        return PartPosition(*position) if is_part else position
 
     async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         if not keys:  # so no shard is selected
@@ -267,12 +270,13 @@ class RemoteTransactionReader(RemoteReader):
     def __init__(
         self,
         snapshots: list[SnapshotConnection],
+        shards: Shards,
         acks: Acks | None,
         near: NearCache | None,
         *,
         is_exclusive: bool = False,
     ) -> None:
-        super().__init__(snapshots)
+        super().__init__(snapshots, shards)
         self._acks = acks
         self._near = near
         self._is_exclusive = is_exclusive
@@ -313,5 +317,10 @@ class RemoteTransactionReader(RemoteReader):
             await send_writes(writes, commit, lambda: self.read(connection.run(calls.time_ms())))
         except Redirected as error:
             raise Conflict(f"another node serves the transaction's keys now: {error}") from error
+        except ReadOnly as error:
+            if not self._shards.has_spare(error):
+                raise
+            self._shards.home.fail_over(error)
+            raise Conflict(f"the transaction began at a replica: {error}") from error
         except ConnectionLost as error:  # before the commit was sent
             raise Conflict(f"the transaction's snapshot was lost: {error}") from error

@@ -23,7 +23,7 @@ from typing import Any, Protocol, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, LockWait, Opened
-from marram.api.client.leader import LOST, Route, Search
+from marram.api.client.leader import LOST, LOST_OR_READ_ONLY, Route, Search
 from marram.api.client.near_cache import NearCache
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import PAUSE_S, Timeouts, outcomes, pause
@@ -35,7 +35,7 @@ from marram.api.client.shards import (
     with_slots,
 )
 from marram.api.client.target import Target
-from marram.errors import Closed, ConnectionLost, CrossSlot, Error
+from marram.errors import Closed, ConnectionLost, CrossSlot, Error, ReadOnly
 from marram.foundation.coding.slots import Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
@@ -207,11 +207,11 @@ class Router:
             if self.shards.slots is None:  # _run() checks this too; here it saves a coroutine
                 return await home.run(call)
             return await self._run(call, home)
-        except LOST as error:
+        except LOST_OR_READ_ONLY as error:
             return await self.retry(call, home, error)
 
     async def retry(self, call: Call[T], home: Transport, last: Error) -> T:
-        """Continue run() after a first attempt that raised `last`: ConnectionLost or Redirected."""
+        """Continue run() after a first attempt that raised `last`: ConnectionLost or ReadOnly."""
         search = Search(home.route, self.timeout_s, self.shards, call.key)
         while (pause_s := search.pause_s(last)) is not None:
             await pause(pause_s)
@@ -219,7 +219,7 @@ class Router:
                 if search.discover_at is not None:
                     await home.discover(search.discover_at)
                 return await self._run(call, home)
-            except LOST as error:
+            except LOST_OR_READ_ONLY as error:
                 last = error
         raise last
 
@@ -292,7 +292,7 @@ class Router:
                 if isinstance(reply, ErrorReply):
                     error = refusal(reply)
                     moved.append(index)
-                    if not isinstance(error, Redirected) or len(moved) == len(asked):
+                    if not isinstance(error, ReadOnly) or len(moved) == len(asked):
                         raise error  # if all were redirected, run() retries the whole call
             return moved
 
@@ -335,6 +335,12 @@ class Router:
                     timeouts.lost(error)
                     if shards.is_clustered:
                         await self._fail_over(home, route, error)
+                    break
+                except ReadOnly as error:  # a replica has no write lock
+                    if not shards.has_spare(error):
+                        raise
+                    timeouts.lost(error)
+                    route.fail_over(error)
                     break
             else:
                 if cover_all_slots(found):

@@ -3,7 +3,7 @@
 str() and repr() of a Target mask its password.
 
 Not here: parsing URLs (url.py) and TLS (tls.py). A shared directory needs neither.
-Threading: frozen values.
+Threading: frozen values. A ClusterIdentity changes by the assignment of a single reference.
 """
 
 from __future__ import annotations
@@ -60,6 +60,18 @@ class Connector(Protocol):
         ...
 
 
+class ClusterIdentity:
+    """Tells the nodes of a handle's cluster from others that have taken their addresses.
+
+    shard_ids: of all shards that the cluster has or has had. Empty while any server will do.
+    """
+
+    __slots__ = ("shard_ids",)
+
+    def __init__(self) -> None:
+        self.shard_ids: frozenset[bytes] = frozenset()
+
+
 @dataclass(frozen=True, slots=True)
 class Target:
     """A server's address, and the login and keyspace for the handshake.
@@ -67,6 +79,7 @@ class Target:
     others: (host, port) of more nodes, of the same shard or of others.
     tls: None for a connection without TLS.
     connector: what reaches the server, in place of host and port.
+    cluster: what the server must belong to; all targets of one handle share it.
     """
 
     host: str
@@ -77,6 +90,7 @@ class Target:
     others: tuple[tuple[str, int], ...] = ()
     tls: Tls | None = None
     connector: Connector | None = field(default=None, repr=False)
+    cluster: ClusterIdentity | None = field(default=None, repr=False, compare=False)
     address: str = field(init=False, repr=False, compare=False)
     """host:port, or the connector's name."""
 

@@ -24,7 +24,7 @@ from marram.errors import (
 )
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.event import Event
-from marram.foundation.coding.position import Position, RecentPosition
+from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 
 if TYPE_CHECKING:
@@ -103,8 +103,6 @@ async def changed(
         its condition after every return.
     """
     left_s = countdown(wait_s)
-    if type(after) is Position:
-        after = RecentPosition(*after)
     try:
         watch = db.watch(prefix, after, timeout=wait_s)
         try:

@@ -5,6 +5,7 @@ A shard is one Raft group. The JSON of CLUSTER STATUS calls it a group, and its 
     command.py         marram cluster: try, status, handover, replace, remove, rebalance, recover
     status.py          asks the nodes for the cluster's status
     rebalance.py       moves slots between shards
+    lost_shards.py     checks that a shard is really lost before it is replaced or removed
     local_cluster.py   runs a cluster as child processes on this machine
     local_server.py    one of these processes, which ends with its parent
     promote.py         promote and follow: manual failover

@@ -10,10 +10,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from itertools import chain
 from typing import Any, Final
 
 from marram.api.client.url import Target
-from marram.cli.cluster.status import ask, ask_status, leaders, target_at
+from marram.cli.cluster.status import (
+    ask,
+    ask_status,
+    definitions_of,
+    how_to_define,
+    leaders,
+    target_at,
+)
 from marram.cli.progress import Callback
 from marram.cluster.sharding.placement import Move, plan
 from marram.errors import Error, InvalidArgument
@@ -22,6 +30,7 @@ from marram.foundation.env import posix_env
 
 _PATIENCE_S: Final = 10.0  # how long to wait for a stalled migration to resume
 _POLL_S: Final = 0.1
+_FORCE: Final = "With --force the slots move all the same"
 
 
 def moves_of(found: dict[str, Any], weights: Mapping[str, float]) -> list[Move]:
@@ -42,6 +51,28 @@ def moves_of(found: dict[str, Any], weights: Mapping[str, float]) -> list[Move]:
         for first, last in group["slots"]:
             present[first : last + 1] = [bytes.fromhex(group["id"])] * (last - first + 1)
     return plan(weighted, present)
+
+
+def check_definitions(server: Target, found: dict[str, Any], moves: list[Move]) -> None:
+    """Raise InvalidArgument if keys would move to a shard that lacks their users or functions."""
+    shards = {bytes.fromhex(group["id"]): group for group in found["groups"]}
+    ways = sorted({(move.source, move.target) for move in moves if move.source})
+    try:
+        defined = {each: definitions_of(server, shards[each]) for each in set(chain(*ways))}
+    except Error as error:
+        raise InvalidArgument(
+            f"the shards' users and functions cannot be compared: {error}. {_FORCE}"
+        ) from error
+    for source, target in ways:
+        names = [
+            name for name, text in defined[source].items() if defined[target].get(name) != text
+        ]
+        if names:
+            advice = how_to_define(leaders(shards[target])[0])
+            raise InvalidArgument(
+                f"shard {target.hex()[:8]} would get keys of shard {source.hex()[:8]}, but differs "
+                f"from it in {', '.join(names)}. {advice}. {_FORCE}"
+            )
 
 
 def spread(

@@ -10,16 +10,15 @@ Threading: the main thread.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any, Final
 
 from marram.api.client.connection import Connection
 from marram.api.client.url import Target, parse_address
-from marram.errors import ConnectionLost, Error, InvalidArgument
-from marram.foundation.coding.slots import SLOTS
-from marram.foundation.protocol.replies import ErrorReply, Verbatim
+from marram.errors import ConnectionLost, Error, InvalidArgument, ProtocolError
+from marram.foundation.coding.slots import SLOTS, Slots, union
+from marram.foundation.protocol.replies import ErrorReply, Reply, Verbatim, wire_to_text
 from marram.foundation.protocol.resp_client import encode_command
 from marram.server.replication.address import read_addresses
 
@@ -31,6 +30,14 @@ Json = dict[str, Any]
 
 
 def ask(target: Target, *args: bytes) -> bytes:
+    """reply_of(), for a command that answers with a string; b"" for any other reply."""
+    reply = reply_of(target, *args)
+    if isinstance(reply, Verbatim):
+        return reply.data
+    return reply if isinstance(reply, bytes) else b""
+
+
+def reply_of(target: Target, *args: bytes) -> Reply:
     """Send one command to one server. Raises InvalidArgument for an error reply; ConnectionLost."""
     connection = Connection(target, _REPLY_S, leads=False)
     try:
@@ -39,9 +46,7 @@ def ask(target: Target, *args: bytes) -> bytes:
         connection.close()
     if isinstance(reply, ErrorReply):
         raise InvalidArgument(reply.text.removeprefix("ERR "))
-    if isinstance(reply, Verbatim):
-        return reply.data
-    return reply if isinstance(reply, bytes) else b""
+    return reply
 
 
 def target_at(server: Target, *addresses: str) -> Target:
@@ -65,33 +70,47 @@ def leaders(shard: Json) -> list[str]:
     return addresses(node for node in shard["members"] if node["role"] == "leader")
 
 
+def slots_of(shard: Json) -> Slots:
+    """The slots that a shard serves."""
+    return Slots.of(*(range(first, last + 1) for first, last in shard["slots"]))
+
+
 def ask_status(server: Target) -> Json:
     """Return CLUSTER STATUS of the whole cluster, with the oldest problem first.
 
     Each shard is described by its leader, which knows most; or else by another of its nodes. If
     `server` names several hosts, the first reachable one is asked. Raises InvalidArgument if it is
     not in a cluster; ConnectionLost.
+
+    The result also has "unchecked": why the shards' users could not be compared, or "".
     """
     first = _ask_any(server)
     shards, problems = [], []
     for number, shard in enumerate(first["groups"]):
         try:
-            report = _ask_any(target_at(server, *addresses(shard["members"]))) if number else first
+            report = first
+            if number:
+                report = _ask_any(target_at(server, *addresses(shard["members"])), shard["id"])
         except Error as error:
             text = f"no node of shard {shard['id'][:8]} can be asked: {error}"
-            advice = "Start its nodes, or check the network and the shard's password"
+            advice = (
+                "Start its nodes, or check the network and the shard's password. If it is lost "
+                "for ever, see `marram cluster recover --help`"
+            )
             problems.append(problem("shard_down", text, advice))
             shards.append(shard)
             continue
         entry, found = _by_leader(server, report)
         shards.append(entry)
         problems += found
-    served = sum(last - start + 1 for shard in shards for start, last in shard["slots"])
-    if served < SLOTS and first["groups"][0]["members"]:
-        advice = "If no slots are being moved, `marram cluster rebalance` assigns them"
-        problems.append(
-            problem("slots_unserved", f"no shard serves {SLOTS - served} slots", advice)
-        )
+    if first["groups"][0]["members"]:
+        problems += _of_slots(shards)
+    unchecked = ""
+    if len(shards) > 1 and not any(each["reason"] == "shard_down" for each in problems):
+        try:
+            problems += _of_definitions(server, shards)
+        except Error as error:
+            unchecked = f"the shards' users and functions could not be compared: {error}"
     problems.sort(key=lambda each: (not each["since_ms"], each["since_ms"]))
     sentences = [". ".join(filter(None, (each["text"], each["advice"]))) for each in problems]
     return first | {
@@ -99,6 +118,7 @@ def ask_status(server: Target) -> Json:
         "problems": sentences,
         "details": problems,
         "groups": shards,
+        "unchecked": unchecked,
     }
 
 
@@ -107,19 +127,79 @@ def problem(reason: str, text: str, advice: str) -> Json:
     return {"reason": reason, "text": text, "advice": advice, "node": "", "since_ms": 0}
 
 
-def _ask_any(server: Target) -> Json:
-    """The status of the first reachable host of `server`. Raises ConnectionLost if none is."""
-    *others, last = [replace(server, host=host, port=port) for host, port in server.hosts]
-    for each in others:
-        with suppress(ConnectionLost):
-            return _status_of(each)
-    return _status_of(last)
-
-
-def _status_of(node: Target) -> Json:
+def status_of(node: Target) -> Json:
+    """CLUSTER STATUS of one node. Raises InvalidArgument, ConnectionLost."""
     found: Json = json.loads(ask(node, b"CLUSTER", b"STATUS"))
     found.setdefault("details", [problem("shard", text, "") for text in found["problems"]])
     return found
+
+
+def definitions_of(server: Target, shard: Json) -> dict[str, object]:
+    """A shard's users and function libraries, by names such as "user ada". Raises Error."""
+    leader, found = target_at(server, *leaders(shard)), dict[str, object]()
+    users = reply_of(leader, b"ACL", b"LIST")
+    libraries = reply_of(leader, b"FUNCTION", b"LIST", b"WITHCODE")
+    if not isinstance(users, list) or not isinstance(libraries, list):
+        raise ProtocolError(f"{leader.address} does not list its users and functions")
+    for line in users:
+        _, name, *rules = wire_to_text(line).split()
+        passwords = {rule for rule in rules if rule.startswith("#")}  # their order means nothing
+        found[f"user {name}"] = passwords, [rule for rule in rules if rule not in passwords]
+    for library in libraries:
+        found[f"library {wire_to_text(library[b'library_name'])}"] = library[b"library_code"]
+    return found
+
+
+def _of_slots(shards: list[Json]) -> Iterator[Json]:
+    """The problems of slots that have no owner, or two."""
+    shares = [slots_of(shard) for shard in shards]
+    served = len(union(shares))
+    if served < SLOTS:
+        advice = "A move ends by itself. Otherwise fix the other problems first"
+        yield problem("slots_unserved", f"no shard serves {SLOTS - served} slots", advice)
+    if served < sum(map(len, shares)):
+        text = f"{sum(map(len, shares)) - served} slots are reported by two shards"
+        advice = "If no slots are being moved, stop the shard that was started on old data"
+        yield problem("slots_served_twice", text, advice)
+
+
+def _of_definitions(server: Target, shards: list[Json]) -> Iterator[Json]:
+    """The problem of users or functions that differ between the shards. Raises Error."""
+    first, *others = [definitions_of(server, shard) for shard in shards if leaders(shard)] or [{}]
+    names = {
+        name for other in others for name in first | other if first.get(name) != other.get(name)
+    }
+    if names:
+        at = ", ".join(leader for shard in shards for leader in leaders(shard))
+        text = f"the shards differ in {', '.join(sorted(names))}"
+        yield problem("shards_differ", text, how_to_define(at))
+
+
+def how_to_define(at: str) -> str:
+    """The advice for users and functions that differ. at: the addresses of the leaders."""
+    return (
+        f"Send the same `ACL SETUSER`, `ACL DELUSER` or `FUNCTION LOAD` to {at}, or give all nodes "
+        "the same --users-file"
+    )
+
+
+def _ask_any(server: Target, shard_id: str = "") -> Json:
+    """The status of the first reachable host of `server`. Raises ConnectionLost if none is.
+
+    shard_id: a host counts as reachable only if it is a node of that shard.
+    """
+    failure = None
+    for host, port in server.hosts:
+        try:
+            found = status_of(node := replace(server, host=host, port=port))
+        except ConnectionLost as error:
+            failure = error
+            continue
+        if shard_id in ("", found["groups"][0]["id"]):
+            return found
+        failure = ConnectionLost(f"the server at {node.address} is of another shard or cluster")
+    assert failure is not None, "a target has a host"
+    raise failure
 
 
 def _by_leader(server: Target, report: Json) -> tuple[Json, list[Json]]:
@@ -129,7 +209,7 @@ def _by_leader(server: Target, report: Json) -> tuple[Json, list[Json]]:
         return shard, report["details"]
     (address,) = leaders(shard)
     try:
-        leading = _status_of(target_at(server, address))
+        leading = _ask_any(target_at(server, address), shard["id"])
     except Error as error:
         text = f"the leader of shard {shard['id'][:8]} at {address} cannot be asked: {error}"
         advice = "If no other node takes over, check the network and the password"

@@ -149,8 +149,8 @@ class Roster:
     shard_id: the shard's id, 16 bytes.
     addresses: where each member is reached, "frame=host:port resp=host:port ...".
     before: the ids of the shards whose data this one began with.
-    replaced: those of `before` that this shard replaces, because it was recovered from them (rule
-    recovery-changes-id). Their members stop serving.
+    replaced: the shards that this one replaces: those of `before` that it was recovered from (rule
+    recovery-changes-id), and lost ones whose slots it has taken over. Their members stop serving.
     removed: the node ids that were removed most recently.
     """
 

@@ -26,26 +26,16 @@ class PartPosition(Position):
     __slots__ = ()
 
 
-class RecentPosition(Position):
-    """A position that was just read, from whichever shard owned all slots.
+class NamedPosition(Position):
+    """A position in a cluster that has had several shards, of which one now owns all slots.
 
-    watch() takes a position without a shard's id for the first shard's. For this one it raises
-    LogGone unless that shard owns all slots.
-    """
-
-    __slots__ = ()
-
-
-class Positions(Position):
-    """A position in each shard of a cluster, as text. Its only use is watch(after=...).
-
-    Its epoch and sequence mean nothing. Two of them are equal if their texts are.
+    It is that shard's position. Its text has a place for each shard, for watch(after=...).
     """
 
     text: str
 
-    def __new__(cls, text: str) -> Self:
-        made = super().__new__(cls, 0, 0)
+    def __new__(cls, text: str, epoch: int = 0, sequence: int = 0) -> Self:
+        made = super().__new__(cls, epoch, sequence)
         made.text = text
         return made
 
@@ -53,7 +43,17 @@ class Positions(Position):
         return self.text
 
     def __repr__(self) -> str:
-        return f"Positions({self.text!r})"
+        return f"{type(self).__name__}({self.text!r})"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.text, *self)
+
+
+class Positions(NamedPosition):
+    """A position in each shard of a cluster, as text. Its only use is watch(after=...).
+
+    Its epoch and sequence mean nothing. Two of them are equal if their texts are.
+    """
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Positions) and self.text == other.text
@@ -73,6 +73,3 @@ class Positions(Position):
 
     def __ge__(self, other: object) -> bool:
         return NotImplemented
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return Positions, (self.text,)

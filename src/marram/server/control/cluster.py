@@ -15,7 +15,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from marram.commands.grammar import row
-from marram.commands.spec import Args, Command, CommandError, Support, integer
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container
 from marram.foundation.coding.slots import SLOTS, Slots, slot_of
 from marram.foundation.knobs import knob
@@ -214,7 +214,12 @@ def _status(context: Context, args: Args) -> Reply:
 
 
 def _remove(context: Context, args: Args) -> Reply:
-    _cluster(context).remove(wire_to_text(args[2]))
+    if len(args) == 3:
+        _cluster(context).remove(wire_to_text(args[2]))
+    elif [word.upper() for word in args[3:]] == [b"FORCE"]:
+        _cluster(context).give_up(wire_to_text(args[2]))
+    else:
+        raise CommandError(SYNTAX)
     return OK
 
 
@@ -548,10 +553,10 @@ ROWS: Final[tuple[Command, ...]] = (
             _row(
                 "cluster|remove",
                 _remove,
-                3,
+                -3,
                 "stale",
-                "node-id",
-                "Removes a node from the shard, by a prefix of its id.",
+                "id [FORCE]",
+                "Removes a node or a shard, by a prefix of its id; FORCE gives up a lost shard.",
                 support=Support.OWN,
             ),
             _row(

@@ -266,7 +266,8 @@ class Pipeline(Runner):
         failure = self.store.failure
         if failure is not None and self.is_write(session, row):
             return f"MISCONF the store failed and must be reopened: {failure}"
-        refusal = self.role.redirect(session, row, args) if self.is_member else ""
+        is_routed = self.is_member or self.needs_checks
+        refusal = self.role.redirect(session, row, args) if is_routed else ""
         if not refusal and not self.clients.is_leaderless:
             if self.role.write_refusal and self.is_write(session, row):
                 refusal = self.role.write_refusal

@@ -62,7 +62,7 @@ class NodeRole(Protocol):
 
     @property
     def redirects_clients(self) -> bool:
-        """Whether this node is in a cluster and does not lead."""
+        """Whether this node is in a cluster and does not lead, or is a replica of one shard."""
 
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""

@@ -250,7 +250,7 @@ def shards(membership: Membership) -> list[ShardMembers]:
 def standing(membership: Membership) -> Standing:
     """The position of this shard's change feed, and where its slots came from."""
     roster, shard = membership.roster, membership.shard
-    removed = [shard_id for shard_id, about in shard.slot_map.groups.items() if not about.members]
+    removed = [shard_id for shard_id, about in shard.slot_map.groups.items() if about.is_removed]
     sources = shard.sources
     store, ids = membership.replication.node.store, (roster.shard_id, *roster.before)
     position = store.position_at(store.last)

@@ -67,6 +67,7 @@ def find_problems(
         yield from _of_nodes(membership)
         yield from _of_leadership(membership)
         yield from _of_changes(membership)
+        yield from _of_shard(membership)
 
 
 # -- a primary and its replicas --------------------------------------------------------------------
@@ -217,4 +218,30 @@ def _of_changes(membership: Membership) -> Iterator[Problem]:
             "slots_stuck",
             f"shard {shard} cannot take its slots: {membership.shard.trouble}",
             "It tries again until that is fixed, or `marram cluster rebalance --cancel` ends it",
+        )
+
+
+def _of_shard(membership: Membership) -> Iterator[Problem]:
+    """Why this shard has no place in its cluster, or none yet."""
+    shard, name = membership.shard, f"shard {membership.shard_id.hex()[:8]}"
+    heir = shard.moves.ended_by
+    if heir == membership.shard_id or heir in shard.slot_map.groups:
+        text = f"{name} was removed from its cluster. It keeps its data, and serves nothing"
+        yield Problem("shard_ended", text, "Stop its nodes. `marram dump` exports its keys")
+    elif heir:
+        text = f"shard {heir.hex()[:8]} has taken the place of {name}, which serves nothing"
+        advice = (
+            "Stop its nodes. Only if that shard is lost too, run "
+            f"`marram cluster recover --replaces {heir.hex()}` on this one's directory"
+        )
+        yield Problem("shard_ended", text, advice)
+    elif shard.catch_up.is_due and membership.leads:
+        awaited = ", ".join(each.hex()[:8] for each in shard.catch_up.awaited)
+        text = f"{name} serves its slots only once all other shards have answered"
+        advice = (
+            "Start or recover them, or give a lost one up with `marram cluster remove --force`. If "
+            "they have moved, start this shard with --cluster HOST:PORT --shard new"
+        )
+        yield Problem(
+            "catching_up", text + (f"; it waits for {awaited}" if awaited else ""), advice
         )

@@ -17,6 +17,7 @@ from contextlib import AbstractContextManager
 from marram.cluster.replication.acks import AckRules
 from marram.cluster.replication.messages import Code, Refusal
 from marram.errors import InvalidArgument
+from marram.foundation.coding.slots import Slots
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.reports.problems import Problems
 from marram.server.node.rows import Row
@@ -28,6 +29,7 @@ from marram.server.replication.role import ServerRole
 from marram.server.replication.waits import Waits
 from marram.server.shard import routing
 from marram.server.shard.membership import Membership
+from marram.server.shard.own_slots import part_held
 
 
 class Replication(ServerRole):
@@ -97,8 +99,13 @@ class Replication(ServerRole):
 
     @property
     def redirects_clients(self) -> bool:
-        """Whether this node is in a cluster and does not lead, so that it redirects clients."""
-        return self.membership is not None and not self.membership.leads
+        """Whether this node is in a cluster and does not lead, or is a replica of one shard."""
+        return self._part is not None if self.membership is None else not self.membership.leads
+
+    @property
+    def _part(self) -> Slots | None:
+        """At a replica of one of several shards, the slots of that shard."""
+        return part_held(self._store) if self.is_replica else None
 
     @property
     def has_replicas(self) -> bool:
@@ -107,9 +114,10 @@ class Replication(ServerRole):
 
     def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
         """The error that sends a command to another node of the cluster; "" if it may run here."""
-        return (
-            "" if self.membership is None else routing.refusal(self.membership, session, row, args)
-        )
+        if self.membership is not None:
+            return routing.refusal(self.membership, session, row, args)
+        part = self._part
+        return "" if part is None else routing.refusal_at_replica(part, session, row, args)
 
     def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
         """Whether a command in a script uses a key of another shard."""

@@ -13,7 +13,7 @@ A shard that elects its leader (docs/internals/raft.md):
     routing.py              redirecting clients: MOVED, CLUSTERDOWN
     outbox.py               messages that wait until a position is committed
     broadcast.py            PUBLISH across nodes
-    recover.py              recovering a shard that lost its majority
+    recover.py              bringing a lost shard back, from a survivor or a backup
 
 Several shards (docs/internals/sharding.md):
 
@@ -21,4 +21,5 @@ Several shards (docs/internals/sharding.md):
     shard.py                Shard: gossip, and giving slots away
     shard_connections.py    requests between shards
     slot_migration.py       importing slots, and deleting the keys left behind
+    catch_up.py             which slots a recovered shard, or the heir of a lost one, has
 """

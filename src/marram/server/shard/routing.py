@@ -14,7 +14,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from marram.foundation.coding.slots import slot_of
+from marram.foundation.coding.slots import SLOTS, Slots, slot_of
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.shard.membership import Membership
@@ -25,6 +25,7 @@ OWN_CLIENT: Final = b"marram"
 CROSSSLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 READ_ONLY: Final = "READONLY You can't write against a read only replica."
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
+IDLE: Final = "CLUSTERDOWN this shard serves nothing: `marram cluster status` says why"
 _TAGGED: Final = re.compile(rb"[^{]*\{[^}]+\}")
 SLOT_IN_TRANSIT: Final = "TRYAGAIN the slot is being moved to another shard"
 
@@ -41,6 +42,8 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
         return CROSSSLOT
     served = membership.shard.served
     if served is not None:
+        if writes and not slots and membership.shard.is_idle:
+            return IDLE
         elsewhere = [slot for slot in sorted(slots) if not served[slot]]
         if elsewhere:
             return CROSSSLOT if len(elsewhere) < len(slots) else _moved(membership, elsewhere[0])
@@ -59,6 +62,23 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     return redirect(slots.pop() if slots else 0, address)
 
 
+def refusal_at_replica(part: Slots, session: Session, row: Row, args: list[bytes]) -> str:
+    """refusal() at a replica of one of several shards, which has only the slots `part`.
+
+    As at a node, Redis's clients may scan what it has. marram's own would take that for all keys.
+    """
+    slots, writes = slots_of_command(session, row, args)
+    if slots is None or writes:
+        return ""
+    is_here = all(slot in part for slot in slots) if slots else session.lib_name != OWN_CLIENT
+    if is_here:
+        return ""
+    return (
+        f"ERR this replica has only one of several shards, with {len(part)} of {SLOTS} slots: "
+        "connect to the cluster for other keys"
+    )
+
+
 def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> bool:
     """Whether a command in a script uses an undeclared key that another shard owns."""
     served = membership.shard.served
@@ -71,6 +91,8 @@ def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> boo
 
 def _moved(membership: Membership, slot: int) -> str:
     shard = membership.shard
+    if shard.is_idle and slot in shard.claimed | shard.moves.unconfirmed:
+        return IDLE
     if slot in shard.moves.unconfirmed and membership.leads:
         return "" if shard.is_leaving(slot) else SLOT_IN_TRANSIT
     address = shard.address_of(slot, "resp")

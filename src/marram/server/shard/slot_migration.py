@@ -26,6 +26,8 @@ Why nothing is lost:
   confirmed that, and their old keys are deleted. Otherwise the sweeper would delete new keys too.
 * An import cannot be cancelled once the source may have given the slots away: no shard would serve
   them. A new leader assumes this of the running import, because its predecessor may have asked.
+* Slots are never taken from a source that is known to be replaced. Its heir relies on that when it
+  asks who has which slots (catch_up.py).
 
 Imported keys are invisible, and don't expire, until the slots are taken. They keep their time to
 live even if one of the two wall clocks is wrong: the changes carry the source's times, so each
@@ -120,6 +122,8 @@ class SlotImporter:
         """Whether the source still has all of the slots, as far as is known here."""
         known = self._shard.slot_map
         if self._seen[0] is not arrival or self._seen[1] is not known:
+            if arrival.source not in known.present:
+                return False
             if not arrival.slots <= known.slots_of(arrival.source):
                 return False
             self._seen = arrival, known
@@ -158,8 +162,8 @@ class SlotImporter:
             return
         source = shard.slot_map.claim(wanted.runs[0][0]).group
         slots = wanted & shard.slot_map.slots_of(source)
-        if not source:
-            return  # every slot has an owner, but gossip has not brought this one's yet
+        if source not in shard.slot_map.present:
+            return  # every slot has an owner, but it is not known yet which one this slot has
         arrival = Arrival(slots, source, shard.store.last + 1, shard.store.now_ms())
         shard.write(moves=replace(moves, wanted=wanted - slots, arrival=arrival))
         self._unasked = 0 if slots & moves.promised else arrival.number
@@ -274,10 +278,12 @@ class SlotImporter:
             self._retry_later(arrival, "the source gave them to another shard")
             return
         self._arrival = None
+        if shard.is_idle or not self._has_all(arrival):
+            return  # advance() restarts the import
         try:
             known, moves = shard.slot_map.taken(arrival.slots, theirs), shard.moves
             moves = replace(moves, arrival=None, promised=moves.promised - arrival.slots)
-            shard.write_taken(known, moves, arrival, position)
+            shard.write_taken(known, moves, arrival.slots, arrival.source, position)
         except (Error, OSError) as error:
             self._retry_later(arrival, str(error))
             return
@@ -320,6 +326,9 @@ class OrphanSweeper:
     def _slice(self, start: bytes) -> None:
         """Delete the orphans in the slice of keys from `start` on, and schedule the next slice."""
         shard, store = self._shard, self._shard.store
+        if shard.is_idle:
+            self._slots = NO_SLOTS
+            return
         try:
             keys = store.engine.spaces[0].keys(start, None, _SLICE_KEYS, False)
             deletes = [delete(0, key) for key in keys if slot_of(key) in self._slots]

@@ -43,6 +43,7 @@ from marram.storage.store.directory import new_directory, remove_store
 from marram.storage.store.recovery import header_at, is_store
 from marram.storage.tools.convert import convert_generation
 from marram.storage.tools.restore import (
+    NEWEST_STATE,
     SKIPPED_EPOCHS,
     RestorePoint,
     cut_log,
@@ -90,7 +91,9 @@ def restore(
             time_text(found[-1].end.wall_ms),
         )
     ranges = "; ".join(describe(series) for series in found[-3:])
-    refusal = InvalidArgument(f"no backup in {archive.url} holds {to}; the newest hold {ranges}")
+    refusal = InvalidArgument(
+        f"no backup in {archive.url} holds {to}; the newest hold {ranges}. {NEWEST_STATE}"
+    )
     for series in reversed(found):
         copy = series.copy_for(to)
         if copy is None:

@@ -41,6 +41,8 @@ _POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
 
 SKIPPED_EPOCHS: Final = 1000
 """The epochs that a restored store skips: the original may have used some since the backup."""
+NEWEST_STATE: Final = "Without --to you get the newest state"
+"""The advice for a time after a backup's end: an idle store looks like one whose backups failed."""
 
 
 def is_newly_restored(epoch: int, newest_epoch: int) -> bool:
@@ -242,7 +244,8 @@ def _not_covered(
     source: str, to: RestorePoint, what: str, sequence: int, time_ms: int
 ) -> InvalidArgument:
     where = f"at position {sequence}, {time_text(time_ms)}"
-    return InvalidArgument(f"{source} does not hold {to}: it {what} {where}")
+    advice = f". {NEWEST_STATE}" if what == "ends" else ""
+    return InvalidArgument(f"{source} does not hold {to}: it {what} {where}{advice}")
 
 
 def _check_epoch(source: str, to: RestorePoint, epoch: int, following: int) -> None:

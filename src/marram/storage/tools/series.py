@@ -37,7 +37,13 @@ from marram.storage.store.earlier.upgrade import readable
 from marram.storage.store.recovery import log_headers
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup, end_of_log, extend
-from marram.storage.tools.restore import SKIPPED_EPOCHS, RestorePoint, check_covered, time_text
+from marram.storage.tools.restore import (
+    NEWEST_STATE,
+    SKIPPED_EPOCHS,
+    RestorePoint,
+    check_covered,
+    time_text,
+)
 from marram.storage.tools.verify import Report, verify_directory
 from marram.storage.tools.waiting import is_scheduled
 
@@ -212,7 +218,9 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
         f"positions {each.start} to {each.stop}"
         for each in found[-3:]
     )
-    raise InvalidArgument(f"no backup in {root} holds {to}; the newest hold {ranges}")
+    raise InvalidArgument(
+        f"no backup in {root} holds {to}; the newest hold {ranges}. {NEWEST_STATE}"
+    )
 
 
 def _newest_like(backup: Backup, found: Sequence[Backup]) -> Backup:

@@ -57,6 +57,8 @@ REASONS: Final = {
     "changing_voters": "",
     "one_voter": "",
     "slots_stuck": "",
+    "shard_ended": ALL,
+    "catching_up": "",
 }
 """The kinds of problem, each with the requests that fail at the server which has it. The names are
 public: they are the labels of the metric marram_problem."""

@@ -1,0 +1,138 @@
+"""The guards of the commands that replace or remove a whole shard: is it really lost, or empty?
+
+`marram cluster recover` and `remove --force` end a shard for good, and its newest writes with it.
+So a node counts as down only if nothing listens at its address, or a server of another shard does.
+One that listens but cannot be asked, as with a wrong password, counts as running.
+
+Not here: what the commands then do (server/shard/recover.py, shard.py), and their output
+(command.py).
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from marram.api.client import tcp
+from marram.api.client.url import Target
+from marram.cli.cluster.status import Json, leaders, slots_of, status_of, target_at
+from marram.errors import Error, InvalidArgument
+from marram.server.replication.address import WILDCARDS, read_addresses
+
+if TYPE_CHECKING:
+    from marram.server.shard.recover import Survivor
+
+_CONNECT_S: Final = 3.0
+
+
+def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[str]) -> None:
+    """Raise InvalidArgument if recovering `found` would replace a shard that runs.
+
+    peers: HOST:PORT of running nodes. replaces: more ids that it would replace, in hex.
+    """
+    roster = found.roster
+    ids = {roster.shard_id.hex(), *replaces}
+    nodes = _addresses(roster.addresses.values())
+    if not found.is_backup and not replaces:
+        _check_leaderless(login, roster.shard_id.hex(), nodes)
+        return
+    # The shard may have other nodes by now, which the other shards know.
+    others = _addresses(at for info in found.known.present.values() for _, at in info.members)
+    for _, report in _reports(login, [*peers, *others]):
+        shards = [shard for shard in report["groups"] if shard["id"] in ids]
+        nodes += _addresses(node["address"] for shard in shards for node in shard["members"])
+        if shards:
+            break
+    _check_down(login, ids, nodes)
+
+
+def heir_of(server: Target, found: Json, lost: Json) -> Json:
+    """The shard that is to get the slots of a lost one: that with the fewest.
+
+    found: the result of ask_status(). Raises InvalidArgument unless `lost` is down, and all other
+    shards answer.
+    """
+    others = [shard for shard in found["groups"] if shard["id"] != lost["id"]]
+    _check_down(server, {lost["id"]}, _addresses(node["address"] for node in lost["members"]))
+    for shard in others:
+        if not any(_leads(report, shard["id"]) for _, report in _reports(server, leaders(shard))):
+            raise InvalidArgument(
+                f"shard {shard['id'][:8]} has no leader that answers, and it may have some of the "
+                "lost shard's slots: start or recover it first"
+            )
+    return min(others, key=lambda shard: len(slots_of(shard)))
+
+
+def check_drained(found: Json, shard: Json) -> None:
+    """Raise InvalidArgument if a shard without slots may still have keys that no other one has."""
+    is_unserved = any(each["reason"] == "slots_unserved" for each in found["details"])
+    if not shard["slots"] and (is_unserved or {"leaving", "arriving"} & shard.keys()):
+        raise InvalidArgument(
+            f"slots may still be moving to or from shard {shard['id'][:8]}: try again when `marram "
+            "cluster status` shows no problem. If the shard is lost, --force gives it up"
+        )
+
+
+def _leads(report: Json, shard_id: str) -> bool:
+    own = report["groups"][0]
+    return bool(own["id"] == shard_id and own["leader"] == report["node"])
+
+
+def _check_leaderless(login: Target, shard_id: str, nodes: list[str]) -> None:
+    """Raise InvalidArgument if a node leads the shard. Other survivors may run, asked or not."""
+    for address in nodes:
+        report = None
+        with suppress(InvalidArgument):
+            report = _report_at(login, address)
+        if report and _leads(report, shard_id):
+            raise InvalidArgument(
+                f"shard {shard_id[:8]} is not lost: the node at {address} leads it. Start this "
+                "node as before"
+            )
+
+
+def _check_down(login: Target, ids: set[str], nodes: list[str]) -> None:
+    """Raise InvalidArgument if a node of one of these shards is, or may be, at one of `nodes`."""
+    for address, report in _reports(login, nodes):
+        if (shard_id := report["groups"][0]["id"]) in ids:
+            raise InvalidArgument(
+                f"shard {shard_id[:8]} is not lost: its node at {address} answers. If it has lost "
+                "its majority, stop its nodes, and run `marram cluster recover` on one of them"
+            )
+
+
+def _reports(login: Target, nodes: list[str]) -> Iterator[tuple[str, Json]]:
+    """(address, status) of each node of a cluster at these addresses. Raises as _report_at()."""
+    for address in dict.fromkeys(nodes):
+        if report := _report_at(login, address):
+            yield address, report
+
+
+def _report_at(login: Target, address: str) -> Json | None:
+    """The status of the node at an address; None if no node of any cluster is there.
+
+    Raises InvalidArgument if that cannot be told.
+    """
+    node = target_at(login, address)
+    try:
+        tcp.connected(node.host, node.port, _CONNECT_S).close()
+    except OSError:
+        return None
+    try:
+        return status_of(node)
+    except Error as error:
+        if "cluster support disabled" in str(error):
+            return None
+        raise InvalidArgument(
+            f"a server listens at {address}, and cannot be asked whether the shard still runs: "
+            f"{error}. Stop it, or give the password in MARRAM_PASSWORD and TLS in --connect"
+        ) from error
+
+
+def _addresses(announced: Iterable[str]) -> list[str]:
+    """Where to look for each of these nodes. A wildcard does not say where a node is."""
+    ports = (read_addresses(text) for text in announced)
+    found = [at.get("resp") or at.get("frame", "") for at in ports]
+    return [at for at in found if at and at.rpartition(":")[0] not in WILDCARDS]
