@@ -30,15 +30,16 @@ def test_checkpoint_and_compact_report_on_each_shard(cli: Cli, tmp_path: Path) -
             assert [shard["generation"] > 0 for shard in shards] == [True, True]
 
 
-def test_a_restored_shard_warns_that_it_becomes_a_cluster_of_its_own(
-    cli: Cli, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_restored_shard_founds_no_cluster(cli: Cli, tmp_path: Path) -> None:
     with two_shards(tmp_path):
         pass
-    assert "separate cluster" not in caplog.text
-    cli.ok("restore", tmp_path / "b/data", "--dir", tmp_path / "restored/data")
-    with serving(tmp_path / "restored", cluster="new", frame_port=0, durability="sync"):
-        assert "separate cluster" in caplog.text
+    restored = cli.ok("restore", tmp_path / "b/data", "--dir", tmp_path / "restored/data", "--json")
+    assert json.loads(restored)["slots"] == 8192
+    with (
+        pytest.raises(marram.InvalidArgument, match="only one of several shards"),
+        serving(tmp_path / "restored", cluster="new", frame_port=0, durability="sync"),
+    ):
+        pass
 
 
 def test_a_surviving_and_a_restored_shard_merge_into_one_store(cli: Cli, tmp_path: Path) -> None:

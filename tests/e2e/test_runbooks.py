@@ -1,4 +1,4 @@
-"""docs/runbooks.md, done literally: its commands run in a shell, on a shard of real processes."""
+"""docs/runbooks.md, done literally: its commands run in a shell, on real processes."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import marram
+from marram.api.client.url import parse_address
+from marram.cli.cluster.status import ask, reply_of
 from tests.e2e.cluster import until
 from tests.e2e.disks import mount, umount
 from tests.e2e.test_group_disks import DISK_BYTES, fill
@@ -25,6 +27,7 @@ from tests.repo.test_documents import ROOT
 
 pytestmark = pytest.mark.slow
 
+KEYS = {b"k%d" % number: b"v" for number in range(20)}
 _STEP = re.compile(r"^ {4,}(\w*)\$ (.*?)(?: +# (.*))?$", re.MULTILINE)
 _MARRAM = f'marram() {{ "{sys.executable}" -m marram.cli.main "$@"; }}\n'
 
@@ -97,6 +100,17 @@ class Site:
         with self.connect("old", "abc") as db:
             db[b"k"] = b"v"
 
+    def begin_with_shards(self) -> None:
+        """Make a and b a shard each, with KEYS. Their backups are on the machines d and e."""
+        self.run("a", "marram serve --cluster new --backup-dir ../d", via="a")
+        self.run("b", "marram serve --cluster $PEER --shard new --backup-dir ../e", via="a")
+        self.run("a", "marram cluster status --connect $ANY", ", 0 slots", via="a")
+        with self.connect("old", "a") as db:
+            db.put_many(KEYS)
+        self.run("a", "marram cluster rebalance --connect $ANY --yes", via="a")
+        for name in "ab":
+            ask(parse_address(self.machines[name].address, password="old"), b"BACKUP", b"backup")
+
     def connect(self, password: str, names: str) -> Any:
         hosts = ",".join(self.machines[name].address for name in names)
         return marram.connect(f"marram://:{password}@{hosts}")
@@ -137,10 +151,10 @@ class Site:
 
 
 @contextlib.contextmanager
-def started(folder: Path) -> Iterator[Site]:
+def started(folder: Path, begin: Callable[[Site], None] = Site.begin) -> Iterator[Site]:
     site = Site(folder)
     try:
-        site.begin()
+        begin(site)
         yield site
     finally:
         for machine in site.machines.values():
@@ -206,3 +220,29 @@ def test_a_lost_majority(tmp_path: Path) -> None:
         site.follow("The majority is lost", {"survivors": "c", "newest": "c", "new": "de"}, "c")
         with site.connect("old", "de") as db:
             assert db[b"k"] == b"v"
+
+
+def test_a_lost_shard(tmp_path: Path) -> None:
+    with started(tmp_path, Site.begin_with_shards) as site, site.connect("old", "a") as db:
+        site.machines["b"].kill()
+        site.follow("A shard is lost", {"new": "e"}, "a", BACKUP="backup")
+        assert dict(db.items()) == KEYS
+
+
+def test_a_lost_shard_without_a_backup(tmp_path: Path) -> None:
+    with started(tmp_path, Site.begin_with_shards) as site, site.connect("old", "a") as db:
+        lost = parse_address(site.machines["b"].address, password="old")
+        name, count = ask(lost, b"CLUSTER", b"MYSHARDID")[:8].decode(), reply_of(lost, b"DBSIZE")
+        site.machines["b"].kill()
+        site.follow("A shard is lost, and has no backup", {}, "a", SHARD=name)
+        assert 0 < len(db) == len(KEYS) - count < len(KEYS)
+
+
+def test_a_lost_cluster(tmp_path: Path) -> None:
+    with started(tmp_path, Site.begin_with_shards) as site:
+        for name in "ab":
+            site.machines[name].kill()
+        prompts = {"each": "de", "first": "d", "others": "e"}
+        site.follow("The cluster is lost", prompts, "d", BACKUP="backup")
+        with site.connect("old", "e") as db:
+            assert dict(db.items()) == KEYS

@@ -17,6 +17,8 @@ import marram
 from marram.cli.app import run as run_command
 from marram.lab.prove.machine import Machine
 from tests.stress.copies import Copies
+from tests.stress.lives import Lives
+from tests.stress.plan import LIVES
 from tests.stress.processes import check_alive, until
 from tests.stress.systems import Foreign, System
 from tests.stress.wires import Resp
@@ -36,12 +38,28 @@ def _at_once(happen: Callable[[Events], None]) -> Callable[[Events], Event]:
     return event
 
 
+def _of_lives(happen: Callable[[Lives], None]) -> Callable[[Events], Event]:
+    """An event that changes which shards there are. It prepares with a backup of each."""
+
+    def event(self: Events) -> Event:
+        self._lives.back_up()
+        self._system.allowed.add("Conflict")
+        yield
+        happen(self._lives)
+        yield
+
+    return event
+
+
 class Events:
     """Has a method for each name in plan.EVENTS."""
 
     def __init__(self, system: System, writers: list[Writer], copies: Copies) -> None:
         self._system, self._writers, self._copies = system, writers, copies
         self._random = system.plan.random("events")
+        if system.plan.events & LIVES.keys():
+            self._lives = Lives(system, writers)
+            self._lives.back_up()
 
     def of(self, name: str) -> Event:
         return getattr(self, name.replace(" ", "_"))()
@@ -246,3 +264,10 @@ class Events:
         slots |= set(range(first := self._random.randrange(16_000), first + 100))
         with suppress(marram.NotLeader), closing(Resp(node.address)) as connection:
             connection.ask("CLUSTER", "TAKE", ",".join(map(str, sorted(slots))))
+
+    grow = _of_lives(Lives.grow)
+    retire = _of_lives(Lives.retire)
+    rewind = _of_lives(Lives.rewind)
+    give_up = _of_lives(Lives.give_up)
+    stranger = _of_lives(Lives.stranger)
+    misuse = _of_lives(Lives.misuse)

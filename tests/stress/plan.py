@@ -63,7 +63,15 @@ EVENTS = {
     "hot dump": {"shared", "server", "cluster"},
     "hot rdb": {"server", "cluster"},
     "script": {"server"},
+    "grow": {"shards"},
+    "retire": {"shards"},
+    "rewind": {"shards"},
+    "give up": {"shards"},
+    "stranger": {"shards"},
+    "misuse": {"shards"},
 }
+LIVES = {"grow": 2, "retire": 2, "rewind": 4, "give up": 2, "stranger": 2, "misuse": 1}
+"""The events that change which shards there are, with their weights."""
 
 COPIES = {
     "backup": _OWN - {"shards"},
@@ -261,6 +269,7 @@ def draw(seed: int) -> Plan:
         and not (name == "handover" and "lone voter" in traits)
         and not (name in ("restore", "failover") and copies & {"bucket replica", "series"})
         and not (name == "restore" and "replica" in copies)
+        and not (name in ("rewind", "give up") and "feed" in copies)  # which would go back too
         and not (name == "failover" and ("bucket" in copies or "acks" not in traits))
     ]
     return Plan(
@@ -273,8 +282,9 @@ def draw(seed: int) -> Plan:
         frozenset(faces),
         frozenset(operations),
         frozenset(copies),
-        _draw_rounds(Random(f"{seed} rounds"), [name for name in events if name != "script"])
-        + _draw_script(Random(f"{seed} script"), events),
+        _draw_rounds(Random(f"{seed} rounds"), [e for e in events if e not in ("script", *LIVES)])
+        + _draw_script(Random(f"{seed} script"), events)
+        + _draw_lives(Random(f"{seed} lives"), [name for name in events if name in LIVES]),
         writers=one("writers", {1: 1, 2: 2, 3: 2, 4: 1}),
         steps=one("steps", {20: 2, 50: 2, 120: 1}),
         is_shrunk=one("shrunk", {True: 4, False: 1}),
@@ -300,6 +310,13 @@ def _draw_script(random: Random, events: list[str]) -> tuple[tuple[str, ...], ..
         return ()
     others = [name for name in events if name not in ("script", "hot dump", "hot rdb")]
     return (("script", *random.choices(others, _weights(others))),)
+
+
+def _draw_lives(random: Random, events: list[str]) -> tuple[tuple[str, ...], ...]:
+    """Last rounds in which shards come and go, half of them while slots move."""
+    count = random.randint(1, 3) if events else 0
+    chosen = [random.choices(events, [LIVES[name] for name in events])[0] for _ in range(count)]
+    return tuple(("slots", name) if random.random() < 0.5 else (name,) for name in chosen)
 
 
 def _weights(events: list[str]) -> list[int]:

@@ -1,4 +1,4 @@
-"""The systems of marram's servers: one with replicas, a cluster, and a cluster of two shards."""
+"""The systems of marram's servers: one with replicas, a cluster, and several shards."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Servers:
         self._system, plan = system, system.plan
         # An address of this run alone, so that no other takes a port while a server is down.
         self._host = "127.{}.{}.{}".format(*(os.getpid() + (1 << 22)).to_bytes(3))
-        self._ports = free_ports(8, apart=len(PORTS))
+        self._ports = free_ports(12, apart=len(PORTS))
         self._common: dict[str, Any] = {
             "host": self._host,
             "announce": self._host,
@@ -250,13 +250,42 @@ class Cluster(Served):
 
 
 class Shards(Cluster):
-    """Two shards with one node each."""
+    """Shards with one node each; two at first."""
 
     def start(self) -> None:
+        self._names = iter("cdefghijklmn")
         self._join("a")
         self._join("b", group="new")
-        until("the shards to meet", self._is_complete)
+        self.await_shards()
         self.connect()
+
+    def new_shard(self, contact: Server | None) -> Server:
+        """A server that has not started. Without a contact it founds a cluster."""
+        name = next(self._names)
+        role = {"cluster": contact.at("frame"), "group": "new"} if contact else {"cluster": "new"}
+        server = self.servers.new(name, self._any_engine(), backup_dir=self.backups(name), **role)
+        server.set_slow(0)
+        return server
+
+    def add_shard(self) -> None:
+        self.admit(self.new_shard(self.random.choice(self.nodes)))
+
+    def admit(self, server: Server) -> None:
+        self.bring_up(server)
+        self.nodes.append(server)
+        self.await_shards()
+
+    def await_shards(self) -> None:
+        """Wait until each shard knows exactly the others, and has no problem."""
+
+        def agree() -> bool:
+            reports = [json.loads(node.ask("CLUSTER", "STATUS") or "null") for node in self.nodes]
+            if not all(report and report["healthy"] for report in reports):
+                return False
+            ids = {report["groups"][0]["id"] for report in reports}
+            return all({each["id"] for each in report["groups"]} == ids for report in reports)
+
+        until("the shards to meet", agree)
 
     def victim(self) -> Machine:
         return self.random.choice(self.nodes)

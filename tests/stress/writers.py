@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from reprlib import Repr
 from typing import Any
 
@@ -56,6 +56,8 @@ class Writer:
         self._plan, self._system = plan, system
         self._random = plan.random(f"writer {number}")
         self._caller = Caller()
+        self._turn = threading.Lock()  # held during an operation, and during a pause
+        self._past: list[State] = [{}]
         self._lock = threading.Lock()
         self._possible = [self.state]  # what the store may hold now; guarded by _lock
         self._seen: list[State] | None = None  # all that it may have held during a copy; so too
@@ -77,7 +79,8 @@ class Writer:
                 ):
                     if done == self._plan.steps // 3:
                         halfway.set()
-                    self.operate(name)
+                    with self._turn:
+                        self.operate(name)
                 future.set_result(None)
             except BaseException as error:
                 future.set_exception(error)
@@ -110,6 +113,14 @@ class Writer:
         """Check that the store holds what the model does."""
         self._settle("the store", self.state)
 
+    def paused(self) -> AbstractContextManager[object]:
+        """Begin no operation during the block."""
+        return self._turn
+
+    def go_back(self) -> None:
+        """The writer's shard was lost: go on from whichever earlier state the store now holds."""
+        self._settle("the store, after a loss", *self._past)
+
     def write_aside(self, key: bytes, value: bytes | None) -> None:
         """Put or delete a key that is not in the model."""
         request = "operate", "handle", None, self.keyspace, "batch", ({key: value},)
@@ -130,6 +141,8 @@ class Writer:
     def _may_hold(self, *states: State) -> None:
         with self._lock:
             self._possible = list(states)
+            if self._plan.system == "shards":
+                self._past.append(states[-1])
             if self._seen is not None:
                 self._seen.append(states[-1])
 
@@ -154,14 +167,14 @@ class Writer:
         address = None if face == "handle" else self._system.address()
         return self._caller.ask(program, "operate", face, address, self.keyspace, name, arguments)
 
-    def _settle(self, what: str, other: State) -> None:
-        """Read the writer's keys, which must be as in the model or in `other`."""
+    def _settle(self, what: str, *others: State) -> None:
+        """Read the writer's keys, which must be as in the model or in one of `others`."""
         asked = ("operate", "handle", None, self.keyspace, "content")
         arguments = self.shape.prefix, not self._plan.is_foreign
         found = self._system.persistently(
             lambda: self._caller.ask(self._system.program_of(self.number), *asked, arguments)
         )
-        self.state = check_one_of([self.state, other], found, what)
+        self.state = check_one_of([self.state, *others], found, what)
 
 
 def check_one_of(states: Iterable[State], found: State, what: str) -> State:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -14,8 +15,9 @@ from marram.api.recipes import steps
 from marram.cli.cluster.status import ask
 from marram.foundation.coding.slots import SLOTS
 from tests.api.client.faces import Blocking, url_of
-from tests.api.client.spread import await_groups, await_rest, group, take
+from tests.api.client.spread import await_groups, await_rest, await_voters, group, take
 from tests.api.client.test_shards import connected
+from tests.server.serving import serving
 
 pytestmark = pytest.mark.slow
 both_faces = pytest.mark.parametrize("face", ["blocking", "asyncio"])
@@ -71,7 +73,7 @@ def test_watches_and_queues_outlive_the_shard_that_the_url_names(tmp_path: Path,
             assert jobs(db).take(timeout=0.01) is None
 
 
-def test_a_wait_polls_once_its_position_is_not_the_first_shards(
+def test_a_position_names_its_shard_once_the_first_was_drained(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first shard's feed would miss changes after that position, or repeat old ones."""
@@ -84,10 +86,35 @@ def test_a_wait_polls_once_its_position_is_not_the_first_shards(
     with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
         await_groups(first, 2)
         with marram.connect(url_of(first)) as db:
-            steps.finished(steps.changed(db, b"", db.position, 0.01))
-            assert not pauses
+            db.put(b"a", b"early")
+            assert type(db.position) is marram.Position
             take(second, range(SLOTS))
             await_rest(first, second)
-            db.put(b"a", b"1")
-            steps.finished(steps.changed(db, b"", db.position, 0.01))
+            before = pickle.loads(pickle.dumps(db.position))
+            db.put(b"a", b"late")
+            for after in (before, str(before)):
+                assert [event.value for event in db.watch(after=after, timeout=0)] == [b"late"]
+            assert before < db.position
+            assert db.get(b"a", at_least=db.position) == b"late"
+            with db.snapshot() as snapshot:  # which lacks the first shard's place, so a wait polls
+                steps.finished(steps.changed(db, b"", snapshot.position, 0.01))
             assert pauses == [0.01]
+    with marram.open(tmp_path / "other") as other, pytest.raises(marram.InvalidArgument):
+        other.watch(after=before)
+
+
+@both_faces
+def test_a_handle_keeps_to_its_cluster_when_the_founder_begins_another(
+    tmp_path: Path, face: str
+) -> None:
+    with ExitStack() as stack:
+        founder = stack.enter_context(group(tmp_path / "a"))
+        second, _ = (stack.enter_context(group(tmp_path / n, founder, joins=True)) for n in "bc")
+        await_voters(second, 3)
+        port, db = founder.address()[1], stack.enter_context(connected(face, founder))
+        db.put(b"k", b"v")
+        founder.stop()
+        stack.enter_context(
+            serving(tmp_path / "wiped", cluster="new", resp_port=port, frame_port=0)
+        )
+        assert db.get(b"k") == b"v"

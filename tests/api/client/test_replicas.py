@@ -104,6 +104,23 @@ def test_a_write_to_a_replica_names_the_primary(pair: Pair) -> None:
         assert refused.value.address == at
 
 
+@pytest.mark.parametrize("how", ["put", "put_many", "transaction", "exclusive"])
+def test_a_handle_with_several_addresses_finds_the_primary(pair: Pair, how: str) -> None:
+    primary, replica, _ = pair
+    with marram.connect("{},{}:{}".format(url(replica), *primary.address())) as db:
+        if how == "transaction":
+            with pytest.raises(marram.Conflict), db.transaction() as transaction:
+                transaction.put(b"k", b"w")
+        if how == "put":
+            db.put(b"k", b"w")
+        elif how == "put_many":
+            db.put_many({b"k": b"w"}, ttl=100)
+        else:
+            with db.transaction(exclusive=how == "exclusive") as transaction:
+                transaction.put(b"k", b"w")
+        assert db.get(b"k") == b"w"
+
+
 def test_promote_and_follow(pair: Pair) -> None:
     primary, replica, _ = pair
     with marram.connect(url(primary)) as old, marram.connect(url(replica)) as new:

@@ -102,7 +102,9 @@ class Lives:
             if world is None or world.store.committed < world.store.last:
                 return {}
             found[shard], *others = status_of(world)["groups"]
-            if len(others) != len(self.shards) - 1:
+            if {each["id"] for each in others} != {
+                s.ids[-1] for s in self.shards if s is not shard
+            }:
                 return {}
         return found
 
@@ -200,7 +202,9 @@ class Lives:
             shard.copies.append((world.machine.crash_clone(1.0, 0), len(shard.ids)))
 
     def crash(self) -> None:
-        self.net.crash(self._contact(), self.rng.random(), self.rng.randrange(1 << 30))
+        shard = self.rng.choice(self.shards)
+        name, seed = self.rng.choice(shard.nodes), self.rng.randrange(1 << 30)
+        self.net.crash(name, self.rng.random(), seed, cluster="new", beside=self._contact(shard))
 
     def cut(self) -> None:
         self.net.cut(self.net.worlds[self._contact()], self.net.worlds[self._contact()])
@@ -222,6 +226,7 @@ class Lives:
 
     def _add_followers(self, shard: Life) -> None:
         if self.rng.random() < 0.2:
+            self.wait("gossip", self.entries)
             for _ in range(2):
                 shard.nodes.append(self._address())
                 self.net.world(shard.nodes[-1], cluster=shard.nodes[0], machine=self._disk())
@@ -313,12 +318,13 @@ class Lives:
         self.calm()
         name = self._address()
         world = self.net.world(name, machine=disk, cluster="new", beside=self._contact())
-        slots = served(status_of(world)["groups"][0])
+        slots, until_ms = served(status_of(world)["groups"][0]), self.net.now_ms + 3000
         space = world.store.engine.spaces[0]
         kept = [key for key in space.keys(b"", None, 100, False) if slot_of(key) in slots]
-        self.net.advance(15_000)
-        if len(self.shards) > 1:  # otherwise it may know no node that is left
-            assert not world.client()("CLUSTER", "SHARE"), "a replaced shard goes on serving"
+        self.wait(
+            "a replaced shard",
+            lambda: world.client()("CLUSTER", "SHARE") == b"" and self.net.now_ms > until_ms,
+        )
         assert all(space.get(key) is not None for key in kept), "a replaced shard deletes keys"
         vanish(self.net, name)
 

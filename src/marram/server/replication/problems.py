@@ -235,13 +235,15 @@ def _of_shard(membership: Membership) -> Iterator[Problem]:
             f"`marram cluster recover --replaces {heir.hex()}` on this one's directory"
         )
         yield Problem("shard_ended", text, advice)
+    elif shard.is_idle and not shard.slot_map.present:
+        text = f"{name} serves nothing until it has reached another shard of its cluster"
+        advice = "Check that --cluster names one. If there is none, start it without --shard new"
+        yield Problem("catching_up", text, advice)
     elif shard.catch_up.is_due and membership.leads:
-        awaited = ", ".join(each.hex()[:8] for each in shard.catch_up.awaited)
-        text = f"{name} serves its slots only once all other shards have answered"
+        awaited = ", ".join(each.hex()[:8] for each in shard.catch_up.awaited) or "their gossip"
+        text = f"{name} must hear from all other shards to serve its slots, and waits for {awaited}"
         advice = (
             "Start or recover them, or give a lost one up with `marram cluster remove --force`. If "
             "they have moved, start this shard with --cluster HOST:PORT --shard new"
         )
-        yield Problem(
-            "catching_up", text + (f"; it waits for {awaited}" if awaited else ""), advice
-        )
+        yield Problem("catching_up", text, advice)

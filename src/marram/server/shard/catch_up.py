@@ -102,7 +102,7 @@ class CatchUp:
             for shard_id in sorted(set(awaited) - self._asked):
                 self._asked.add(shard_id)
                 self._gossip(shard_id, partial(self._got_map, shard.role_changes, shard_id))
-        elif shard.slot_map.groups or not shard.joins_others:
+        elif shard.slot_map.present or not shard.joins_others:
             answers = {each: self._answers[each] for each in shard.slot_map.present}
             self._answers = {}
             self._settle(answers)

@@ -1,0 +1,202 @@
+"""The guards of the commands that lose data, and the problems that span several shards."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import marram
+from marram.cli.cluster import status
+from marram.cli.cluster.lost_shards import check_drained
+from marram.storage.tools.backup import backup
+from tests.api.client.spread import address_of, await_groups, await_voters, group, two_groups
+from tests.cli.running import Cli
+from tests.e2e.cluster import until
+from tests.server.serving import Running, serving
+
+pytestmark = pytest.mark.slow
+
+LOW, HIGH = b"b", b"k1"  # keys of the second and the first of two_groups()
+
+
+@pytest.fixture
+def cli(monkeypatch: pytest.MonkeyPatch, capfdbinary: Any) -> Cli:
+    return Cli(monkeypatch, capfdbinary)
+
+
+@pytest.fixture
+def shards(tmp_path: Path) -> Iterator[tuple[Running, Running]]:
+    with two_groups(tmp_path) as (first, second):
+        with marram.connect(f"marram://{address_of(first)}") as db:
+            db.put_many({LOW: b"v", HIGH: b"v"})
+        yield first, second
+
+
+def ask(node: Running, *words: str) -> Any:
+    with node.connect() as client:
+        return client.ask(*map(str.encode, words))
+
+
+def id_of(node: Running) -> str:
+    return json.loads(ask(node, "CLUSTER", "STATUS"))["groups"][0]["id"]
+
+
+def copy_of(node: Running, directory: Path) -> Path:
+    backup(node.server.store, str(directory))
+    return directory
+
+
+def reasons(cli: Cli, node: Running) -> list[str]:
+    done = cli("cluster", "status", "--connect", address_of(node), "--json")
+    return [each["reason"] for each in json.loads(done.out)["details"]]
+
+
+# -- recover ---------------------------------------------------------------------------------------
+
+
+def test_a_backup_is_recovered_only_once_its_shard_is_down(
+    cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    restored = tmp_path / "restored/data"
+    said = cli.ok("restore", copy_of(second, tmp_path / "backup"), "--dir", restored)
+    assert "one shard of a cluster, with 8192 of 16384 slots" in said
+    assert "is not lost: its node at" in cli("cluster", "recover", "--dir", restored, "--yes").error
+    ask(second, "CONFIG", "SET", "requirepass", "other")
+    assert "cannot be asked" in cli("cluster", "recover", "--dir", restored, "--yes").error
+    with marram.connect(f"marram://{address_of(first)}") as db:
+        second.stop()
+        assert "loses the shard's writes" in cli.ok("cluster", "recover", "--dir", restored)
+        assert not (restored / "member").exists()
+        cli.ok("cluster", "recover", "--dir", restored, "--yes")
+        with group(restored.parent, first):  # at other addresses, which the open handle finds
+            assert db.get_many([LOW, HIGH]) == [b"v", b"v"]
+
+
+def test_a_backup_is_refused_while_its_shard_runs_on_other_nodes(
+    cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    copy, old = copy_of(second, tmp_path / "backup"), address_of(second)
+    with group(tmp_path / "new", second, joins=True) as new:
+        await_groups(new, 2)
+        assert cli("cluster", "replace", "--connect", old, old, address_of(new)).code == 0
+        until(lambda: address_of(new) in ask(first, "CLUSTER", "NODES").decode(), "gossip")
+        second.stop()
+        refusal = cli("cluster", "recover", "--dir", copy, "--yes").error
+        assert f"its node at {address_of(new)} answers" in refusal
+
+
+def test_a_survivor_is_not_recovered_while_its_shard_has_a_leader(cli: Cli, tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "a"))
+        _, last = (stack.enter_context(group(tmp_path / n, first, joins=True)) for n in "bc")
+        await_voters(last, 3)
+        last.stop()
+        assert "leads it" in cli("cluster", "recover", "--dir", tmp_path / "c/data", "--yes").error
+
+
+# -- remove ----------------------------------------------------------------------------------------
+
+
+def test_a_shard_is_given_up_only_if_it_is_down_and_the_operator_confirms(
+    cli: Cli, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    force = "cluster", "remove", "--connect", address_of(first), id_of(second), "--force"
+    assert "is not lost: its node at" in cli(*force, "--yes").error
+    ask(second, "CONFIG", "SET", "requirepass", "other")
+    assert "cannot be asked" in cli(*force, "--yes").error
+    second.stop()
+    assert "--force gives them up" in cli(*force[:-1]).error
+    for answer in (b"", b"n\n"):
+        declined = cli(*force, stdin=answer)
+        assert declined.code != 0
+        assert "All keys in the 8192 slots" in declined.text
+    assert reasons(cli, first) == ["shard_down"]
+    cli.ok(*force, stdin=b"y\n")
+    with marram.connect(f"marram://{address_of(first)}") as db:
+        assert db.get_many([LOW, HIGH]) == [None, b"v"]
+        with db.lock("any"):
+            assert reasons(cli, first) == []
+
+
+def test_a_shard_is_not_given_up_while_another_one_is_down(
+    cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    lost = id_of(second)
+    with group(tmp_path / "three", first):
+        await_groups(first, 3)
+    second.stop()
+    done = cli("cluster", "remove", "--connect", address_of(first), lost, "--force", "--yes")
+    assert "has no leader that answers" in done.error
+
+
+def test_a_shard_is_not_removed_while_it_keeps_keys_for_another() -> None:
+    drained = {"id": "ab" * 16, "slots": []}
+    check_drained({"details": []}, drained)
+    with pytest.raises(marram.InvalidArgument, match="may still be moving"):
+        check_drained({"details": []}, drained | {"leaving": "0-99"})
+    with pytest.raises(marram.InvalidArgument, match="may still be moving"):
+        check_drained({"details": [{"reason": "slots_unserved"}]}, drained)
+
+
+# -- status and rebalance --------------------------------------------------------------------------
+
+
+def test_a_stranger_at_a_shards_address_does_not_pass_for_it(
+    cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    port = second.address()[1]
+    with marram.connect(f"marram://{address_of(first)}", timeout=0.5) as db:
+        assert db.get(LOW) == b"v"
+        second.stop()
+        for name, cluster in (("cluster", "new"), ("standalone", "")):
+            with serving(tmp_path / name, cluster=cluster, resp_port=port, frame_port=0):
+                assert reasons(cli, first) == ["shard_down"]
+                with pytest.raises(marram.ConnectionLost, match="not a node of this handle's"):
+                    db.get(LOW)
+
+
+def test_slots_with_two_owners_do_not_make_up_for_slots_with_none() -> None:
+    found = status._of_slots([{"slots": [[0, 8191]]}, {"slots": [[0, 8191]]}])
+    assert [each["reason"] for each in found] == ["slots_unserved", "slots_served_twice"]
+
+
+def test_keys_do_not_move_away_from_their_users_and_functions(
+    cli: Cli, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    user = "ACL", "SETUSER", "ada", "on", ">secret", "~*", "+@all", "-acl"
+    library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
+    ask(first, *user)
+    ask(first, "FUNCTION", "LOAD", library)
+    at = "--connect", address_of(first)
+    assert "the shards differ in library lib, user ada" in cli("cluster", "status", *at).text
+    drain = "cluster", "rebalance", *at, "--weight", f"{id_of(first)}=0", "--yes"
+    assert "user ada, library lib. Send the same `ACL SETUSER`" in cli(*drain).error
+    ask(second, *user)
+    assert "differs from it in library lib." in cli(*drain).error
+    as_ada = cli.ok("cluster", "status", "--connect", f"marram://ada:secret@{address_of(first)}")
+    assert "could not be compared" in as_ada
+    assert "All is well" not in as_ada
+    cli.ok(*drain, "--force")
+    assert ask(second, "GET", HIGH.decode()) == b"v"
+
+
+def test_what_each_shard_has_of_its_own_is_refused_with_the_leaders_and_the_command(
+    shards: tuple[Running, Running],
+) -> None:
+    with marram.connect(f"marram://{address_of(shards[0])}") as db:
+        calls = {"INFO": db.stats, "VERIFY": db.verify, "BACKUP x": lambda: db.backup("x")}
+        for command, call in calls.items():
+            with pytest.raises(marram.CrossSlot, match=f"{command}`") as refused:
+                call()
+            assert all(address_of(node) in str(refused.value) for node in shards)

@@ -1,0 +1,366 @@
+"""Shards that are lost, recovered or given up, and strangers at their addresses."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from marram.cluster.sharding.slot_map import SlotMap
+from marram.errors import InvalidArgument, LogGone
+from marram.foundation.coding.slots import ALL_SLOTS, Slots, slot_of
+from marram.foundation.protocol.replies import OK
+from marram.server.shard.catch_up import CatchUp
+from marram.server.shard.own_slots import OwnSlots
+from marram.server.shard.recover import recover
+from tests.depth import SEED, deep
+from tests.server.node.harness import Client
+from tests.server.node.lives import check_lives, status_of, vanish
+from tests.server.node.replicas import Net
+from tests.server.node.test_shards import begin, move, shard
+from tests.server.node.watching import Watcher
+from tests.simulated.disk import MemoryEnv
+
+pytestmark = pytest.mark.slow
+
+LOW, HIGH = "b", "k1"  # keys in the lower and the upper half of the slots
+assert slot_of(LOW.encode()) < 8192 <= slot_of(HIGH.encode())
+
+
+@pytest.fixture
+def net() -> Iterator[Net]:
+    made = Net()
+    yield made
+    for world in made.worlds.values():
+        world.store.close()
+
+
+def halves(net: Net, names: str = "ab") -> list[Client]:
+    """Shard b has the key LOW, and shard a has HIGH."""
+    clients = begin(net, names)
+    for key in (LOW, HIGH):
+        clients["a"]("SET", key, "old")
+    move(net, clients["b"], "0-8191")
+    net.advance(3000)
+    return list(clients.values())
+
+
+def backup_of(net: Net, name: str) -> MemoryEnv:
+    net.settle()
+    disk = net.worlds[name].machine.crash_clone(1.0, net.now_ms)
+    disk.remove("/data/member")
+    return disk
+
+
+def bring_back(net: Net, backup: MemoryEnv, at: str, *replaces: bytes, beside: str = "") -> Client:
+    disk = backup.crash_clone(1.0, net.now_ms)
+    recover(disk, "/data", is_sure=True, replaces=replaces)
+    return net.world(at, machine=disk, cluster="new", beside=beside).client()
+
+
+def stored(net: Net, name: str) -> list[str]:
+    return [
+        key.decode() for key in net.worlds[name].store.engine.spaces[0].keys(b"", None, 9, False)
+    ]
+
+
+def problems(net: Net, name: str) -> str:
+    return " ".join(status_of(net.worlds[name])["problems"])
+
+
+def give_up(net: Net, by: Client, lost: bytes) -> None:
+    net.advance(5000)
+    assert by("CLUSTER", "REMOVE", lost.hex(), "FORCE") == OK
+
+
+def until_given(net: Net, giver: str, target: Client, slots: str) -> None:
+    """Begin a move, and return when its slots are given away and not yet taken."""
+    net.delay_ms = lambda: 5
+    target("CLUSTER", "TAKE", slots)
+    while not shard(net, giver).moves.leaving:
+        net.advance(1)
+    net.delay_ms = lambda: 0
+
+
+# -- other clusters --------------------------------------------------------------------------------
+
+
+def test_a_cluster_at_the_address_of_a_retired_contact_stays_another_cluster(net: Net) -> None:
+    _, b = halves(net)
+    move(net, b, "8192-16383")
+    net.advance(2000)
+    assert b("CLUSTER", "REMOVE", shard(net, "a").shard_id.hex()) == OK
+    vanish(net, "a")
+    stranger = net.world("a", cluster="new", machine=MemoryEnv(seed=7)).client()
+    net.advance(1000)
+    stranger("SET", LOW, "foreign")
+    net.advance(5000)
+    assert (stranger("GET", LOW), b("GET", LOW)) == (b"foreign", b"old")
+    assert not shard(net, "a").slot_map.groups
+    assert not shard(net, "b").slot_map.present
+
+
+def test_a_new_shard_of_another_cluster_is_not_drawn_into_this_one(net: Net) -> None:
+    halves(net)
+    vanish(net, "b")
+    net.world("b", cluster="new", beside="x", machine=MemoryEnv(seed=7))
+    net.advance(5000)
+    assert shard(net, "b").slot_map == SlotMap()
+
+
+def test_a_cluster_that_is_founded_from_a_backup_replaces_no_shard(net: Net) -> None:
+    a = begin(net, "ab")["a"]
+    net.world("c", cluster="new", machine=backup_of(net, "a"))
+    vanish(net, "a")
+    net.stop("c")
+    net.world("a", machine=net.worlds.pop("c").machine)
+    net.advance(5000)
+    assert list(shard(net, "b").slot_map.present) == [a.world.node.replication.membership.shard_id]
+    assert not shard(net, "a").slot_map.groups
+
+
+# -- a part never passes for the whole -------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("beside", "why"), [("", "only one of several shards, with 8192"), ("a", "data of a shard")]
+)
+def test_a_part_founds_no_shard(net: Net, beside: str, why: str) -> None:
+    halves(net)
+    with pytest.raises(InvalidArgument, match=f"{why}.*marram cluster recover"):
+        net.world("c", cluster="new", beside=beside, machine=backup_of(net, "b"))
+
+
+def test_a_founding_that_was_interrupted_is_repeated(net: Net) -> None:
+    begin(net, "a")
+    net.world("b", cluster="new", beside="a")
+    disk = vanish(net, "b")
+    disk.remove("/data/member")  # which is written last
+    net.world("b", cluster="new", beside="a", machine=disk)
+    net.advance(3000)
+    assert list(shard(net, "a").slot_map.present) == [shard(net, "b").shard_id]
+
+
+def test_no_cluster_is_founded_with_keys_that_it_would_hide(net: Net) -> None:
+    client = net.world("a").client()
+    client("SELECT", 1)
+    client("SET", "k", "v")
+    with pytest.raises(InvalidArgument, match="outside keyspace 0"):
+        net.restart("a", cluster="new")
+
+
+def test_a_replica_of_one_shard_refuses_the_keys_of_others(net: Net) -> None:
+    halves(net)
+    replica = net.world("r", of="b").client()
+    net.advance(1000)
+    assert replica("GET", LOW) == b"old"
+    assert "only one of several shards" in replica.error("GET", HIGH)
+    assert "only one of several shards" in replica.error("MGET", LOW, HIGH)
+    assert replica("DBSIZE") == 1
+    replica("CLIENT", "SETINFO", "LIB-NAME", "marram")
+    assert "only one of several shards" in replica.error("DBSIZE")
+
+
+# -- recover ---------------------------------------------------------------------------------------
+
+
+def test_a_recovered_shard_serves_nothing_until_all_others_have_answered(net: Net) -> None:
+    halves(net, "abc")
+    backup, silent = backup_of(net, "b"), shard(net, "c").shard_id.hex()[:8]
+    vanish(net, "b")
+    disk = vanish(net, "c")
+    b = bring_back(net, backup, "d")
+    net.advance(5000)
+    for words in (("GET", LOW), ("SET", LOW, "new"), ("FLUSHALL",)):
+        assert b.error(*words).startswith("CLUSTERDOWN this shard serves nothing")
+    assert f"waits for {silent}" in problems(net, "d")
+    net.world("c", machine=disk)
+    net.advance(3000)
+    assert (b("GET", LOW), problems(net, "d")) == (b"old", "")
+
+
+@pytest.mark.parametrize("comes_back", [False, True])
+def test_a_key_that_was_deleted_in_another_shard_does_not_return(
+    net: Net, comes_back: bool
+) -> None:
+    a, b = halves(net)
+    backup = backup_of(net, "b")
+    move(net, a, "0-8191")
+    a("DEL", LOW)
+    net.advance(2000)
+    if comes_back:
+        move(net, b, "0-8191")
+        net.advance(2000)
+    vanish(net, "b")
+    b = bring_back(net, backup, "b")
+    net.advance(3000)
+    assert (b if comes_back else a)("SET", LOW, "new", "NX") == OK
+    assert stored(net, "b") == [LOW] * comes_back
+
+
+def test_a_recovered_shard_imports_the_slots_that_were_on_their_way_to_it(net: Net) -> None:
+    _, b = halves(net)
+    backup = backup_of(net, "b")
+    until_given(net, "a", b, "8192-16383")
+    vanish(net, "b")
+    b = bring_back(net, backup, "c")
+    net.advance(3000)
+    assert (b("GET", HIGH), stored(net, "a")) == (b"old", [])
+
+
+@pytest.mark.parametrize("had_them", [False, True])
+def test_an_import_ends_although_its_giver_was_recovered(net: Net, had_them: bool) -> None:
+    a, b, c = halves(net, "abc")
+    backup = backup_of(net, "b")
+    key, slots = (LOW, "0-8191") if had_them else (HIGH, "8192-16383")
+    move(net, b, slots)
+    net.advance(3000)
+    until_given(net, "b", c, slots)
+    net.cut(b.world, c.world)
+    for wire in net.wires:
+        if wire.host is c.world:
+            wire.inbox.clear()
+    net.advance(3000)
+    assert Slots.read(slots) <= shard(net, "a").slots_of(shard(net, "c").shard_id)
+    vanish(net, "b", is_silent=True)
+    bring_back(net, backup, "b")
+    net.advance(5000)
+    assert c("GET", key) == (b"old" if had_them else None)
+    assert a("GET", key).code == "MOVED"
+
+
+@pytest.mark.parametrize("beside", ["b", ""])
+def test_a_backup_from_before_the_second_shard_yields_its_slots(net: Net, beside: str) -> None:
+    begin(net, "a")["a"]("MSET", LOW, "old")
+    backup = backup_of(net, "a")
+    b = net.world("b", cluster="new", beside="a").client()
+    net.advance(2000)
+    move(net, b, "0-8191")
+    vanish(net, "a")
+    a = bring_back(net, backup, "a", beside=beside)
+    if beside:
+        assert shard(net, "a").own != ALL_SLOTS
+    net.advance(5000)
+    assert (a("GET", LOW).code, b("GET", LOW), stored(net, "a")) == ("MOVED", b"old", [])
+
+
+def test_a_backup_older_than_a_recovery_must_name_the_shard_that_it_replaces(net: Net) -> None:
+    halves(net)
+    backup = backup_of(net, "b")
+    vanish(net, "b")
+    first = bring_back(net, backup, "b")
+    net.advance(3000)
+    first("SET", LOW, "new")
+    heir = shard(net, "b").shard_id
+    second = bring_back(net, backup, "c")
+    net.advance(5000)
+    assert (first("GET", LOW), second("GET", LOW).code) == (b"new", "CLUSTERDOWN")
+    assert f"recover --replaces {heir.hex()}" in problems(net, "c")
+    vanish(net, "b")
+    third = bring_back(net, vanish(net, "c"), "c", heir)
+    net.advance(3000)
+    assert third("GET", LOW) == b"old"
+
+
+def test_a_recovery_replaces_no_shard_that_ran_beside_it(net: Net) -> None:
+    halves(net)
+    with pytest.raises(InvalidArgument, match="ran beside it"):
+        bring_back(net, backup_of(net, "b"), "c", shard(net, "a").shard_id)
+
+
+def test_a_watch_ends_at_a_position_that_a_recovery_has_lost(net: Net) -> None:
+    _, b = halves(net)
+    backup = backup_of(net, "b")
+    for _ in range(30):
+        b("INCR", "{b}n")
+    net.settle()
+    watcher = Watcher(net, "a")
+    watcher.read()
+    vanish(net, "b")
+    bring_back(net, backup, "b")
+    net.advance(3000)
+    with pytest.raises(LogGone):
+        Watcher(net, "a", watcher.position).read()
+
+
+# -- remove --force --------------------------------------------------------------------------------
+
+
+def test_the_slots_of_a_shard_that_is_given_up_are_served_empty_and_watches_end(net: Net) -> None:
+    a, _, c = halves(net, "abc")
+    lost, watcher = shard(net, "b").shard_id, Watcher(net, "a")
+    watcher.read()
+    assert a.error("CLUSTER", "REMOVE", lost.hex(), "FORCE").startswith("TRYAGAIN")
+    vanish(net, "b")
+    give_up(net, c, lost)
+    net.advance(3000)
+    assert (c("GET", LOW), a("GET", HIGH)) == (None, b"old")
+    assert a.error("GET", LOW).endswith(" c:7379")
+    with pytest.raises(LogGone):
+        Watcher(net, "a", watcher.position).read()
+
+
+@pytest.mark.parametrize("heir", "ac")
+def test_slots_on_their_way_to_a_shard_that_is_given_up_keep_their_keys(
+    net: Net, heir: str
+) -> None:
+    _, b, _ = halves(net, "abc")
+    lost, client = shard(net, "b").shard_id, net.worlds[heir].client()
+    until_given(net, "a", b, "8192-16383")
+    vanish(net, "b")
+    give_up(net, client, lost)
+    net.advance(3000)
+    assert client("GET", HIGH) == b"old"
+
+
+@pytest.mark.parametrize("how", ["as it was", "recovered"])
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_a_shard_that_was_removed_serves_nothing_and_deletes_nothing(
+    net: Net, how: str, is_forced: bool
+) -> None:
+    a, _ = halves(net)
+    lost, disk = shard(net, "b").shard_id, net.worlds["b"].machine.crash_clone(1.0, 1)
+    if not is_forced:
+        move(net, a, "0-8191")
+        net.advance(2000)
+        assert a("CLUSTER", "REMOVE", lost.hex()) == OK
+    vanish(net, "b")
+    if is_forced:
+        give_up(net, a, lost)
+    net.advance(1000)
+    assert a("SET", LOW, "new") == OK
+    b = bring_back(net, disk, "b") if how == "recovered" else net.world("b", machine=disk).client()
+    net.advance(5000)
+    assert (a("GET", LOW), b("GET", LOW).code, stored(net, "b")) == (b"new", "CLUSTERDOWN", [LOW])
+    assert "keeps its data" in problems(net, "b")
+    assert not shard(net, "a").slot_map.present
+
+
+# -- stories ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("seed", range(1000 * SEED, 1000 * SEED + deep(20)))
+def test_one_shard_answers_for_a_key_while_shards_come_and_go(net: Net, seed: int) -> None:
+    check_lives(net, seed)
+
+
+PLANTS = {
+    "serves at once": (OwnSlots, "is_idle", property(lambda shard: bool(shard.moves.ended_by))),
+    "trusts any map": (SlotMap, "ids", property(lambda known: {b"any"})),
+    "asks no shard": (CatchUp, "advance", lambda catch_up: None),
+}
+
+
+@pytest.mark.parametrize("plant", PLANTS)
+def test_the_story_finds_a_planted_mistake(monkeypatch: pytest.MonkeyPatch, plant: str) -> None:
+    monkeypatch.setattr(*PLANTS[plant])
+    for seed in range(100):
+        net = Net()
+        try:
+            check_lives(net, seed)
+        except AssertionError:
+            return
+        finally:
+            for world in net.worlds.values():
+                world.store.close()
+    raise AssertionError("a hundred stories did not find it")

@@ -1,0 +1,162 @@
+"""Strangers, recoveries and lost shards in a cluster with shards of the last release."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import marram
+from marram.api.client.url import Target
+from marram.cli.app import run
+from marram.cli.cluster.status import ask_status, reply_of, status_of
+from marram.foundation.coding.slots import Slots
+from tests.e2e.cluster import until
+from tests.e2e.process import ServerProcess
+from tests.ports import free_ports
+from tests.upgrade.releases import NEW, Release, released
+
+pytestmark = pytest.mark.timeout(300)
+
+LOW, HIGH = b"b", b"k1"  # keys in the lower and the upper half of the slots
+
+
+class Site:
+    """Servers by name. Each name has its ports, and each shard one node."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.servers: dict[str, ServerProcess] = {}
+        self._ports = {name: free_ports(2) for name in "abc"}
+
+    def target(self, name: str) -> Target:
+        return Target("127.0.0.1", self._ports[name][0])
+
+    def ask(self, name: str, *words: bytes) -> Any:
+        return reply_of(self.target(name), *words)
+
+    def entry(self, name: str) -> dict[str, Any]:
+        return status_of(self.target(name))["groups"][0]
+
+    def start(self, name: str, release: Release, beside: str = "", directory: str = "") -> None:
+        resp, frame = map(str, self._ports[name])
+        joins = [f"127.0.0.1:{self._ports[beside][1]}", "--group", "new"] if beside else ["new"]
+        self.servers[name] = ServerProcess(
+            self.folder / (directory or name),
+            *("--resp-port", resp, "--frame-port", frame, "--cluster", *joins),
+            *("--backup-dir", str(self.folder / "backups")),
+            **release.program,
+        ).start()
+        until(lambda: self.entry(name)["leader"], f"{name} to lead")
+
+    def begin(self, first: Release, second: Release) -> None:
+        """Shard b has the key LOW, and shard a has HIGH."""
+        self.start("a", first)
+        self.start("b", second, "a")
+        self.await_well("a", "b")
+        for key in (LOW, HIGH):
+            self.ask("a", b"SET", key, b"old")
+        self.take("b", "0-8191")
+
+    def take(self, name: str, slots: str) -> None:
+        self.ask(name, b"CLUSTER", b"TAKE", slots.encode())
+
+        def has_taken() -> bool:
+            is_moving = any({"leaving", "swept"} & self.entry(each).keys() for each in "ab")
+            own = Slots.read(self.ask(name, b"CLUSTER", b"SHARE").decode())
+            return Slots.read(slots) <= own and not is_moving
+
+        until(has_taken, f"{name} to take {slots}")
+
+    def await_well(self, *names: str) -> None:
+        def is_well(name: str) -> bool:
+            found = ask_status(self.target(name))
+            return found["healthy"] and len(found["groups"]) == len(names)
+
+        until(lambda: all(map(is_well, names)), "all to be well")
+
+    def command(self, *words: object) -> None:
+        assert run([str(word) for word in words]) == 0
+
+    def read(self, name: str) -> list[bytes | None]:
+        with marram.connect(self.target(name).url) as db:
+            return db.get_many([LOW, HIGH])
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    made = Site(tmp_path)
+    yield made
+    for server in made.servers.values():
+        server.__exit__(None, None, None)
+
+
+@pytest.mark.parametrize("is_old", ["cluster", "stranger"])
+def test_a_cluster_at_a_retired_address_stays_another_cluster(site: Site, is_old: str) -> None:
+    ours, theirs = (released(), NEW) if is_old == "cluster" else (NEW, released())
+    site.begin(ours, ours)
+    site.take("b", "8192-16383")
+    site.command("cluster", "remove", "--connect", site.target("b").address, site.entry("a")["id"])
+    site.servers["a"].kill()
+    site.start("a", theirs, directory="stranger")
+    site.ask("a", b"SET", LOW, b"foreign")
+
+    def has_gossiped_twice() -> bool:
+        calls = site.ask("a", b"INFO", b"commandstats").data.partition(b"cluster|hear:calls=")[2]
+        return int(calls.partition(b",")[0] or 0) >= 2
+
+    until(has_gossiped_twice, "shard b to reach the stranger")
+    assert (site.read("a"), site.read("b")) == ([b"foreign", None], [b"old", b"old"])
+    site.await_well("a")
+    site.await_well("b")
+
+
+def test_an_old_backup_rejoins_an_old_shard_after_slots_have_moved_both_ways(site: Site) -> None:
+    site.begin(released(), released())
+    site.ask("b", b"SET", b"{b}kept", b"v")
+    site.ask("b", b"SET", b"k2", b"deleted later")
+    site.ask("b", b"BACKUP", b"b")
+    site.take("a", str(site.ask("a", b"CLUSTER", b"KEYSLOT", b"k2")))
+    site.ask("a", b"DEL", b"k2")
+    site.take("b", "8192-16383")
+    site.servers["b"].kill()
+    site.command("restore", site.folder / "backups/b", "--dir", site.folder / "c")
+    site.command("cluster", "recover", "--dir", site.folder / "c", "--yes")
+    site.start("c", NEW, "a")
+    site.await_well("a", "c")
+    with marram.connect(site.target("a").url) as db:
+        assert dict(db.items()) == {LOW: b"old", b"{b}kept": b"v"}
+        db.put(HIGH, b"new")
+    site.servers["a"].stop()
+    site.start("a", NEW)
+    site.await_well("a", "c")
+    assert site.read("a") == [b"old", b"new"]
+
+
+def test_a_new_shard_takes_over_from_a_lost_one_beside_an_old_one(site: Site) -> None:
+    site.begin(released(), released())
+    site.start("c", NEW, "a")
+    site.await_well("a", "b", "c")
+    lost = site.entry("b")["id"]
+    site.servers["b"].kill()
+    at = site.target("a").address
+    site.command("cluster", "remove", "--connect", at, lost, "--force", "--yes")
+    site.await_well("a", "c")
+    assert site.read("a") == [None, b"old"]
+
+
+def test_a_handle_and_a_position_outlive_a_rolling_restart(site: Site) -> None:
+    site.begin(released(), released())
+    with marram.connect(site.target("a").url) as db:
+        position, written = str(db.position), []
+        for name, release in (("a", NEW), ("b", NEW), ("a", released())):
+            assert site.servers[name].stop()[0] == 0
+            site.start(name, release, "a" * (name == "b"))
+            site.await_well("a", "b")
+            for key in (LOW, HIGH):
+                assert db.get(key)
+                written.append(b"%d" % len(written))
+                db.put(key, written[-1])
+        assert sorted(event.value for event in db.watch(after=position, timeout=0)) == written
