@@ -317,7 +317,7 @@ def test_a_snapshot_is_lost_when_its_server_steps_down() -> None:
         async def run(self, call: Any) -> Any:
             raise Redirected("MOVED 0 host:7379", "host:7379")
 
-    snapshot = AsyncSnapshot(RemoteReader([DeposedSnapshot()]))  # type: ignore[list-item]
+    snapshot = AsyncSnapshot(RemoteReader([DeposedSnapshot()], Shards(Target("h"))))
     for read in (snapshot.get(b"k"), rows(snapshot.scan())):
         with pytest.raises(marram.ConnectionLost, match="no longer the leader"):
             finished(read)

@@ -16,10 +16,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from marram.api.client import tcp
+from marram.api.client.target import address_of
 from marram.api.client.url import Target
 from marram.cli.cluster.status import Json, leaders, slots_of, status_of, target_at
 from marram.errors import Error, InvalidArgument
-from marram.server.replication.address import WILDCARDS, read_addresses
+from marram.server.replication.address import read_addresses
 
 if TYPE_CHECKING:
     from marram.server.shard.recover import Survivor
@@ -54,8 +55,9 @@ def heir_of(server: Target, found: Json, lost: Json) -> Json:
     found: the result of ask_status(). Raises InvalidArgument unless `lost` is down, and all other
     shards answer.
     """
-    others = [shard for shard in found["groups"] if shard["id"] != lost["id"]]
-    _check_down(server, {lost["id"]}, _addresses(node["address"] for node in lost["members"]))
+    others: list[Json] = [shard for shard in found["groups"] if shard["id"] != lost["id"]]
+    nodes = _addresses(node["address"] for node in lost["members"])
+    _check_down(server, {lost["id"]}, [*(address_of(*host) for host in server.hosts), *nodes])
     for shard in others:
         if not any(_leads(report, shard["id"]) for _, report in _reports(server, leaders(shard))):
             raise InvalidArgument(
@@ -132,7 +134,6 @@ def _report_at(login: Target, address: str) -> Json | None:
 
 
 def _addresses(announced: Iterable[str]) -> list[str]:
-    """Where to look for each of these nodes. A wildcard does not say where a node is."""
+    """Where to look for each of these nodes."""
     ports = (read_addresses(text) for text in announced)
-    found = [at.get("resp") or at.get("frame", "") for at in ports]
-    return [at for at in found if at and at.rpartition(":")[0] not in WILDCARDS]
+    return [address for at in ports if (address := at.get("resp") or at.get("frame"))]

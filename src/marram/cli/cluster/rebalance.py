@@ -99,7 +99,7 @@ def spread(
     env = posix_env()
     well_ns = env.monotonic_ns()
     while moves:
-        now = ask_status(target_at(server, *all_leaders))
+        now = ask_status(target_at(server, *all_leaders), compares=False)
         left = sum(len(Slots.read(group.get("arriving", ""))) for group in now["groups"])
         if on_progress is not None:
             on_progress(len(moves) - left, len(moves))

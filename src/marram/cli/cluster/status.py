@@ -75,14 +75,14 @@ def slots_of(shard: Json) -> Slots:
     return Slots.of(*(range(first, last + 1) for first, last in shard["slots"]))
 
 
-def ask_status(server: Target) -> Json:
+def ask_status(server: Target, *, compares: bool = True) -> Json:
     """Return CLUSTER STATUS of the whole cluster, with the oldest problem first.
 
     Each shard is described by its leader, which knows most; or else by another of its nodes. If
     `server` names several hosts, the first reachable one is asked. Raises InvalidArgument if it is
     not in a cluster; ConnectionLost.
 
-    The result also has "unchecked": why the shards' users could not be compared, or "".
+    compares: also compare the shards' users and functions. If that fails, "unchecked" says why.
     """
     first = _ask_any(server)
     shards, problems = [], []
@@ -106,7 +106,11 @@ def ask_status(server: Target) -> Json:
     if first["groups"][0]["members"]:
         problems += _of_slots(shards)
     unchecked = ""
-    if len(shards) > 1 and not any(each["reason"] == "shard_down" for each in problems):
+    if (
+        compares
+        and len(shards) > 1
+        and not any(each["reason"] == "shard_down" for each in problems)
+    ):
         try:
             problems += _of_definitions(server, shards)
         except Error as error:
