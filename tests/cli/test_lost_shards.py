@@ -67,6 +67,7 @@ def test_a_backup_is_recovered_only_once_its_shard_is_down(
     said = cli.ok("restore", copy_of(second, tmp_path / "backup"), "--dir", restored)
     assert "one shard of a cluster, with 8192 of 16384 slots" in said
     assert "is not lost: its node at" in cli("cluster", "recover", "--dir", restored, "--yes").error
+    assert cli("cluster", "recover", "--dir", restored, "--replaces", "ab").code == 2
     ask(second, "CONFIG", "SET", "requirepass", "other")
     assert "cannot be asked" in cli("cluster", "recover", "--dir", restored, "--yes").error
     with marram.connect(f"marram://{address_of(first)}") as db:

@@ -142,7 +142,7 @@ def test_every_position_and_time_is_restored_exactly(world: World, engine: str) 
     for time_ms, sequence in list(writer.times.items())[SEED % 3 :: 3]:
         assert world.restored(RestorePoint(time_ms)) == writer.states[sequence]
     for beyond in (RestorePoint(0, 0, 37), RestorePoint(1), RestorePoint(world.env.wall_ms() + 1)):
-        with pytest.raises(InvalidArgument, match=r"the newest hold .* positions 0 to 36"):
+        with pytest.raises(InvalidArgument, match=r"the newest hold .* positions 0 to 36. Without"):
             world.restore(beyond)
     assert verify(world.archive, "/scratch").ok
 
