@@ -145,7 +145,7 @@ def test_cluster_commands_refuse_a_server_that_is_not_in_a_cluster(
         at = "{}:{}".format(*server.address())
         done = cli("cluster", "status", "--connect", at)
         assert (done.code, done.error) == (1, "Error: This instance has cluster support disabled")
-    done = cli("cluster", "recover", "--dir", tmp_path / "db")
+    done = cli("cluster", "recover", "--dir", tmp_path / "db/data")
     assert (done.code, done.error.endswith("does not belong to a node of a cluster")) == (1, True)
 
 

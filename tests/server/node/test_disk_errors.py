@@ -275,7 +275,7 @@ def test_a_read_error_in_a_round_of_gossip_is_reported_and_ends_no_connection(
     net.advance(1500)
     peers = list(membership.mesh.peers)
 
-    def fail(shard_id: bytes, text: bytes) -> None:
+    def fail(sender: bytes, text: bytes, *, is_reply: bool) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(membership.shard, "_merge_gossip", fail)
