@@ -120,6 +120,7 @@ class Writer:
     def go_back(self) -> None:
         """The writer's shard was lost: go on from whichever earlier state the store now holds."""
         self._settle("the store, after a loss", *self._past)
+        self._may_hold(self.state)
 
     def write_aside(self, key: bytes, value: bytes | None) -> None:
         """Put or delete a key that is not in the model."""
