@@ -97,7 +97,7 @@ class Stream(asyncio.Protocol):
             greeting, count = handshake(target)
             replies = await stream.exchange(greeting, count)
             cluster = await stream.exchange(*asked) if (asked := ask_topology(replies)) else []
-            stream.topology = read_handshake(replies, cluster, leads=leads)
+            stream.topology = read_handshake(replies, cluster, target, leads=leads)
         except BaseException as error:
             explain_handshake(error, target)
             stream.close()
