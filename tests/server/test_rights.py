@@ -57,6 +57,7 @@ COMMANDS = {
     "snapshot|lock": "write dangerous",
     "snapshot|open": "read",
     "snapshot|scan": "read",
+    "step": "write blocking",
     "verify": ADMIN,
     "waitpos": "blocking",
 }
@@ -74,6 +75,7 @@ REQUESTS = {
     "openapi": LOGIN,
     "command": LOGIN,
     "shard_command": LOGIN,
+    "shard_queues": LOGIN,
     "shards": LOGIN,  # it has the addresses that a redirection shows too
     "get": ("read", "/v1/kv/k", None),
     "put": ("write", "/v1/kv/k", '{"value": ""}'),
@@ -86,6 +88,8 @@ REQUESTS = {
     "metrics": ("dangerous", "/metrics", None),
     "checkpoint": ("admin", "/v1/checkpoint", "{}"),
     "compact": ("admin", "/v1/compact", "{}"),
+    "queues": ("read", "/v1/queues", None),
+    "queue_metrics": ("read", "/metrics/queues", None),
 }
 
 # Each gRPC method: the category that it needs, and the fields of a valid request.

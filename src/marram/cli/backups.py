@@ -306,9 +306,9 @@ def _slots_of_part(directory: str) -> int | None:
     from marram.foundation.env import posix_env
     from marram.foundation.options import Options
     from marram.server.shard.own_slots import part_held
-    from marram.storage.store.store import Store
+    from marram.storage.store.opening import open_store
 
-    with closing(Store.open(directory, posix_env(), Options(read_only=True))) as store:
+    with closing(open_store(directory, posix_env(), Options(read_only=True))) as store:
         part = part_held(store)
     return None if part is None else len(part)
 
