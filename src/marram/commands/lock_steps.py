@@ -80,7 +80,7 @@ _TTL: Final = Number(1, FOR_EVER_MS)
 
 JOIN: Final = Step("join", join, _OWNER, _TTL)
 BEGIN: Final = Step("begin", begin, _OWNER, _TTL, Text(1, 64, is_key=True))
-TURN: Final = Step("turn", turn, _OWNER, Number(1, 2**63 - 1))
+TURN: Final = Step("turn", turn, _OWNER, Number(1, 2**63 - 1), writes=False)
 LEAVE: Final = Step("leave", leave, _OWNER, Text(0, 1024))
 
 STEPS: Final = (JOIN, BEGIN, TURN, LEAVE)

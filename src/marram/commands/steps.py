@@ -113,11 +113,17 @@ class TooSlow(Exception):
 
 
 class Step:
-    """A step, with the name and the kinds of arguments that STEP accepts for it."""
+    """A step, with the name and the kinds of arguments that STEP accepts for it.
 
-    __slots__ = ("kinds", "name", "run")
+    writes: False if it only reads, so that it may be sent again after a lost reply.
+    """
 
-    def __init__(self, name: str, run: Callable[..., Result], *kinds: Number | Text) -> None:
+    __slots__ = ("kinds", "name", "run", "writes")
+
+    def __init__(
+        self, name: str, run: Callable[..., Result], *kinds: Number | Text, writes: bool = True
+    ) -> None:
+        self.writes: bool = writes
         self.name: bytes = name.encode()
         self.run: Callable[..., Result] = run
         self.kinds: tuple[Number | Text, ...] = kinds

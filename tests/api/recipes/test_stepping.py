@@ -171,6 +171,27 @@ def test_a_queue_can_be_looked_at_while_too_few_replicas_are_connected(tmp_path)
             db.lock("x").acquire(timeout=0)
 
 
+def test_a_user_who_may_only_scan_and_read_counts_and_lists_jobs(running):
+    with marram.connect(url_of(running)) as db:
+        db.queue("x").put_many(range(3))
+    rules = ["+snapshot|open", "+snapshot|scan", "+snapshot|get", "+snapshot|close", "+time"]
+    with marram.connect(url_of_user(running, rules)) as db:
+        assert db.queue("x").counts() == (3, 0, 0, 0)
+        assert [entry.value for entry in db.queue("x").entries()] == [0, 1, 2]
+
+
+def test_counts_are_asked_for_again_if_the_connection_breaks(running):
+    with marram.connect(url_of(running)) as db, running.connect() as admin:
+        db.queue("x").put(1)
+        admin.ask(b"CLIENT", b"PAUSE", b"60000", b"WRITE")
+        with ThreadPoolExecutor(1) as thread:
+            counted = thread.submit(db.queue("x").counts)
+            until(lambda: b"flags=b" in admin.ask(b"CLIENT", b"LIST"), "the step to wait")
+            admin.ask(b"CLIENT", b"KILL", b"TYPE", b"NORMAL")
+            admin.ask(b"CLIENT", b"UNPAUSE")
+            assert counted.result(DEADLINE_S) == (1, 0, 0, 0)
+
+
 def test_a_read_only_store_counts_its_jobs(tmp_path):
     with marram.open(tmp_path) as db:
         db.queue("x").put(1)

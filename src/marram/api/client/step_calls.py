@@ -22,6 +22,7 @@ from marram.errors import (
     ProtocolError,
     ReadOnly,
     ServerError,
+    StoreFailed,
 )
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import ErrorReply, Reply
@@ -41,7 +42,7 @@ def step_call(
     wait_ms = wait_ms and min(wait_ms, wait_ms_of(timeout_s))
     command = [b"STEP", root, step.name, b"%d" % now_ms, b"%d" % wait_ms]
     command += [arg if isinstance(arg, bytes) else b"%d" % arg for arg in args]
-    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, True, False, root))
+    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, step.writes, False, root))
 
 
 def may_ask(shards: Shards) -> bool:
@@ -57,7 +58,7 @@ def is_declined(error: Error, shards: Shards) -> bool:
     if is_replica or text.startswith("ERR unknown command") or (is_denied and "'step'" in text):
         shards.no_steps_until_ns = posix_env().monotonic_ns() + _ASK_AGAIN_NS
         return True
-    return is_denied or isinstance(error, Locked | NoReplicas)  # the step may only read
+    return is_denied or isinstance(error, Locked | NoReplicas | StoreFailed)  # the step may only read
 
 
 def _read(replies: list[Reply]) -> Result | None:

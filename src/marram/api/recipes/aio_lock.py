@@ -185,14 +185,8 @@ class AsyncLock:
                 return False
             else:
                 wait_s = min(time_left(), self._ttl_s / 3)
-                found = await self._turn(entry, wait_s)
+                found = await self._steps.run_or_wait(TURN, (entry.owner, entry.token), wait_s)
         return True
-
-    async def _turn(self, entry: _Entry, wait_s: float) -> list[bytes] | None:
-        try:
-            return await self._steps.run_or_wait(TURN, (entry.owner, entry.token), wait_s)
-        except OutcomeUnknown:  # the connection broke, but this step changes nothing
-            return None
 
     async def _join(self, entry: _Entry) -> list[bytes]:
         """On a full store, first delete the counters that may have filled it."""

@@ -137,8 +137,9 @@ class AsyncQueue(Generic[V]):
         delay: the seconds until the job can be taken.
         on: a transaction or batch; the job is added if and only if that commits.
         attempts: for this job, in place of the queue's.
-        unique: if a ready or delayed job has this key, add none, and return the id of that one. A
-            job that is running or dead does not count. `on` has to be a transaction then.
+        unique: if the last job that was added with this key is ready or delayed, add none, and
+            return its id. One that is running or dead does not count, and may be retried beside
+            the new one. `on` has to be a transaction then.
         ahead: order the job as if it had been put so many seconds earlier; negative for later.
 
         Raises InvalidType if `value` is not of the queue's type.

@@ -21,7 +21,7 @@ from marram.api.recipes.retry import run
 from marram.api.recipes.steps import AnyHandle, AnyTransaction, changed, done, rows
 from marram.commands.fetching import fetched, run_fetching
 from marram.commands.steps import FOR_EVER_MS, Argument, Keys, Row, Step, Wait, end_of
-from marram.errors import CrossSlot
+from marram.errors import CrossSlot, ServerError
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.queue_keys import root_to_wake
@@ -30,6 +30,7 @@ from marram.foundation.env import posix_env
 T = TypeVar("T")
 
 _FOR_EVER: Final = 2**62
+_CHUNK: Final = 1000
 _CANDIDATES: Final = 8  # after a conflict, transactions spread over this many of the oldest keys
 
 
@@ -186,10 +187,15 @@ class _FetchedKeys(Keys):
 
     def count(self, prefix: bytes, stop: bytes = b"") -> int:
         async def fetch() -> list[int]:
-            return [
-                await done(self._reader.count(prefix, prefix + stop if stop else end_of(prefix)))
-            ]
+            try:
+                return [await done(self._reader.count(prefix, end))]
+            except ServerError as error:
+                if error.code != "NOPERM":
+                    raise
+            chunks = self._reader.chunks(Scan(prefix, prefix, end, False, None, _CHUNK, True))
+            return [sum(map(len, await rows(chunks)))]  # as 0.4 did, which needed no other right
 
+        end = prefix + stop if stop else end_of(prefix)
         return fetched(self._numbers, (prefix, stop), fetch)[0]
 
     def left_ms(self, keys: list[bytes]) -> list[int]:
