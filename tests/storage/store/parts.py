@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
@@ -46,14 +48,17 @@ def make_writer(
     *,
     sync_each: bool = True,
     sync_within_ns: int = 0,
+    now_ms: Callable[[], int] | None = None,
 ) -> Writer:
+    """now_ms: the time that eviction goes by, if not the store's."""
     env = env or MemoryEnv()
     env.make_dir("/db")
     log, clock = LogWriter.create(env, "/db", HEADER, 0), StoreClock(env, 0)
     group_commit = GroupCommit(
         env, log, LogPositions(log, 0, 1), clock, sync_each=sync_each, sync_within_ns=sync_within_ns
     )
-    engine, expiry, eviction = MemoryEngine(), Expiry(clock.now_ms), Eviction(clock.now_ms)
+    engine, expiry = MemoryEngine(), Expiry(clock.now_ms)
+    eviction = Eviction(now_ms or clock.now_ms)
     reserve = DiskReserve(env, "/db", engine)
     room = Room(env, group_commit, clock.now_ms, expiry, eviction, NoCheckpoints(), reserve)
     return Writer(env, engine, group_commit, expiry, room)
