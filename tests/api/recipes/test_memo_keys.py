@@ -19,7 +19,7 @@ import sys
 import threading
 import warnings
 from dataclasses import InitVar, dataclass
-from functools import cached_property, lru_cache, partial, wraps
+from functools import cached_property, lru_cache, partial, update_wrapper, wraps
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
@@ -223,6 +223,33 @@ def test_each_coroutine_function_of_a_factory_has_its_own_results(tmp_path):
             assert await db.count() == 2
 
     asyncio.run(main())
+
+
+def test_a_decorators_settings_count_wherever_it_keeps_them(db):
+    class Scaled:
+        def __init__(self, function, factor):
+            update_wrapper(self, function)
+            self.function, self.factor, self.client = function, factor, Client()
+
+        def __call__(self, value):
+            return self.function(value) * self.factor
+
+    def scaled(function, factor):
+        @wraps(function)
+        def wrapper(value, factor=factor):
+            return function(value) * factor
+
+        return wrapper
+
+    for decorator in (Scaled, scaled):
+        db.clear()
+        functions = [decorator(identity, factor) for factor in (2, 3, 2)]
+        assert [db.memoize()(each)(1) for each in functions] == [2, 3, 2]
+        assert len(db) == 2
+        assert len({db.memoize()(closed_over(each)).key() for each in functions}) == 2
+    assert db.memoize(ignore=("factor", "client"))(Scaled(identity, 2)).key(1) == (
+        db.memoize()(identity).key(1)
+    )
 
 
 def test_a_classmethod_has_results_for_each_subclass(db):

@@ -1,8 +1,8 @@
 """The values that are bound into a function, and their forms.
 
 Bound are the closure of each layer (memo_layers.py), the arguments of a partial, the `self` or
-`cls` of a method, and a callable object. Such a value has the form of an argument (memo_forms.py),
-or one of these:
+`cls` of a method, a callable object, and a decorator's defaults or attributes. Such a value has the
+form of an argument (memo_forms.py), or one of these:
 
     a function                  its name, defaults and bound values; of a lambda, also the code
     a class, a module           its name
@@ -108,7 +108,8 @@ def bound_into(layers: Iterable[Any], defaults: Mapping[str, Any]) -> list[Bound
     """
     found: dict[int, Bound] = {}  # two layers may share a cell
     for layer in layers:
-        for each in _bound_into(layer, defaults):
+        own_defaults = _defaults_of(layer, defaults) if is_wrapper(layer) else ()
+        for each in chain(_bound_into(layer, defaults), own_defaults):
             found.setdefault(id(each.cell), each)
     return list(found.values())
 
@@ -127,11 +128,22 @@ def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
         for name, value in layer.keywords.items():
             if name not in defaults or defaults[name] is not value:
                 yield Bound(name, CellType(value))
-    elif not issubclass(kind, type) and not is_wrapper(layer):
+    elif is_wrapper(layer):
+        yield from _attributes_of(layer)
+    elif not issubclass(kind, type):
         owner = getattr(layer, "__self__", None) if _is_routine(layer) else layer
         if owner is not None and type(owner) is not ModuleType:
             name = "cls" if issubclass(type(owner), type) else "self"
             yield Bound(name, CellType(owner), is_self=True)
+
+
+def _attributes_of(decorator: Any) -> Iterator[Bound]:
+    """Yield the attributes of a decorator's object, less those that update_wrapper() copies."""
+    if type(inspect.getattr_static(type(decorator), "__call__", None)) is FunctionType:
+        copied = getattr(getattr(decorator, "__wrapped__", None), "__dict__", {})
+        for name, value in sorted(getattr(decorator, "__dict__", {}).items()):
+            if not (name.startswith("__") or (name in copied and copied[name] is value)):
+                yield Bound(name, CellType(value), is_quiet=True)
 
 
 def _is_only_added_to(code: CodeType, name: str, cell: CellType) -> bool:
@@ -298,7 +310,7 @@ class BoundForms(Forms):
                 self._ignored = self._ignored | {f"{path}.{name}" for name in memo.ignored}
                 continue
             names.append(self._name(layer, path))
-            for each in chain(_bound_into(layer, {}), _defaults_of(layer)):
+            for each in chain(_bound_into(layer, {}), _defaults_of(layer, {})):
                 is_layer = each.is_assigned and _index(each.cell.cell_contents, layers) is not None
                 if each.is_self or not is_layer:
                     bound.append(each._replace(is_quiet=each.is_quiet or is_memoized))
@@ -320,15 +332,16 @@ class BoundForms(Forms):
         )
 
 
-def _defaults_of(layer: Any) -> Iterator[Bound]:
-    """Yield a function's defaults. `lambda x, factor=factor: ...` binds a value by one."""
+def _defaults_of(layer: Any, counted: Mapping[str, Any]) -> Iterator[Bound]:
+    """Yield a function's defaults, less those in `counted`. `lambda x, n=n: ...` binds by one."""
     if type(layer) is FunctionType:
         code, given = layer.__code__, layer.__defaults__ or ()
         names = reversed(code.co_varnames[: code.co_argcount])
         defaults = dict(zip(names, reversed(given), strict=False)) | (layer.__kwdefaults__ or {})
         for name, value in defaults.items():
-            is_sentinel = type(value) is object
-            yield Bound(name, CellType(value), is_quiet=is_sentinel or is_wrapper(layer))
+            if name not in counted or counted[name] is not value:
+                is_sentinel = type(value) is object
+                yield Bound(name, CellType(value), is_quiet=is_sentinel or is_wrapper(layer))
 
 
 def _index(wanted: object, among: Sequence[object]) -> int | None:
