@@ -277,6 +277,27 @@ def test_bound_code_and_marrams_objects_count_by_what_identifies_them(db):
     assert len(set(first)) == len(first)
 
 
+def test_local_helpers_of_one_name_count_by_their_code(db):
+    def make(is_loud):
+        if is_loud:
+
+            def convert(text):
+                return text.upper()
+        else:
+
+            def convert(text):
+                return text.lower()
+
+        @db.memoize()
+        def ask(prompt: str) -> str:
+            return convert(prompt)
+
+        return ask
+
+    assert [make(is_loud)("Tea") for is_loud in (True, False, True)] == ["TEA", "tea", "TEA"]
+    assert len(db) == 2
+
+
 def test_a_counter_of_calls_does_not_defeat_the_cache(db):
     calls, count = [], 0
 

@@ -4,7 +4,7 @@ Bound are the closure of each layer (memo_layers.py), the arguments of a partial
 `cls` of a method, a callable object, and a decorator's defaults or attributes. Such a value has the
 form of an argument (memo_forms.py), or one of these:
 
-    a function                  its name, defaults and bound values; of a lambda, also the code
+    a function                  its name, defaults and bound values; if local, also its code
     a class, a module           its name
     a view, collection, queue   its prefix, key or name
     a pattern, a deque ...      what the tables below say
@@ -319,8 +319,9 @@ class BoundForms(Forms):
     def _name(self, layer: Any, path: str) -> Form:
         if type(layer) is FunctionType:
             code = layer.__code__
-            is_nameless = code.co_name == "<lambda>"
-            return [name_of(layer), self.of(code, path) if is_nameless else code.co_qualname]
+            # Lambdas share their name, and so may the functions in two branches of a factory.
+            is_ambiguous = "<" in code.co_qualname and not is_wrapper(layer)
+            return [name_of(layer), self.of(code, path) if is_ambiguous else code.co_qualname]
         if hasattr(layer, "__qualname__") and hasattr(layer, "__module__"):
             return name_of(layer)
         return str(layer.__qualname__) if _is_routine(layer) else name_of(type(layer))
