@@ -32,6 +32,10 @@ class Greeting(Message):
     """A subclass that has no fields of its own."""
 
 
+class Note(BaseModel):
+    text: str = ""
+
+
 class Struct(msgspec.Struct):
     content: float | None = None
 
@@ -94,6 +98,9 @@ LOSSES = [
     (*model_of(dict[str, Message], {"a": ToolCall()}), "without tool"),
     (*model_of(frozenset[Message], {ToolCall(), Message(text="a")}), "without tool"),
     (*model_of(Point, Point3()), "without z"),
+    (Message | Note, Note(), "Note would come back as Message"),
+    (ToolCall | Message, Message(), "Message would come back as ToolCall"),
+    (*model_of(list[Message | Greeting], [Greeting()]), "content: 0: Greeting would come back"),
     (Struct, Struct(math.inf), "inf would"),
     (Outer, Outer(LongerStruct()), "inner: .* without unit"),
     (Struct, Struct("text"), "could not be read"),
@@ -114,6 +121,8 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
         (Message, Greeting()),
+        (Message, Note()),
+        (Message | Note, Message()),
         (Message | ToolCall, ToolCall()),
         model_of(Any, SecretStr("")),
         model_of(SecretStr | None, "abc", default=None, exclude=True),

@@ -8,6 +8,7 @@ field may be excluded on purpose. These are losses, and raise ValueError:
 * a secret of pydantic that was written as stars
 * NaN or infinity that was written as null
 * a field of a subclass that the declared class does not have
+* a member of a union that is read as another member
 
 Not here: what shapes.py and plain.py check while they encode.
 Threading: pure functions.
@@ -19,7 +20,7 @@ import dataclasses
 import json
 import re
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Mapping, Set
+from collections.abc import Callable, Container, Iterator, Mapping, Set
 from contextlib import suppress
 from math import isfinite
 from typing import Any, Final
@@ -44,12 +45,17 @@ def check_msgpack(
         raise ValueError("two keys of a dict would become the same string: use keys of one type")
 
 
-def check_model(value: Any, data: bytes, decode: Callable[[bytes], Any]) -> None:
-    """Check the JSON that pydantic or msgspec has written for a value."""
+def check_model(
+    value: Any, data: bytes, decode: Callable[[bytes], Any], declared: Container[type] = ()
+) -> None:
+    """Check the JSON that pydantic or msgspec has written for a value.
+
+    declared: the classes that the codec's type names. Their objects must keep their class.
+    """
     found = _read_back(data, decode)
     if not _are_equal(value, found):
         _check_names(data.decode())
-        for loss in _losses(value, found):
+        for loss in _losses(value, found, declared):
             raise ValueError(loss)
 
 
@@ -78,13 +84,18 @@ def _are_equal(one: Any, other: Any) -> bool:
     return False
 
 
-def _losses(given: Any, found: Any) -> Iterator[str]:
+def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
     """Describe what `given` has lost, if it comes back as `found`."""
     if _are_equal(given, found):
         return
     if isinstance(given, float):
         if found is None and not isfinite(given):
             yield f"{given} would come back as None, because JSON has only finite numbers"
+    elif type(given) is not type(found) and type(given) in declared and type(found) in declared:
+        yield (
+            f"{type(given).__name__} would come back as {type(found).__name__}: name both in a "
+            "union, and tell them apart by a Literal field"
+        )
     elif hasattr(given, "get_secret_value"):
         if _is_masked(given, found):
             yield (
@@ -94,12 +105,12 @@ def _losses(given: Any, found: Any) -> Iterator[str]:
     elif isinstance(given, Set) and isinstance(found, Set):
         changed = found - given or {None}
         for item in given - found:
-            if all(any(_losses(item, other)) for other in changed):
-                yield from _losses(item, next(iter(changed)))
+            if all(any(_losses(item, other, declared)) for other in changed):
+                yield from _losses(item, next(iter(changed)), declared)
     else:
         for place, part, found_part in _parts(given, found):
             if found_part is not dataclasses.MISSING:
-                yield from (f"{place}: {loss}" for loss in _losses(part, found_part))
+                yield from (f"{place}: {loss}" for loss in _losses(part, found_part, declared))
             else:
                 yield (
                     f"{type(given).__name__} would come back as {type(found).__name__}, without "

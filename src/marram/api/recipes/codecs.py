@@ -187,6 +187,8 @@ def _msgpack() -> _Functions:
 
 
 def _pydantic(kind: Any) -> _Functions:
+    from marram.api.recipes.plain_classes import classes_in
+
     pydantic = import_module("pydantic")
     if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
         raise Unsupported(
@@ -195,11 +197,12 @@ def _pydantic(kind: Any) -> _Functions:
         )
     adapter = pydantic.TypeAdapter(kind)
     decode = partial(adapter.validate_json, by_alias=True, by_name=True)
+    declared = classes_in([kind])
 
     def encode(value: Any) -> bytes:
         # Write the fields' own names: a model may use other aliases for input than for output.
         data: bytes = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
-        check_model(value, data, decode)
+        check_model(value, data, decode, declared)
         return data
 
     return _Functions(encode, decode)

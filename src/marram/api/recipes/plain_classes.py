@@ -59,13 +59,23 @@ def classes_of(types: Iterable[type]) -> dict[type, Named]:
     """Return these classes, and those in the annotations of their fields. Raises InvalidType."""
     if isinstance(types, type | str) or not isinstance(types, Iterable):
         raise InvalidType(f"types must be a list of classes, not {types!r:.60}")
-    pending: list[Any] = list(types)
-    for kind in pending:
+    given = list(types)
+    for kind in given:
         if not can_be_named(kind):
             raise InvalidType(
                 f"{kind!r:.60} cannot be in types: it is not a dataclass, an enum, a named tuple, "
                 "or a class of pydantic or msgspec"
             )
+    found = classes_in(given)
+    names = [named.name for named in found.values()]
+    if len(set(names)) < len(names):
+        raise InvalidArgument(f"two classes in types are called {max(names, key=names.count)}")
+    return found
+
+
+def classes_in(annotations: Iterable[Any]) -> dict[type, Named]:
+    """Return the program's classes in these annotations, and in those of their fields."""
+    pending = list(annotations)
     found: dict[type, Named] = {}
     while pending:
         kind = pending.pop()
@@ -75,9 +85,6 @@ def classes_of(types: Iterable[type]) -> dict[type, Named]:
         elif kind not in found:
             found[kind] = Named(name_of(kind), kind, functions[0], partial(functions[1], kind))
             pending += _annotations(kind)
-    names = [named.name for named in found.values()]
-    if len(set(names)) < len(names):
-        raise InvalidArgument(f"two classes in types are called {max(names, key=names.count)}")
     return found
 
 
