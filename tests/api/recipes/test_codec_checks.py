@@ -76,6 +76,11 @@ class Private(BaseModel):
     _client: Any = pydantic.PrivateAttr(default_factory=object)
 
 
+class Document(BaseModel):
+    id: int = Field(alias="_id")
+    number: int = Field(alias="id")
+
+
 LOSSES = [
     ("json", {"a": [{7: 1, "7": 2}]}, 'both become "7"'),
     ("json", {None: 1, "null": 2}, "both become"),
@@ -101,6 +106,7 @@ LOSSES = [
     (Message | Note, Note(), "Note would come back as Message"),
     (ToolCall | Message, Message(), "Message would come back as ToolCall"),
     (*model_of(list[Message | Greeting], [Greeting()]), "content: 0: Greeting would come back"),
+    (Document, Document(_id=1, id=2), "an alias"),
     (Struct, Struct(math.inf), "inf would"),
     (Outer, Outer(LongerStruct()), "inner: .* without unit"),
     (Struct, Struct("text"), "could not be read"),
@@ -120,6 +126,7 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         ("msgpack", {7: 1, "7": 2, (1, 2): {3}, UUID(int=1): math.nan}),
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
+        model_of(tuple[int, Any], (1, (2,)), serialization_alias="other"),
         (Message, Greeting()),
         (Message, Note()),
         (Message | Note, Message()),

@@ -9,6 +9,7 @@ field may be excluded on purpose. These are losses, and raise ValueError:
 * NaN or infinity that was written as null
 * a field of a subclass that the declared class does not have
 * a member of a union that is read as another member
+* a field that is read from another field, whose name is its alias
 
 Not here: what shapes.py and plain.py check while they encode.
 Threading: pure functions.
@@ -109,7 +110,9 @@ def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
                 yield from _losses(item, next(iter(changed)), declared)
     else:
         for place, part, found_part in _parts(given, found):
-            if found_part is not dataclasses.MISSING:
+            if _is_read_from_another(given, place) and not _are_equal(part, found_part):
+                yield f"{place} has an alias that is another field's name: rename that field"
+            elif found_part is not dataclasses.MISSING:
                 yield from (f"{place}: {loss}" for loss in _losses(part, found_part, declared))
             else:
                 yield (
@@ -122,6 +125,14 @@ def _is_masked(secret: Any, found: Any) -> bool:
     shown = found.get_secret_value() if hasattr(found, "get_secret_value") else found
     masks = [_STARS.encode()] if isinstance(shown, bytes) else [_STARS, str(secret)]
     return isinstance(shown, str | bytes) and shown in masks and shown != secret.get_secret_value()
+
+
+def _is_read_from_another(model: Any, name: object) -> bool:
+    """Return whether a field's alias names another field. Reading prefers the alias."""
+    fields = getattr(type(model), "__pydantic_fields__", {})
+    alias = fields[name].validation_alias if name in fields else None
+    first = getattr(alias, "choices", [alias])[0]
+    return isinstance(first, str) and first != name and first in fields
 
 
 def _parts(given: Any, found: Any) -> Iterator[tuple[object, Any, Any]]:
