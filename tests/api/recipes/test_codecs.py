@@ -295,7 +295,7 @@ class Made:
     unit: InitVar[str]
 
 
-@pytest.mark.parametrize("kind", ["pickle", complex, dict[int, int], object, int | complex, Made])
+@pytest.mark.parametrize("kind", ["pickle", complex, dict[int, int], int | complex, Made])
 def test_a_type_without_a_codec_says_what_to_do(kind):
     with pytest.raises(marram.InvalidType, match="codec"):
         value_codec(kind)

@@ -17,6 +17,7 @@ import re
 import subprocess
 import sys
 import threading
+import typing
 import warnings
 from dataclasses import InitVar, dataclass
 from functools import cached_property, lru_cache, partial, update_wrapper, wraps
@@ -481,6 +482,23 @@ def test_only_the_return_annotation_is_resolved(db):
 
     assert ask(None) == Box(1)
     assert db.memoize(name="f")(partial(typed, 1))(2) == (1, 2)
+
+
+def test_ordinary_return_annotations_work_or_name_the_way_out(db):
+    def returning(annotation):
+        def ask(value):
+            return value
+
+        ask.__annotations__["return"] = annotation
+        return db.memoize(name=str(annotation))(ask)
+
+    for annotation in (object, dict[str, object], typing.Dict):  # noqa: UP006
+        assert returning(annotation)({"a": [1]}) == {"a": [1]}
+        with pytest.raises(marram.InvalidType, match="JSON"):
+            returning(annotation)({"a": Colour.RED})
+    assert returning(typing.List)([1]) == [1]  # noqa: UP006
+    with pytest.raises(marram.InvalidType, match='value="plain"'):
+        returning(dict[int, str])
 
 
 def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):

@@ -18,7 +18,7 @@ from inspect import isawaitable, iscoroutinefunction
 from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.operations import Operations
-from marram.api.recipes.codecs import value_codec
+from marram.api.recipes.codecs import Codec, value_codec
 from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.memo_claims import Results
 from marram.api.recipes.memo_keys import Keys, in_any_order
@@ -114,7 +114,7 @@ class Memoize:
         """Return a wrapper that caches the results. Raises InvalidType, InvalidArgument."""
         ttl_s = None if self.ttl is None else checked_ttl(self.ttl)
         hold_s = checked_ttl(self.hold, "hold")
-        values = value_codec(return_type(function) if self.value is None else self.value)
+        values = _annotated_codec(function) if self.value is None else value_codec(self.value)
         keys = Keys(function, self.name, self.version, frozenset(self.ignore), self.key)
         results = partial(Results, self.db, values=values, ttl_s=ttl_s, hold_s=hold_s)
         has_coroutine = any(map(iscoroutinefunction, layers_of(function)))
@@ -141,6 +141,14 @@ class _Calls(NamedTuple):
     call: Callable[..., Any]
     forget: Callable[..., Any]
     forget_all: Callable[..., Any]
+
+
+def _annotated_codec(function: Callable[..., Any]) -> Codec[Any]:
+    kind = return_type(function)
+    try:
+        return value_codec(kind)
+    except InvalidType as error:
+        raise InvalidType(f'{error}; or pass memoize() a format, such as value="plain"') from None
 
 
 def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:

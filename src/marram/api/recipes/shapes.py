@@ -1,7 +1,8 @@
 """Convert dataclasses and the types of their fields to and from JSON, checking both ways.
 
-    bool int float str None Any      the JSON value; an int is accepted for a float if a float can
+    bool int float str None          the JSON value; an int is accepted for a float if a float can
                                      represent it
+    Any object                       any JSON value
     datetime date time UUID Decimal  a string, as by str(), with a T between date and time
     pandas.Timestamp                 the same, with its nanoseconds
     bytes, numpy arrays              a string in base 64; of an array, its encoding (arrays.py)
@@ -79,15 +80,15 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
     plain = _PLAIN.get(kind) if isinstance(kind, type | None) else None
     if plain is not None:
         return plain
-    if kind is Any:
+    if kind is Any or kind is object:
         return _ANY
     if hasattr(kind, "__supertype__"):  # a NewType
         return _shape(kind.__supertype__, known)
     if is_array(kind):
         return _array(Arrays(kind))
     origin, parts = typing.get_origin(kind), typing.get_args(kind)
-    if kind in (list, set, frozenset, dict):
-        origin, parts = kind, (str, Any) if kind is dict else (Any,)
+    if not parts and (bare := origin or kind) in (list, set, frozenset, dict):
+        origin, parts = bare, (str, Any) if bare is dict else (Any,)
     if origin is list:
         return _list(_shape(parts[0], known))
     if origin in (set, frozenset):
