@@ -369,6 +369,7 @@ def test_a_bound_value_without_a_key_gets_one_warning_that_says_what_to_ignore(d
     for function, name in (
         (closed_over(Client()), "value"),
         (closed_over(loop), "value"),
+        (closed_over([10**5000]), "value"),
         (closed_over(threading.local()), "value"),
         (closed_over({"model": "a", "client": Client()}), "value.client"),
         (closed_over({name: Client() for name in "abcd"}), "value"),

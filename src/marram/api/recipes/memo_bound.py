@@ -32,7 +32,7 @@ from itertools import chain, pairwise, repeat
 from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from marram.api.recipes.memo_forms import NOTHING, Form, Forms, package_of
+from marram.api.recipes.memo_forms import NOTHING, Form, Forms, json_of, package_of
 from marram.api.recipes.memo_layers import is_wrapper, layers_of, signature_of
 from marram.api.recipes.plain_classes import name_of
 
@@ -245,11 +245,13 @@ class BoundForms(Forms):
         value, was_quiet = bound.cell.cell_contents, self._is_quiet
         self._is_quiet = bound.is_quiet
         try:
-            return self.of(value, path)
+            form = self.of(value, path)
+            json_of(form)  # raises for an int that has too many digits for str()
         except Exception:  # it contains itself, or is a proxy that is not bound yet
-            return self._unknown(value, path)
+            form = self._unknown(value, path)
         finally:
             self._is_quiet = was_quiet
+        return form
 
     def _other(self, value: Any, path: str) -> Form:
         kind = type(value)
