@@ -17,9 +17,10 @@ import re
 import subprocess
 import sys
 import threading
+import typing
 import warnings
 from dataclasses import InitVar, dataclass
-from functools import cached_property, lru_cache, partial, wraps
+from functools import cached_property, lru_cache, partial, update_wrapper, wraps
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
@@ -225,6 +226,33 @@ def test_each_coroutine_function_of_a_factory_has_its_own_results(tmp_path):
     asyncio.run(main())
 
 
+def test_a_decorators_settings_count_wherever_it_keeps_them(db):
+    class Scaled:
+        def __init__(self, function, factor):
+            update_wrapper(self, function)
+            self.function, self.factor, self.client = function, factor, Client()
+
+        def __call__(self, value):
+            return self.function(value) * self.factor
+
+    def scaled(function, factor):
+        @wraps(function)
+        def wrapper(value, factor=factor):
+            return function(value) * factor
+
+        return wrapper
+
+    for decorator in (Scaled, scaled):
+        db.clear()
+        functions = [decorator(identity, factor) for factor in (2, 3, 2)]
+        assert [db.memoize()(each)(1) for each in functions] == [2, 3, 2]
+        assert len(db) == 2
+        assert len({db.memoize()(closed_over(each)).key() for each in functions}) == 2
+    assert db.memoize(ignore=("factor", "client"))(Scaled(identity, 2)).key(1) == (
+        db.memoize()(identity).key(1)
+    )
+
+
 def test_a_classmethod_has_results_for_each_subclass(db):
     found = [db.memoize()(kind.kind)() for kind in (Client, OtherClient)]
     assert found == ["Client", "OtherClient"]
@@ -248,6 +276,27 @@ def test_bound_code_and_marrams_objects_count_by_what_identifies_them(db):
     first, again = ([db.memoize()(closed_over(each)).key() for each in values()] for _ in "12")
     assert first == again
     assert len(set(first)) == len(first)
+
+
+def test_local_helpers_of_one_name_count_by_their_code(db):
+    def make(is_loud):
+        if is_loud:
+
+            def convert(text):
+                return text.upper()
+        else:
+
+            def convert(text):
+                return text.lower()
+
+        @db.memoize()
+        def ask(prompt: str) -> str:
+            return convert(prompt)
+
+        return ask
+
+    assert [make(is_loud)("Tea") for is_loud in (True, False, True)] == ["TEA", "tea", "TEA"]
+    assert len(db) == 2
 
 
 def test_a_counter_of_calls_does_not_defeat_the_cache(db):
@@ -320,6 +369,7 @@ def test_a_bound_value_without_a_key_gets_one_warning_that_says_what_to_ignore(d
     for function, name in (
         (closed_over(Client()), "value"),
         (closed_over(loop), "value"),
+        (closed_over([10**5000]), "value"),
         (closed_over(threading.local()), "value"),
         (closed_over({"model": "a", "client": Client()}), "value.client"),
         (closed_over({name: Client() for name in "abcd"}), "value"),
@@ -433,6 +483,23 @@ def test_only_the_return_annotation_is_resolved(db):
 
     assert ask(None) == Box(1)
     assert db.memoize(name="f")(partial(typed, 1))(2) == (1, 2)
+
+
+def test_ordinary_return_annotations_work_or_name_the_way_out(db):
+    def returning(annotation):
+        def ask(value):
+            return value
+
+        ask.__annotations__["return"] = annotation
+        return db.memoize(name=str(annotation))(ask)
+
+    for annotation in (object, dict[str, object], typing.Dict):  # noqa: UP006
+        assert returning(annotation)({"a": [1]}) == {"a": [1]}
+        with pytest.raises(marram.InvalidType, match="JSON"):
+            returning(annotation)({"a": Colour.RED})
+    assert returning(typing.List)([1]) == [1]  # noqa: UP006
+    with pytest.raises(marram.InvalidType, match='value="plain"'):
+        returning(dict[int, str])
 
 
 def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
