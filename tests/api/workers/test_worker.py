@@ -163,6 +163,35 @@ def test_sigterm_ends_a_process_that_a_handler_has_forked(db):
     assert codes == [-signal.SIGTERM]
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_forked_child_that_leaves_its_handler_exits(tmp_path, is_async):
+    ends, codes = [lambda: sys.exit(3), sys.exit, lambda: 1 / 0, lambda: None], []
+
+    def handle(job):
+        if not (pid := os.fork()):
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(5)
+            ends[job.value]()
+        else:
+            codes.append(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+
+    async def handle_async(job):
+        handle(job)
+
+    async def main(db):
+        await db.queue("x").put_many(range(4))
+        await marram.AsyncWorker({db.queue("x"): handle_async}).run(until_empty=True)
+
+    if is_async:
+        on_a_loop(tmp_path, main)
+    else:
+        with marram.open(tmp_path, durability="none") as db:
+            db.queue("x").put_many(range(4))
+            marram.Worker({db.queue("x"): handle}).run(until_empty=True)
+    assert codes == [3, 0, 1, 0]
+
+
 def test_a_handler_that_returns_soon_after_its_time_limit_keeps_its_outcome(db, caplog):
     jobs = db.queue("x", time_limit=0.01)
     jobs.put(1)

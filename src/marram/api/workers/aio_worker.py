@@ -24,6 +24,7 @@ from marram.api.workers.run import Run, Shell, Slot
 from marram.api.workers.schedules import Schedule, times_of
 from marram.errors import InvalidType
 from marram.foundation.arguments import Duration
+from marram.foundation.env.forks import exit_child, fork_count
 
 T = TypeVar("T")
 
@@ -133,16 +134,19 @@ class _Tasks(Shell):
 
 async def _outcome(route: Route, job: AsyncJob[Any]) -> BaseException | None:
     """Await a handler, and return what it raises. SystemExit would otherwise end the loop."""
+    forks, failure = fork_count(), None
     try:
         result = route.handler(job)
         if not isawaitable(result):
-            return InvalidType("the handler is no coroutine function: use marram.Worker")
+            raise InvalidType("the handler is no coroutine function: use marram.Worker")
         await result
     except KeyboardInterrupt:  # a signal handler of the program's has raised it here
         raise
     except BaseException as error:
-        return error
-    return None
+        failure = error
+    if fork_count() != forks:
+        exit_child(failure)
+    return failure
 
 
 def _frames_of(awaited: object) -> Iterator[tuple[FrameType, int]]:

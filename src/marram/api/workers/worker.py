@@ -28,6 +28,7 @@ from marram.api.workers.schedules import Schedule, times_of
 from marram.errors import InvalidType
 from marram.foundation.arguments import Duration
 from marram.foundation.env import posix_env
+from marram.foundation.env.forks import exit_child, fork_count
 
 T = TypeVar("T")
 
@@ -136,13 +137,15 @@ class _Threads(Shell):
 
     async def call(self, slot: Slot, route: Route, job: AsyncJob[Any]) -> BaseException | None:
         slot.runner = threading.get_ident()
+        forks, failure = fork_count(), None
         try:
-            result = route.handler(Job(job))
+            if isawaitable(route.handler(Job(job))):
+                raise InvalidType("the handler has returned an awaitable: use marram.AsyncWorker")
         except BaseException as error:  # no signal reaches this thread, so sys.exit() is a failure
-            return error
-        if isawaitable(result):
-            return InvalidType("the handler has returned an awaitable: use marram.AsyncWorker")
-        return None
+            failure = error
+        if fork_count() != forks:
+            exit_child(failure)
+        return failure
 
     def interrupt(self, slot: Slot) -> None:
         """A thread cannot be interrupted."""

@@ -18,12 +18,13 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 import threading
 from _thread import RLock
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
 from marram.foundation.native.fork_mark import mark
@@ -75,6 +76,22 @@ def handle_signal(number: int, handler: Callable[[], None]) -> Callable[[], obje
 
     signal.signal(number, handle)
     return restore
+
+
+def exit_child(error: BaseException | None) -> NoReturn:
+    """End a forked child as if its script had raised `error`, or had ended.
+
+    It is for a child that has left a callback: the code around that belongs to its parent.
+    """
+    code = error.code if isinstance(error, SystemExit) else error
+    try:
+        if isinstance(code, BaseException):
+            sys.excepthook(type(code), code, code.__traceback__)
+        elif not isinstance(code, int | None):
+            print(code, file=sys.stderr)
+        sys.stdout.flush()
+    finally:
+        os._exit((code or 0) if isinstance(code, int | None) else 1)
 
 
 def fork_count() -> int:
