@@ -58,6 +58,12 @@ def leave():
     sys.exit(3)
 
 @task
+def fork():
+    if not (pid := os.fork()):
+        sys.exit(3)
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+@task
 def stop_the_worker():
     os.kill(os.getpid(), signal.SIGTERM)
     return "finished"
@@ -194,3 +200,9 @@ def test_the_worker_serves_several_queues_and_finishes_its_task_on_sigterm(site:
     assert site.add.get_result(first.id).return_value == 1
     assert site.stop_the_worker.get_result(last.id).return_value == "finished"
     site.add.get_backend().worker().run(until_empty=True)
+
+
+def test_a_child_that_a_task_has_forked_can_exit(site: Any) -> None:
+    result = site.fork.enqueue()
+    site.fork.get_backend().worker().run(until_empty=True)
+    assert site.fork.get_result(result.id).return_value == 3

@@ -147,11 +147,14 @@ class MarramBackend(BaseTaskBackend):
         has_attempts = job.attempt - job.releases <= self._attempts
         if has_attempts:
             self._start(result)
+        pid = _pid()
         try:
             if not has_attempts:
                 raise RuntimeError("its workers died")
             value = _call(result)
         except (Exception, SystemExit) as error:
+            if _pid() != pid:  # a child that the task has forked
+                raise
             result.errors.append(_error(error))
             # In this block, because receivers of task_finished log the exception being handled.
             self._finish(job, result, _Status.FAILED)
@@ -163,7 +166,7 @@ class MarramBackend(BaseTaskBackend):
         now = timezone.now()
         _set(result, status=_Status.RUNNING, last_attempted_at=now)
         _set(result, started_at=result.started_at or now)
-        result.worker_ids.append(f"{socket.gethostname()}/{os.getpid()}")  # noqa: TID251 - a label
+        result.worker_ids.append(f"{socket.gethostname()}/{_pid()}")
         self._location.view[result.id] = _written(result)
         _signals.task_started.send(type(self), task_result=result)
 
@@ -208,6 +211,10 @@ def _call(result: Any) -> Any:
         return json.loads(json.dumps(result.task.call(*context, *result.args, **result.kwargs)))
     finally:
         close_old_connections()
+
+
+def _pid() -> int:
+    return os.getpid()  # noqa: TID251 - an adapter has no Env
 
 
 def _set(result: Any, **values: Any) -> None:
