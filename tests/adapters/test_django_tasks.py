@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -38,7 +39,7 @@ TASKS = {"default": {
 """
 
 WORK = f"""
-import os, signal, sys
+import multiprocessing, os, signal, sys, time
 from {TASKS} import task
 
 @task
@@ -62,6 +63,23 @@ def fork():
     if not (pid := os.fork()):
         sys.exit(3)
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+@task
+def use_signals():
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
+    forks = multiprocessing.get_context("fork")
+    child = forks.Process(target=signal.raise_signal, args=(signal.SIGTERM,))
+    child.start()
+    child.join()
+    signal.raise_signal(signal.SIGTERM)
+    return child.exitcode
+
+@task(takes_context=True)
+def outlast(context, signals):
+    if context.attempt == 1:
+        for _ in range(signals):
+            signal.raise_signal(signal.SIGTERM)
+        time.sleep(120)
 
 @task
 def stop_the_worker():
@@ -206,3 +224,20 @@ def test_a_child_that_a_task_has_forked_can_exit(site: Any) -> None:
     result = site.fork.enqueue()
     site.fork.get_backend().worker().run(until_empty=True)
     assert site.fork.get_result(result.id).return_value == 3
+
+
+def test_the_worker_runs_tasks_on_its_main_thread(site: Any) -> None:
+    result = site.use_signals.enqueue()
+    subprocess.run([sys.executable, "-m", "marram.adapters.django_tasks"], check=True, timeout=30)
+    assert site.use_signals.get_result(result.id).return_value == -signal.SIGTERM
+
+
+@pytest.mark.parametrize(("signals", "grace_s"), [(1, 0.1), (2, 100)])
+def test_a_task_is_released_after_the_grace_period_or_a_second_signal(
+    site: Any, signals: int, grace_s: float
+) -> None:
+    site.outlast.enqueue(signals)
+    program = f"import marram.adapters.django_tasks as m; m._GRACE_S = {grace_s}; m.main()"
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=30)
+    with site.outlast.get_backend().queue("default").take(0) as job:
+        assert job.releases == 1

@@ -17,7 +17,7 @@ OPTIONS, besides those of marram.open():
   failed, and does not run again.
 * Each step of priority orders a task as if it had been enqueued an hour earlier.
 
-Threading: any thread. A worker runs its tasks on threads of its own, and work() on the caller's.
+Threading: any thread. main() and work() run tasks on the caller's, and worker() on its own.
 """
 
 from __future__ import annotations
@@ -26,11 +26,19 @@ import argparse
 import json
 import logging
 import os
+import signal
 import socket
+import sys
+import threading
 import traceback
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
+from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final
 
 from django.db import close_old_connections
@@ -58,6 +66,8 @@ _TIMES = ("enqueued_at", "started_at", "finished_at", "last_attempted_at")
 _PLAIN = ("args", "kwargs", "worker_ids")
 _WEEK_S = 7 * 86400.0
 _PRIORITY_STEP_S = 3600
+_GRACE_S = 25.0
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 class MarramBackend(BaseTaskBackend):
@@ -128,7 +138,7 @@ class MarramBackend(BaseTaskBackend):
             self._handle(job)
         return True
 
-    def worker(self, *names: str, concurrency: int = 1, grace: float = 25.0) -> marram.Worker:
+    def worker(self, *names: str, concurrency: int = 1, grace: float = _GRACE_S) -> marram.Worker:
         """Return a Worker for these task queues, or for "default"; see marram.Worker."""
         queues = [self.queue(name) for name in dict.fromkeys(names or ["default"])]
         handlers = dict.fromkeys(queues, self._handle)
@@ -273,6 +283,71 @@ def _read(id_: str, data: bytes) -> Any:
     return found
 
 
+class _MainThread:
+    """A Worker on a thread, which hands each task to the main thread.
+
+    Only there can a task use signal.alarm() and asyncio.get_event_loop(), and only there does it
+    see the thread-local state that the site has set up, such as the context of `decimal`.
+    """
+
+    def __init__(self, backend: MarramBackend, names: Sequence[str]) -> None:
+        self._backend = backend
+        self._calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
+        self._busy = threading.Lock()
+        self._pid = _pid()
+        handlers = {backend.queue(name): self._hand_over for name in dict.fromkeys(names)}
+        self._worker = marram.Worker(handlers, grace=_GRACE_S)
+
+    def run(self) -> None:
+        """Run tasks until the process is to end."""
+        for number in _STOP_SIGNALS:
+            signal.signal(number, self._stop)
+        threading.Thread(target=self._work, daemon=True).start()  # noqa: TID251 - as in _pid()
+        with suppress(KeyboardInterrupt):
+            while True:
+                self._calls.get()()
+
+    def _stop(self, number: int, _: object) -> None:
+        """Begin the grace period. The next signal interrupts the task, which releases it."""
+        if _pid() == self._pid:
+            self._worker.stop()
+            for each in _STOP_SIGNALS:
+                signal.signal(each, signal.default_int_handler)
+        else:  # a pool of forked processes is being terminated
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+
+    def _work(self) -> None:
+        code = 0
+        try:
+            self._worker.run()
+        except Exception:
+            _logger.exception("the worker has failed")
+            code = 1
+        if self._busy.locked():  # the task has outlasted the grace period, and has been released
+            with suppress(OSError):
+                sys.stdout.flush()
+            os._exit(code)
+        self._calls.put(partial(sys.exit, code))
+
+    def _hand_over(self, job: marram.Job[None]) -> None:
+        ended: Future[None] = Future()
+        with self._busy:
+            self._calls.put(partial(self._handle, job, ended))
+            ended.result()
+
+    def _handle(self, job: marram.Job[None], ended: Future[None]) -> None:
+        try:
+            with job:
+                self._backend._handle(job)
+        except Exception as error:
+            if _pid() != self._pid:
+                raise
+            ended.set_exception(error)
+        else:
+            ended.set_result(None)
+
+
 def main() -> None:
     """Run tasks until SIGTERM or Ctrl-C."""
     import django
@@ -285,7 +360,7 @@ def main() -> None:
     arguments = parser.parse_args()
     django.setup()
     backend = import_module(_TASKS).task_backends[arguments.backend]
-    backend.worker(*arguments.queue).run()
+    _MainThread(backend, arguments.queue or ["default"]).run()
 
 
 if __name__ == "__main__":
