@@ -14,7 +14,15 @@ import marram
 from marram.cli.cluster import status
 from marram.cli.cluster.lost_shards import check_drained
 from marram.storage.tools.backup import backup
-from tests.api.client.spread import address_of, await_groups, await_voters, group, two_groups
+from tests.api.client.spread import (
+    address_of,
+    await_groups,
+    await_rest,
+    await_voters,
+    group,
+    take,
+    two_groups,
+)
 from tests.cli.running import Cli
 from tests.e2e.cluster import until
 from tests.server.serving import Running, serving
@@ -91,6 +99,34 @@ def test_a_backup_is_refused_while_its_shard_runs_on_other_nodes(
         second.stop()
         refusal = cli("cluster", "recover", "--dir", copy, "--yes").error
         assert f"its node at {address_of(new)} answers" in refusal
+
+
+def test_a_backup_with_moves_that_a_recovery_has_undone_takes_no_live_slots(
+    cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    old = [copy_of(node, tmp_path / name / "data") for name, node in zip("ab", shards, strict=True)]
+    again = copy_of(second, tmp_path / "again/data")
+    take(second, range(8192, 16384))
+    newer = copy_of(second, tmp_path / "newer/data")
+    for node in shards:
+        node.stop()
+    for directory in old:
+        cli.ok("cluster", "recover", "--dir", directory, "--yes")
+    with group(tmp_path / "a") as first:
+        with group(tmp_path / "b", first) as second:
+            await_rest(first, second)
+            lost = id_of(second)
+        ask(first, "SET", HIGH.decode(), "live")
+        recover = "cluster", "recover", "--yes", "--replaces", lost
+        at = "--connect", address_of(first)
+        assert "moves of 8192 slots" in cli(*recover, *at, "--dir", newer).error
+        assert "no running node knows shard" in cli(*recover, "--dir", newer).error
+        cli.ok(*recover, *at, "--dir", again)
+        with group(again.parent, first) as second:
+            await_rest(first, second)
+            with marram.connect(f"marram://{address_of(first)}") as db:
+                assert db.get_many([LOW, HIGH]) == [b"v", b"live"]
 
 
 def test_a_survivor_is_not_recovered_while_its_shard_has_a_leader(cli: Cli, tmp_path: Path) -> None:

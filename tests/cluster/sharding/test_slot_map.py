@@ -21,6 +21,15 @@ def neighbour(epoch: int, *before: bytes) -> ShardInfo:
     return ShardInfo((epoch, 0), ((f"{epoch:032x}", f"resp=h:{epoch}"),), before)
 
 
+def test_only_newer_claims_and_those_of_another_owner_are_unknown_to_a_map() -> None:
+    low, high = Slots.of(range(100)), Slots.of(range(100, 200))
+    first = SlotMap().given(ALL_SLOTS, A)
+    undone, current = first.given(low | high, B), first.given(low, C)
+    assert not first.unknown_to(current, {})
+    assert undone.unknown_to(current, {}) == low | high
+    assert undone.unknown_to(current, {B: C}) == high
+
+
 def test_whoever_hears_in_whatever_order_comes_to_the_same() -> None:
     for seed in range(deep(10)):
         rng = random.Random(seed)

@@ -19,6 +19,7 @@ from marram.api.client import tcp
 from marram.api.client.target import address_of
 from marram.api.client.url import Target
 from marram.cli.cluster.status import Json, leaders, slots_of, status_of, target_at
+from marram.cluster.sharding import slot_map
 from marram.errors import Error, InvalidArgument
 from marram.server.replication.address import read_addresses
 
@@ -28,13 +29,13 @@ if TYPE_CHECKING:
 _CONNECT_S: Final = 3.0
 
 
-def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[str]) -> None:
-    """Raise InvalidArgument if recovering `found` would replace a shard that runs.
+def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[bytes]) -> None:
+    """Raise InvalidArgument if recovering `found` would replace a running shard, or take its slots.
 
-    peers: HOST:PORT of running nodes. replaces: more ids that it would replace, in hex.
+    peers: HOST:PORT of running nodes. replaces: more ids that it would replace.
     """
     roster = found.roster
-    ids = {roster.shard_id.hex(), *replaces}
+    ids = {each.hex() for each in (roster.shard_id, *replaces)}
     nodes = _addresses(roster.addresses.values())
     if not found.is_backup and not replaces:
         _check_leaderless(login, roster.shard_id.hex(), nodes)
@@ -47,6 +48,8 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
         if shards:
             break
     _check_down(login, ids, nodes)
+    for heir in replaces:
+        _check_same_history(login, [*peers, *others], found, heir)
 
 
 def heir_of(server: Target, found: Json, lost: Json) -> Json:
@@ -75,6 +78,30 @@ def check_drained(found: Json, shard: Json) -> None:
             f"slots may still be moving to or from shard {shard['id'][:8]}: try again when `marram "
             "cluster status` shows no problem. If the shard is lost, --force gives it up"
         )
+
+
+def _check_same_history(login: Target, nodes: list[str], found: Survivor, heir: bytes) -> None:
+    """Raise InvalidArgument unless the cluster knows of all slot moves that `found` has recorded.
+
+    heir: the lost shard that had its place. If that was recovered from older data, later moves may
+    have been undone. Their claims would still win, and running shards would delete those slots.
+    """
+    own_ids = (*found.roster.before, found.roster.shard_id)
+    for _, report in _reports(login, nodes):
+        known = slot_map.decode(report["slot_map"].encode()) if "slot_map" in report else None
+        if known is None or heir not in map(known.heirs.get, own_ids):
+            continue
+        if undone := found.known.unknown_to(known, known.heirs | dict.fromkeys(own_ids, heir)):
+            raise InvalidArgument(
+                f"this data has moves of {len(undone)} slots that the cluster does not have, so it "
+                f"could take keys from running shards. Use a backup of shard {heir.hex()[:8]}, or "
+                "the one that it was recovered from, or an older one"
+            )
+        return
+    raise InvalidArgument(
+        f"no running node knows shard {heir.hex()[:8]} as the one that has this shard's place: "
+        "give --connect a node of another shard, of release 0.5 or later, or leave out --replaces"
+    )
 
 
 def _leads(report: Json, shard_id: str) -> bool:

@@ -85,6 +85,7 @@ def ask_status(server: Target, *, compares: bool = True) -> Json:
     compares: also compare the shards' users and functions. If that fails, "unchecked" says why.
     """
     first = _ask_any(server)
+    first.pop("slot_map", None)  # an internal format
     shards, problems = [], []
     for number, shard in enumerate(first["groups"]):
         try:

@@ -260,7 +260,8 @@ def standing(membership: Membership) -> Standing:
 def status(membership: Membership) -> dict[str, Any]:
     """The values behind `marram cluster status`. lag: in batches; None if it is not known.
 
-    `problems` has a sentence or two for each problem, and `details` has its fields.
+    `problems` has a sentence or two for each problem, and `details` has its fields. `slot_map` is
+    the text that gossip sends.
     """
     members = members_of(membership)
     leader = next((each for each in members if each.role == "leader"), None)
@@ -290,6 +291,7 @@ def status(membership: Membership) -> dict[str, Any]:
         "details": [each.as_json() for each in problems],
         "node": membership.node_id.hex(),
         "groups": [own, *others],
+        "slot_map": membership.shard.whole_map().encode().decode(),
     }
 
 
