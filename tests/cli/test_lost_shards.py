@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import marram
-from marram.cli.cluster import status
+from marram.cli.cluster import lost_shards, status
 from marram.cli.cluster.lost_shards import check_drained
 from marram.storage.tools.backup import backup
 from tests.api.client.spread import (
@@ -101,14 +101,28 @@ def test_a_backup_is_refused_while_its_shard_runs_on_other_nodes(
         assert f"its node at {address_of(new)} answers" in refusal
 
 
+def test_the_node_that_connect_names_is_asked_although_it_announces_another_address(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """As through a tunnel, or from outside a container's network."""
+    monkeypatch.setattr(lost_shards, "_addresses", lambda announced: [])
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "a"))
+        _, last = (stack.enter_context(group(tmp_path / n, first, joins=True)) for n in "bc")
+        await_voters(last, 3)
+        last.stop()
+        for data in (copy_of(first, tmp_path / "backup"), tmp_path / "c/data"):
+            done = cli("cluster", "recover", "--dir", data, "--connect", address_of(first), "--yes")
+            assert "is not lost" in done.error
+
+
 def test_a_backup_with_moves_that_a_recovery_has_undone_takes_no_live_slots(
     cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
 ) -> None:
-    first, second = shards
     old = [copy_of(node, tmp_path / name / "data") for name, node in zip("ab", shards, strict=True)]
-    again = copy_of(second, tmp_path / "again/data")
-    take(second, range(8192, 16384))
-    newer = copy_of(second, tmp_path / "newer/data")
+    again = copy_of(shards[1], tmp_path / "again/data")
+    take(shards[1], range(8192, 16384))
+    newer = copy_of(shards[1], tmp_path / "newer/data")
     for node in shards:
         node.stop()
     for directory in old:

@@ -38,7 +38,7 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
     ids = {each.hex() for each in (roster.shard_id, *replaces)}
     nodes = _addresses(roster.addresses.values())
     if not found.is_backup and not replaces:
-        _check_leaderless(login, roster.shard_id.hex(), nodes)
+        _check_leaderless(login, roster.shard_id.hex(), [*peers, *nodes])
         return
     # The shard may have other nodes by now, which the other shards know.
     others = _addresses(at for info in found.known.present.values() for _, at in info.members)
@@ -47,7 +47,7 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
         nodes += _addresses(node["address"] for shard in shards for node in shard["members"])
         if shards:
             break
-    _check_down(login, ids, nodes)
+    _check_down(login, ids, [*peers, *nodes])
     for heir in replaces:
         _check_same_history(login, [*peers, *others], found, heir)
 
