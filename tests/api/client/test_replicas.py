@@ -104,7 +104,7 @@ def test_a_write_to_a_replica_names_the_primary(pair: Pair) -> None:
         assert refused.value.address == at
 
 
-@pytest.mark.parametrize("how", ["put", "put_many", "transaction", "exclusive"])
+@pytest.mark.parametrize("how", ["put", "put_many", "batch", "transaction", "exclusive"])
 def test_a_handle_with_several_addresses_finds_the_primary(pair: Pair, how: str) -> None:
     primary, replica, _ = pair
     with marram.connect("{},{}:{}".format(url(replica), *primary.address())) as db:
@@ -115,10 +115,25 @@ def test_a_handle_with_several_addresses_finds_the_primary(pair: Pair, how: str)
             db.put(b"k", b"w")
         elif how == "put_many":
             db.put_many({b"k": b"w"}, ttl=100)
+        elif how == "batch":
+            with db.batch() as batch:
+                batch.delete_range(b"a", b"b")
+                batch.put(b"k", b"w")
         else:
             with db.transaction(exclusive=how == "exclusive") as transaction:
                 transaction.put(b"k", b"w")
         assert db.get(b"k") == b"w"
+
+
+def test_a_transaction_does_not_conflict_for_ever_if_no_address_is_the_primarys(pair: Pair) -> None:
+    """A queue or a lock would run it again without end."""
+    primary, replica, _ = pair
+    with marram.connect("{},{}:{}".format(url(replica), *replica.address()), timeout=0.3) as db:
+        with pytest.raises(marram.NotLeader) as refused:
+            db.run(lambda transaction: transaction.put(b"k", b"w"), attempts=3)
+        assert refused.value.address == "{}:{}".format(*primary.address())
+        with pytest.raises(marram.NotLeader):
+            db.queue("jobs").put("job")
 
 
 def test_promote_and_follow(pair: Pair) -> None:

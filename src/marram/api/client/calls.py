@@ -192,6 +192,11 @@ def first_key() -> Call[bytes | None]:
 # -- the server ------------------------------------------------------------------------------------
 
 
+def empty_write() -> Call[None]:
+    """COMMITIF of nothing, which a server refuses if it takes no writes. It is safe to repeat."""
+    return Call([(b"COMMITIF", b"0", b"0")], read_ok)
+
+
 def ping() -> Call[None]:
     """PING. A NOPERM error counts as an answer too."""
 

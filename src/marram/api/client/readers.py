@@ -286,18 +286,21 @@ class RemoteReader(AsyncReader):
 class RemoteTransactionReader(RemoteReader):
     """A snapshot on the servers that commits with one command."""
 
-    __slots__ = ("_acks", "_is_exclusive", "_near")
+    __slots__ = ("_acks", "_is_exclusive", "_near", "_send")
 
     def __init__(
         self,
         snapshots: list[SnapshotConnection],
         shards: Shards,
+        send: Callable[[Call[None]], Awaitable[None]],
         acks: Acks | None,
         near: NearCache | None,
         *,
         is_exclusive: bool = False,
     ) -> None:
+        """send: runs a call as the handle does, on any of its connections."""
         super().__init__(snapshots, shards)
+        self._send = send
         self._acks = acks
         self._near = near
         self._is_exclusive = is_exclusive
@@ -341,7 +344,8 @@ class RemoteTransactionReader(RemoteReader):
         except ReadOnly as error:
             if not self._shards.has_spare(error):
                 raise
-            self._shards.home.fail_over(error)
+            # Find the primary, or raise: without one, a Conflict would be retried without end.
+            await self._send(calls.empty_write())
             raise Conflict(f"the transaction began at a replica: {error}") from error
         except ConnectionLost as error:  # before the commit was sent
             raise Conflict(f"the transaction's snapshot was lost: {error}") from error
