@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import pickle
 from contextlib import ExitStack
 from pathlib import Path
@@ -118,3 +119,20 @@ def test_a_handle_keeps_to_its_cluster_when_the_founder_begins_another(
             serving(tmp_path / "wiped", cluster="new", resp_port=port, frame_port=0)
         )
         assert db.get(b"k") == b"v"
+
+
+@pytest.mark.parametrize("call", ["get", "count"])
+def test_as_many_tasks_as_nodes_leave_a_stopped_leader(tmp_path: Path, call: str) -> None:
+    """If each moved on to the next node, together they would be back at the stopped one."""
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "a"))
+        _, last = (stack.enter_context(group(tmp_path / n, first, joins=True)) for n in "bc")
+        await_voters(last, 3)
+
+        async def main() -> list[object]:
+            async with marram.connect_async(url_of(first)) as db:
+                await db.put(b"k", b"v")
+                first.stop()
+                return await asyncio.gather(*(getattr(db, call)(b"k") for _ in range(3)))
+
+        assert asyncio.run(main()) == [b"v" if call == "get" else 1] * 3

@@ -125,15 +125,34 @@ def test_a_handle_with_several_addresses_finds_the_primary(pair: Pair, how: str)
         assert db.get(b"k") == b"w"
 
 
+@pytest.mark.parametrize("how", ["put", "transaction"])
+def test_tasks_that_are_refused_together_find_the_primary(pair: Pair, how: str) -> None:
+    """If each moved on to the next address, two of them would be back at the replica."""
+    primary, replica, _ = pair
+
+    async def write(db: Any) -> None:
+        if how == "put":
+            await db.put(b"k", b"w")
+        else:
+            await db.run(lambda transaction: transaction.put(b"k", b"w"))
+
+    async def main() -> None:
+        async with marram.connect_async("{},{}:{}".format(url(replica), *primary.address())) as db:
+            await asyncio.gather(write(db), write(db))
+            assert await db.get(b"k") == b"w"
+
+    asyncio.run(main())
+
+
 def test_a_transaction_does_not_conflict_for_ever_if_no_address_is_the_primarys(pair: Pair) -> None:
-    """A queue or a lock would run it again without end."""
+    """A lock would run it again without end."""
     primary, replica, _ = pair
     with marram.connect("{},{}:{}".format(url(replica), *replica.address()), timeout=0.3) as db:
         with pytest.raises(marram.NotLeader) as refused:
             db.run(lambda transaction: transaction.put(b"k", b"w"), attempts=3)
         assert refused.value.address == "{}:{}".format(*primary.address())
         with pytest.raises(marram.NotLeader):
-            db.queue("jobs").put("job")
+            db.lock("any").acquire()
 
 
 def test_promote_and_follow(pair: Pair) -> None:

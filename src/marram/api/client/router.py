@@ -213,8 +213,10 @@ class Router:
     async def retry(self, call: Call[T], home: Transport, last: Error) -> T:
         """Continue run() after a first attempt that raised `last`: ConnectionLost or ReadOnly."""
         search = Search(home.route, self.timeout_s, self.shards, call.key)
-        while (pause_s := search.pause_s(last)) is not None:
+        address = ""
+        while (pause_s := search.pause_s(last, address)) is not None:
             await pause(pause_s)
+            address = search.route.target.address
             try:
                 if search.discover_at is not None:
                     await home.discover(search.discover_at)
@@ -326,6 +328,7 @@ class Router:
             found: list[A] = []
             routes = shards.routes
             for route in routes:
+                address = route.target.address
                 try:
                     found.append(await ask(self.transport(route, home.keyspace)))
                 except LOST as error:
@@ -334,13 +337,13 @@ class Router:
                         raise
                     timeouts.lost(error)
                     if shards.is_clustered:
-                        await self._fail_over(home, route, error)
+                        await self._fail_over(home, route, address, error)
                     break
                 except ReadOnly as error:  # a replica has no write lock
                     if not shards.has_spare(error):
                         raise
                     timeouts.lost(error)
-                    route.fail_over(error)
+                    route.leave(address, error)
                     break
             else:
                 if cover_all_slots(found):
@@ -355,12 +358,12 @@ class Router:
             await pause(PAUSE_S)
 
     async def _fail_over(
-        self, home: Transport, route: Route, error: ConnectionLost | Redirected
+        self, home: Transport, route: Route, address: str, error: ConnectionLost | Redirected
     ) -> None:
-        """After an error from a shard, switch to another of its nodes, or update the slot map."""
+        """After an error at `address`, try another node of its shard, or update the slot map."""
         target = self.shards.node_to_ask(route, error, is_lost=True)
         if target is None or isinstance(error, ConnectionLost):
-            route.fail_over(error)
+            route.leave(address, error)
         if target is not None:
             with suppress(*LOST):
                 await home.discover(target)
