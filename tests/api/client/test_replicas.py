@@ -104,7 +104,7 @@ def test_a_write_to_a_replica_names_the_primary(pair: Pair) -> None:
         assert refused.value.address == at
 
 
-@pytest.mark.parametrize("how", ["put", "put_many", "transaction", "exclusive"])
+@pytest.mark.parametrize("how", ["put", "put_many", "batch", "transaction", "exclusive"])
 def test_a_handle_with_several_addresses_finds_the_primary(pair: Pair, how: str) -> None:
     primary, replica, _ = pair
     with marram.connect("{},{}:{}".format(url(replica), *primary.address())) as db:
@@ -115,10 +115,44 @@ def test_a_handle_with_several_addresses_finds_the_primary(pair: Pair, how: str)
             db.put(b"k", b"w")
         elif how == "put_many":
             db.put_many({b"k": b"w"}, ttl=100)
+        elif how == "batch":
+            with db.batch() as batch:
+                batch.delete_range(b"a", b"b")
+                batch.put(b"k", b"w")
         else:
             with db.transaction(exclusive=how == "exclusive") as transaction:
                 transaction.put(b"k", b"w")
         assert db.get(b"k") == b"w"
+
+
+@pytest.mark.parametrize("how", ["put", "transaction"])
+def test_tasks_that_are_refused_together_find_the_primary(pair: Pair, how: str) -> None:
+    """If each moved on to the next address, two of them would be back at the replica."""
+    primary, replica, _ = pair
+
+    async def write(db: Any) -> None:
+        if how == "put":
+            await db.put(b"k", b"w")
+        else:
+            await db.run(lambda transaction: transaction.put(b"k", b"w"))
+
+    async def main() -> None:
+        async with marram.connect_async("{},{}:{}".format(url(replica), *primary.address())) as db:
+            await asyncio.gather(write(db), write(db))
+            assert await db.get(b"k") == b"w"
+
+    asyncio.run(main())
+
+
+def test_a_transaction_does_not_conflict_for_ever_if_no_address_is_the_primarys(pair: Pair) -> None:
+    """A lock would run it again without end."""
+    primary, replica, _ = pair
+    with marram.connect("{},{}:{}".format(url(replica), *replica.address()), timeout=0.3) as db:
+        with pytest.raises(marram.NotLeader) as refused:
+            db.run(lambda transaction: transaction.put(b"k", b"w"), attempts=3)
+        assert refused.value.address == "{}:{}".format(*primary.address())
+        with pytest.raises(marram.NotLeader):
+            db.lock("any").acquire()
 
 
 def test_promote_and_follow(pair: Pair) -> None:
