@@ -13,7 +13,7 @@ from marram.api.client import calls
 from marram.api.recipes import typed_base
 from marram.api.recipes.lock_keys import LOCKS
 from marram.api.recipes.memo_keys import MEMO
-from marram.api.recipes.queue_keys import QUEUES
+from marram.foundation.coding.queue_keys import QUEUES
 from tests.api.client.faces import APART, FACES, Blocking, opened
 from tests.server.serving import DEADLINE_S
 
@@ -48,7 +48,7 @@ def view(db, prefix="", value="json"):
 
 
 def test_views_know_the_prefixes_of_all_recipes():
-    assert tuple(sorted(each.encode() for each in (LOCKS, MEMO, QUEUES))) == typed_base.OWN_PREFIXES
+    assert tuple(sorted((LOCKS.encode(), MEMO.encode(), QUEUES))) == typed_base.OWN_PREFIXES
 
 
 def test_a_view_does_not_list_or_count_marrams_keys(db):

@@ -11,9 +11,9 @@ import pytest
 import marram
 from marram.api.embedded.db import DB
 from marram.api.recipes.lock_keys import LOCKS
-from marram.api.recipes.queue_keys import QUEUES
 from marram.errors import Conflict, StoreFull
 from marram.foundation.coding.batch import put_of
+from marram.foundation.coding.queue_keys import QUEUES
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.options import EVICTIONS
 from marram.storage.store.removal import eviction
@@ -118,7 +118,7 @@ def test_a_large_write_takes_the_room_of_many_small_keys_though_others_stay(
         monkeypatch.setattr(eviction, "FEW", few)
         limit = 200 * (KEY_BYTES if engine == "memory" else 0) + 30_000
         with open_db(MemoryEnv(), engine=engine, max_bytes=limit, eviction=policy) as db:
-            jobs = [QUEUES.encode() + b"%d" % number for number in range(30)]
+            jobs = [QUEUES + b"%d" % number for number in range(30)]
             for number, key in enumerate([*jobs, *(b"%d" % number for number in range(170))]):
                 db.put(key, bytes(100), ttl=1000 + number)
             db.put(b"large", bytes(20_000), ttl=5000)
@@ -196,7 +196,7 @@ def test_above_a_lowered_limit_a_write_evicts_its_own_size_and_a_bounded_number_
 
 def test_expired_keys_are_evicted_first_and_locks_never() -> None:
     env = MemoryEnv()
-    assert (LOCKS.encode(), QUEUES.encode()) == eviction._KEPT
+    assert (LOCKS.encode(), QUEUES) == eviction._KEPT
     with open_db(env, max_bytes=10 * (KEY_BYTES + 30), eviction="lru") as db:
         lock = LOCKS.encode() + b"{x}"
         db.put(lock, b"1")
@@ -216,7 +216,7 @@ def test_expired_keys_are_evicted_first_and_locks_never() -> None:
 def test_few_evictable_keys_are_found_among_many_others() -> None:
     with open_db(MemoryEnv(), eviction="lru") as db:
         for number in range(5000):
-            db.put(QUEUES.encode() + b"%d" % number, b"")
+            db.put(QUEUES + b"%d" % number, b"")
         for number in range(50):
             db.put(b"%d" % number, b"")
         rules = db.store.room.rules
