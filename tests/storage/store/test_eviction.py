@@ -349,3 +349,18 @@ def test_the_keys_of_an_item_are_evicted_together_and_one_use_keeps_them_all(eng
             sizes = [db.count(b"item:{%d}" % n) for n in range(60)]
             assert set(sizes) == {0, 3}, policy
             assert sizes[0] == 3 or policy != "lru"
+
+
+def test_the_work_for_a_victim_does_not_grow_with_those_before_it() -> None:
+    class Counted(dict):
+        def __iter__(self):
+            walked.append(len(self))
+            return super().__iter__()
+
+    walked, chosen = [], Counted()
+    with open_db(MemoryEnv(), max_bytes=10**6, eviction="random") as db:
+        db.put_many({b"%04d" % number: b"" for number in range(2 * eviction.FEW)})
+        db.store.room.eviction._choose(db.store.engine, chosen, 10**6, 300, ())
+
+    assert len(chosen) == 300
+    assert sum(walked) < 10 * 300

@@ -235,7 +235,6 @@ class Eviction:
         policy, pool = self._policy, self._pool
         assert policy is not None
         known = {entry[2:] for entry in pool}
-        known.update(chosen)
         drawn: list[tuple[int, int, int, bytes]] = []
         is_sample = False
         draw = self._random.below
@@ -248,7 +247,8 @@ class Eviction:
             is_sample = is_sample or (size > FEW and bool(found))
             scores: dict[bytes, int] = {}
             for key, deadline_ms in found:
-                if (keyspace, key) not in known and key not in own and self._may_evict(key):
+                is_known = (keyspace, key) in known or (keyspace, key) in chosen
+                if not is_known and key not in own and self._may_evict(key):
                     order = draw(1 << 30)
                     score = self._score(space, key, deadline_ms, scores)
                     drawn.append((score, order, keyspace, key))
