@@ -122,6 +122,16 @@ def test_no_thread_is_left_after_the_last_close(tmp_path: Path, program: str):
 
 
 @pytest.mark.slow
+def test_a_helper_thread_is_not_listed_once_its_call_has_returned(tmp_path: Path):
+    program = """
+with marram.open(place) as db:
+    assert db.store.env.uninterrupted(threading.current_thread) is not threading.main_thread()
+    assert threading.enumerate() == [threading.main_thread()], threading.enumerate()
+"""
+    check_runs(program, tmp_path / "db")
+
+
+@pytest.mark.slow
 def test_no_thread_is_left_after_the_close_of_a_remote_handle(tmp_path: Path):
     program = """
 with marram.connect(place) as db:

@@ -97,6 +97,8 @@ class _Worker:
         while (call := self.call) is not _END:
             assert call is not None
             call.run()
+            # current_thread() may have listed it. The caller must not find it there afterwards.
+            listed_threads.pop(get_ident(), None)
             self.call = None if _are_kept else _END
             call.is_over = True
             is_last = self.call is _END
@@ -105,7 +107,6 @@ class _Worker:
             if not is_last:
                 self.gate.acquire()
         _workers.remove(self)
-        listed_threads.pop(get_ident(), None)  # before 3.13, current_thread() lists it for ever
         own_threads.discard(get_ident())
 
 
