@@ -105,3 +105,18 @@ def test_an_estimate_that_is_too_high_refuses_nothing_and_evicts_little(eviction
         assert len(db) > (200 if eviction == "none" else 180)
         with pytest.raises(StoreFull):
             db.put(b"too large", bytes(100_000))
+
+
+@pytest.mark.usefixtures("in_slices")
+def test_on_an_estimate_no_more_is_evicted_than_is_written() -> None:
+    env = MemoryEnv()
+    with open_lsm(env) as db:
+        db.put_many({b"%04d" % number: b"" for number in range(1500)})
+        db.put(b"large", Random(1).randbytes(500_000))
+        db.checkpoint()
+        db.delete(b"large")
+    with open_lsm(env, max_bytes=100_000, eviction="lru") as db:
+        db.put(b"new", b"value")
+
+        assert not engine_of(db).is_weighed()
+        assert db.stats()["eviction"]["evicted_keys"] <= 3

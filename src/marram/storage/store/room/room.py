@@ -247,12 +247,14 @@ class Room:
         added_bytes, self._unit_bytes = self._unit_bytes, 0
         if not self.max_bytes or self.rules.eviction == "none":
             return False
-        excess_bytes = self._figures(writer.engine).held_bytes - self.max_bytes
+        figures = self._figures(writer.engine)
+        excess_bytes = figures.held_bytes - self.max_bytes
         if excess_bytes <= 0:
             return False
         self._credit_bytes = 0
         wanted = Evict(min(added_bytes, excess_bytes), excess_bytes)
-        victims, size_bytes = self.eviction.choose(writer.engine, wanted, _AT_ONCE, ())
+        most = _AT_ONCE if figures.is_exact else 0
+        victims, size_bytes = self.eviction.choose(writer.engine, wanted, most, ())
         return self._delete(writer, victims) and size_bytes < excess_bytes
 
     def keep_up(self, engine: Engine) -> None:
@@ -294,7 +296,8 @@ class Room:
             verdict = judge(rules, figures, added_bytes, may_exceed)
         if not isinstance(verdict, Evict):
             return verdict
-        victims, size_bytes = self.eviction.choose(engine, verdict, KEYS_MAX, spared)
+        most = KEYS_MAX if figures.is_exact else 0  # an estimated excess may be none
+        victims, size_bytes = self.eviction.choose(engine, verdict, most, spared)
         if size_bytes < verdict.needed_bytes:
             figures = figures._replace(evictable_bytes=size_bytes)
         else:
