@@ -120,3 +120,25 @@ def test_on_an_estimate_no_more_is_evicted_than_is_written() -> None:
 
         assert not engine_of(db).is_weighed()
         assert db.stats()["eviction"]["evicted_keys"] <= 3
+
+
+@pytest.mark.parametrize("is_over", [False, True])
+def test_expired_keys_in_tables_do_not_keep_a_store_full(is_over: bool) -> None:
+    env, random = MemoryEnv(), Random(1)
+    with open_lsm(env, max_bytes=100_000) as db:
+        db.put_many({b"%d" % number: random.randbytes(1000) for number in range(99)}, ttl=1000)
+        db.checkpoint()
+        for _ in range(10):  # until nothing is left to do when idle
+            env.advance(10_000)
+            env.run_background()
+        env.advance(1_000_000)
+
+        if is_over:  # a server then refuses the commands before they get to the store
+            db.store.limit(db.store.room.rules._replace(max_bytes=50_000))
+            db.store.evict()
+        else:
+            with pytest.raises(StoreFull):
+                db.put(b"new", bytes(5000))
+        env.run_background()
+
+        db.put(b"new", bytes(5000))

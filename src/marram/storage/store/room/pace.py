@@ -122,6 +122,15 @@ class Pace:
         elif compactor is not None:
             compactor.poke_when_idle()
 
+    def compact_expired(self) -> None:
+        """At the store's limit, start the compactions that deadlines have made due.
+
+        Expired rows in tables count until then, and a refused write starts nothing else.
+        """
+        engine = self._checkpointer.engine
+        if engine.compactor is not None and any(space.volatile for space in engine.spaces):
+            engine.compactor.poke()
+
     def remove_kept_logs(self) -> bool:
         """On a full disk, remove logs that are kept for replicas; return whether there were any."""
         return self._retention.remove_for_space()

@@ -261,6 +261,8 @@ class Room:
         """Adapt to the time and to the store's size. Call this now and then. Raises OSError."""
         if self.max_bytes or self._exceeded_since_ms:
             self._figures(engine)
+        if self._exceeded_since_ms:
+            self.pace.compact_expired()
         self.eviction.keep_up(engine)
 
     def _judge(self, writer: Deleter, batch: Batch, most_bytes: int) -> None:
@@ -278,6 +280,7 @@ class Room:
                 self._env.pause()
             verdict = self._plan(writer, batch)
         if isinstance(verdict, Refuse):
+            self.pace.compact_expired()
             raise verdict.error
         if isinstance(verdict, Admit):
             self._credit_bytes = verdict.credit_bytes
