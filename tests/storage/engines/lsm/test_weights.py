@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from random import Random
 
 import pytest
@@ -142,3 +143,18 @@ def test_expired_keys_in_tables_do_not_keep_a_store_full(is_over: bool) -> None:
         env.run_background()
 
         db.put(b"new", bytes(5000))
+
+
+def test_a_put_does_not_seem_to_fail_if_its_victims_cannot_be_deleted() -> None:
+    def fail(_: object) -> None:  # as the weighing of the victims does, if it has to open a table
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    with open_lsm(max_bytes=10_000, eviction="lru") as db:
+        db.put(b"old", bytes(3000))
+        db.store.room.on_evict = fail
+        db.put(b"new", bytes(8000))
+        assert set(db) == {b"old", b"new"}
+
+        db.store.room.on_evict = None
+        db.put(b"next", b"value")
+        assert set(db) == {b"new", b"next"}

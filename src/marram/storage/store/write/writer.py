@@ -262,7 +262,10 @@ class Writer:
     def _clean_up(self, batch: Batch) -> None:
         """Step 5."""
         if self.room.planned:
-            self.room.evict_planned(self)
+            try:
+                self.room.evict_planned(self)
+            except _CLEAN_UP_ERRORS:
+                self.room.cancel_credit()  # so that the next write evicts them
         self._new_deadlines += _deadlines_in(batch)
         if self._new_deadlines >= _DEADLINES_PER_SWEEP and self._unit is None:
             self._sweep()
