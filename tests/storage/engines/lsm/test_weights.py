@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from random import Random
 
 import pytest
@@ -105,3 +106,55 @@ def test_an_estimate_that_is_too_high_refuses_nothing_and_evicts_little(eviction
         assert len(db) > (200 if eviction == "none" else 180)
         with pytest.raises(StoreFull):
             db.put(b"too large", bytes(100_000))
+
+
+@pytest.mark.usefixtures("in_slices")
+def test_on_an_estimate_no_more_is_evicted_than_is_written() -> None:
+    env = MemoryEnv()
+    with open_lsm(env) as db:
+        db.put_many({b"%04d" % number: b"" for number in range(1500)})
+        db.put(b"large", Random(1).randbytes(500_000))
+        db.checkpoint()
+        db.delete(b"large")
+    with open_lsm(env, max_bytes=100_000, eviction="lru") as db:
+        db.put(b"new", b"value")
+
+        assert not engine_of(db).is_weighed()
+        assert db.stats()["eviction"]["evicted_keys"] <= 3
+
+
+@pytest.mark.parametrize("is_over", [False, True])
+def test_expired_keys_in_tables_do_not_keep_a_store_full(is_over: bool) -> None:
+    env, random = MemoryEnv(), Random(1)
+    with open_lsm(env, max_bytes=100_000) as db:
+        db.put_many({b"%d" % number: random.randbytes(1000) for number in range(99)}, ttl=1000)
+        db.checkpoint()
+        for _ in range(10):  # until nothing is left to do when idle
+            env.advance(10_000)
+            env.run_background()
+        env.advance(1_000_000)
+
+        if is_over:  # a server then refuses the commands before they get to the store
+            db.store.limit(db.store.room.rules._replace(max_bytes=50_000))
+            db.store.evict()
+        else:
+            with pytest.raises(StoreFull):
+                db.put(b"new", bytes(5000))
+        env.run_background()
+
+        db.put(b"new", bytes(5000))
+
+
+def test_a_put_does_not_seem_to_fail_if_its_victims_cannot_be_deleted() -> None:
+    def fail(_: object) -> None:  # as the weighing of the victims does, if it has to open a table
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    with open_lsm(max_bytes=10_000, eviction="lru") as db:
+        db.put(b"old", bytes(3000))
+        db.store.room.on_evict = fail
+        db.put(b"new", bytes(8000))
+        assert set(db) == {b"old", b"new"}
+
+        db.store.room.on_evict = None
+        db.put(b"next", b"value")
+        assert set(db) == {b"new", b"next"}

@@ -247,18 +247,22 @@ class Room:
         added_bytes, self._unit_bytes = self._unit_bytes, 0
         if not self.max_bytes or self.rules.eviction == "none":
             return False
-        excess_bytes = self._figures(writer.engine).held_bytes - self.max_bytes
+        figures = self._figures(writer.engine)
+        excess_bytes = figures.held_bytes - self.max_bytes
         if excess_bytes <= 0:
             return False
         self._credit_bytes = 0
         wanted = Evict(min(added_bytes, excess_bytes), excess_bytes)
-        victims, size_bytes = self.eviction.choose(writer.engine, wanted, _AT_ONCE, ())
+        most = _AT_ONCE if figures.is_exact else 0
+        victims, size_bytes = self.eviction.choose(writer.engine, wanted, most, ())
         return self._delete(writer, victims) and size_bytes < excess_bytes
 
     def keep_up(self, engine: Engine) -> None:
         """Adapt to the time and to the store's size. Call this now and then. Raises OSError."""
         if self.max_bytes or self._exceeded_since_ms:
             self._figures(engine)
+        if self._exceeded_since_ms:
+            self.pace.compact_expired()
         self.eviction.keep_up(engine)
 
     def _judge(self, writer: Deleter, batch: Batch, most_bytes: int) -> None:
@@ -276,6 +280,7 @@ class Room:
                 self._env.pause()
             verdict = self._plan(writer, batch)
         if isinstance(verdict, Refuse):
+            self.pace.compact_expired()
             raise verdict.error
         if isinstance(verdict, Admit):
             self._credit_bytes = verdict.credit_bytes
@@ -294,7 +299,8 @@ class Room:
             verdict = judge(rules, figures, added_bytes, may_exceed)
         if not isinstance(verdict, Evict):
             return verdict
-        victims, size_bytes = self.eviction.choose(engine, verdict, KEYS_MAX, spared)
+        most = KEYS_MAX if figures.is_exact else 0  # an estimated excess may be none
+        victims, size_bytes = self.eviction.choose(engine, verdict, most, spared)
         if size_bytes < verdict.needed_bytes:
             figures = figures._replace(evictable_bytes=size_bytes)
         else:
