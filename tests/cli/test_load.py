@@ -131,6 +131,23 @@ def test_a_cell_that_may_have_swallowed_rows_is_noted(cli):
         assert done.text == "OK (2 records)\n" and "lines 2 to 3 are one row" in done.error
 
 
+def test_quotes_that_may_be_ordinary_characters_join_no_cells(cli):
+    table = b'id\ttitle\tsize\tyear\n1\t"Heroes\t12"\t1977\n'
+    done = cli("load", "--key", "id", "--dir", "data", stdin=table)
+    assert done.code == 1 and "line 2" in done.error and "--no-quotes" in done.error
+
+
+def test_a_quote_that_may_have_swallowed_rows_of_one_column_is_noted(cli):
+    done = cli("load", "--key", "id", "--dir", "data", stdin=b'id\n"Heroes\nLow\nSingle 12"\n')
+    assert "lines 2 to 4 are one row" in done.error
+
+
+@pytest.mark.parametrize("cell", ["text\n", "text\r\n", "a\tb"])
+def test_a_quoted_cell_that_is_not_in_doubt_is_loaded_without_a_note(cli, cell):
+    done = cli("load", "--key", "id", "--dir", "data", stdin=f'id\ta\n1\t"{cell}"\n'.encode())
+    assert (done.code, done.error, stored()) == (0, "", {"1": {"id": "1", "a": cell}})
+
+
 def test_a_later_header_is_followed(cli):
     for number, (more, record) in enumerate(
         (

@@ -36,7 +36,8 @@ MAX_CHARACTERS: Final = 16 << 20
 
 _DELIMITERS: Final = ",;\t|"
 _OF_DATABASES: Final = "\t|"  # MySQL, PostgreSQL and SQLite export these without quoting cells
-_LINE_BREAK: Final = re.compile(r"[\r\n]")
+_IF_ORDINARY: Final = "--no-quotes if quotes are ordinary characters in this file"
+_LINE_BREAK: Final = re.compile(r"[\r\n]+")
 _TOTALS: Final = frozenset(("total", "totals", "total:", "grand total", "summe", "gesamt"))
 _SEARCHED_ROWS: Final = 50
 _to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -234,13 +235,20 @@ def _rows(
     try:
         for cells in reader:
             last = header.line + reader.line_num
-            if last > line and is_in_doubt:
+            if last == line and may_lack_quotes and len(cells) < header.cells:
+                if _are_rows(cells, header):
+                    raise NeedsOptions(
+                        f"line {line} has too few cells, because one begins with a quote. Give "
+                        f"--quotes if that is right, or {_IF_ORDINARY}",
+                        without_quotes,
+                    )
+            elif last > line and is_in_doubt:
                 problem = f"lines {line} to {last} are one row, because a cell begins with a quote"
                 are_rows = _are_rows(cells, header)
                 if are_rows and may_lack_quotes:
                     raise NeedsOptions(
                         f"{problem}, but each looks like a row. Give --quotes if they are one, or "
-                        "--no-quotes if quotes are ordinary characters in this file",
+                        f"{_IF_ORDINARY}",
                         without_quotes,
                     )
                 if are_rows or (may_lack_quotes and header.delimiter in "".join(cells)):
@@ -260,8 +268,8 @@ def _rows(
 
 def _are_rows(cells: list[str], header: _Row) -> bool:
     """Whether each line of a row would be a whole row, if quotes were ordinary characters."""
-    lines = filter(None, _LINE_BREAK.split(header.delimiter.join(cells)))
-    return all(each.count(header.delimiter) + 1 == header.cells > 1 for each in lines)
+    lines = _LINE_BREAK.split(header.delimiter.join(cells))
+    return all(each.count(header.delimiter) + 1 == header.cells for each in lines)
 
 
 def _lines(text: TextIO) -> Iterator[str]:
