@@ -153,6 +153,9 @@ def test_a_later_header_is_followed(cli):
         (
             ("name,city,id\nBob,Bonn,2", {"id": "2", "name": "Bob", "city": "Bonn"}),
             ("City, ID,Name,\nBonn,2,Bob,", {"id": "2", "name": "Bob", "city": "Bonn"}),
+            ("name  ,iD  ,city\nBob,2,Bonn", {"id": "2", "name": "Bob", "city": "Bonn"}),
+            ("ID,Name,City\n2,Bob,Bonn", {"id": "2", "name": "Bob", "city": "Bonn"}),
+            ("ID,Name,City,n\n2,Bob,,9", {"id": "2", "name": "Bob", "city": "", "n": "9"}),
             ("\ufeffid,city\n2,Bonn", {"id": "2", "city": "Bonn"}),
             ("n,id,name,city\n9,2,Bob,", {"n": "9", "id": "2", "name": "Bob", "city": ""}),
         )
@@ -164,8 +167,14 @@ def test_a_later_header_is_followed(cli):
 
 
 def test_a_row_that_may_be_a_header_with_other_names_is_noted(cli):
-    done = cli("load", "--key", "id", "--dir", "data", stdin=b"id,name\n1,Ada\n\nid,city\n2,Bonn")
-    assert "line 4 looks like another header" in done.error
+    for more in (b"id,town,n\n2,Bonn,9", b"town,id,name\nBonn,2,Bob"):
+        done = cli("load", "--key", "id", "--dir", "data", stdin=b"id,name,city\n1,Ada,\n\n" + more)
+        assert "line 4 looks like another header" in done.error, more
+
+
+def test_a_list_of_words_may_have_the_name_of_its_column_in_another_case(cli):
+    cli.ok("load", "--key", "word", "--dir", "data", stdin=b"word\nWord\nWORD\nword\nzoo\n")
+    assert list(stored()) == ["WORD", "Word", "zoo"]
 
 
 def test_the_ids_of_mongoexport_are_keys(cli):

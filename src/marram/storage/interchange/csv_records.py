@@ -85,12 +85,11 @@ def csv_records(
     header, key = _header(head, key)
     if header.has_title:
         report.note(f"the header is on line {header.line}; the text above it is not loaded")
-    spellings = {key, key.lower(), key.upper(), key.capitalize()}
-    spellings |= {f" {each}" for each in spellings} | {f"{each} " for each in spellings}
     names, unnamed, named, key_at = _layout(header, key)
     for line, cells in _rows(text, header, key, report, quotes):
-        if not spellings.isdisjoint(cells) and (again := _as_header(cells, header, key)):
-            if again.names != header.names:
+        names_key = key.lower() in map(str.lower, map(str.strip, cells))
+        if names_key and (again := _as_header(cells, header, key)):
+            if _names(cells) != header.names:
                 report.note(f"line {line} is another header; the rows below it follow that one")
                 header = again
                 names, unnamed, named, key_at = _layout(header, key)
@@ -104,10 +103,10 @@ def csv_records(
         if not found:
             if any(map(str.strip, cells)):
                 report.skip(line, f"the column {key!r} is empty")
-        elif found != key or list(map(str.strip, cells[:named])) != header.names:
+        else:
             if found.lower() in _TOTALS:
                 report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
-            elif found in names and not spellings.isdisjoint(cells):
+            elif names_key and (found in names or len(_lowered(names) & _lowered(cells)) > 1):
                 report.note(f"line {line} looks like another header, but is loaded as {found!r}")
             record = dict(zip(names, cells, strict=False))
             for name in unnamed:
@@ -126,8 +125,9 @@ def _as_header(cells: list[str], header: _Row, key: str) -> _Row | None:
     """Return a row as the header of a further file; None if it is data.
 
     Such a header has the same names in any order or case, or has only gained or only lost some.
+    With one column the case counts, because a list of words may well have "Word".
     """
-    known = {name.lower(): name for name in header.names}
+    known = {name.lower(): name for name in header.names if header.width > 1}
     names = [
         name if name in header.names else known.get(name.lower(), name) for name in _names(cells)
     ]
@@ -136,6 +136,10 @@ def _as_header(cells: list[str], header: _Row, key: str) -> _Row | None:
     if key not in new or len(new) < sum(map(bool, names)) or not (old == new or is_related):
         return None
     return header._replace(names=names, cells=len(cells))
+
+
+def _lowered(cells: list[str]) -> set[str]:
+    return {cell.strip().lower() for cell in cells}
 
 
 def _names(cells: list[str]) -> list[str]:
@@ -160,7 +164,8 @@ def _header(head: str, key: str) -> tuple[_Row, str]:
     )
     if found:  # a further file may have added columns
         alike = (row for row in found if row.delimiter == header.delimiter and row.width > 1)
-        header = next((row for row in alike if set(row.names) <= set(header.names)), header)
+        widest = _lowered(header.names)
+        header = next((row for row in alike if _lowered(row.names) <= widest), header)
     try:
         "".join(header.names).encode()
     except UnicodeEncodeError:
