@@ -23,6 +23,7 @@ import click
 
 from marram.cli.commands import COMMANDS, no_such_command, overview, version_line
 from marram.errors import Error, Locked, ServerError
+from marram.foundation.env.paths import is_url, without_password
 from marram.version import __version__
 
 EXIT_FAILED = 1
@@ -98,15 +99,16 @@ def run(arguments: Sequence[str]) -> int:
         return EXIT_USAGE
     except click.UsageError as error:
         command = error.ctx.command_path if error.ctx is not None else "marram"
-        return _print_error(f"{error.format_message()} (see '{command} --help')", EXIT_USAGE)
+        message = f"{error.format_message()} (see '{command} --help')"
+        return _print_error(message, EXIT_USAGE, arguments)
     except click.ClickException as error:
-        return _print_error(error.format_message(), error.exit_code)
+        return _print_error(error.format_message(), error.exit_code, arguments)
     except (click.Abort, KeyboardInterrupt):
         return EXIT_INTERRUPTED
     except BrokenPipeError:  # the reader of stdout has closed it, as `head` does
         return EXIT_FAILED
     except (Error, OSError) as error:
-        return _print_error(describe(error), EXIT_FAILED)
+        return _print_error(describe(error), EXIT_FAILED, arguments)
     return result if isinstance(result, int) else 0
 
 
@@ -126,7 +128,10 @@ def describe(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 
-def _print_error(message: str, code: int) -> int:
+def _print_error(message: str, code: int, arguments: Sequence[str]) -> int:
+    for word in arguments:  # click and the system repeat an argument that is in the wrong place
+        if is_url(word) or "password=" in word:
+            message = message.replace(word, without_password(word))
     line = " ".join(message.split())
     click.echo(f"Error: {line}", err=True)
     return code

@@ -13,6 +13,7 @@ from importlib.util import find_spec
 from typing import Final, NamedTuple
 
 from marram.foundation.env.installation import install_command
+from marram.foundation.env.paths import without_password
 from marram.foundation.options import closest
 from marram.version import __version__
 
@@ -141,4 +142,5 @@ def version_line(*, as_json: bool) -> str:
 def no_such_command(name: str) -> str:
     """Return the error message for an unknown command."""
     close = closest(name, COMMANDS)
-    return f"No such command {name!r}.{f' Did you mean {close!r}?' if close else ''}"
+    hint = f" Did you mean {close!r}?" if close else ""
+    return f"No such command {without_password(name)!r}.{hint}"

@@ -43,6 +43,7 @@ from marram.cli.sink import Batches, Sink, longest, sink_for
 from marram.errors import InvalidArgument
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env import layout, posix_env
+from marram.foundation.env.paths import without_password
 from marram.foundation.options import Options
 from marram.storage.interchange.csv_records import csv_options, csv_records
 from marram.storage.interchange.dump import FIELDS, Row, read_rows
@@ -249,7 +250,7 @@ def _advice(options: list[str]) -> str:
         return ""
     given = click.get_current_context().params
     words = ["marram", "load", *([] if given["file"] == "-" else [given["file"]]), *options]
-    if "@" in (given["address"] or ""):  # it may have a password
+    if given["address"] and without_password(given["address"]) != given["address"]:
         given = given | {"address": "URL"}
     kept = {"prefix": "--prefix", "encoding": "--encoding", "into": "--keyspace"}
     kept |= {"directory": "--dir", "address": "--connect", "engine": "--engine"}

@@ -21,7 +21,7 @@ import click
 
 from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.errors import InvalidArgument
-from marram.foundation.env.paths import expand_home
+from marram.foundation.env.paths import expand_home, is_url
 from marram.foundation.options import ENGINES
 
 if TYPE_CHECKING:
@@ -35,6 +35,8 @@ Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 KEYSPACES = 16
 ENGINE_IS_THE_SERVERS = "--engine is for a directory; a server has its engine already"
+_NO_DIRECTORY = "the store's directory can't be a URL; for a server, give --connect"
+_BACKUP_SCHEMES = ("s3://", "gs://", "az://", "file://")  # verify and doctor take these as --dir
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +75,8 @@ class Location:
 
         directory = self.directory
         assert directory is not None
+        if is_url(directory):
+            raise click.UsageError(_NO_DIRECTORY)
         return directly_or_shared(
             directory,
             lambda: open_db(directory, create=create, engine=engine, read_only=read_only),
@@ -197,6 +201,8 @@ def make_location(
             from marram.server.config import served_directory
 
             directory = served_directory(os.environ)
+        if is_url(directory) and not directory.startswith(_BACKUP_SCHEMES):
+            raise click.UsageError(_NO_DIRECTORY)
         return Location(expand_home(directory), None, keyspace)
     if directory is not None:
         raise click.UsageError("give --dir or --connect, not both")

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
+from marram.foundation.env.paths import without_password
 from marram.foundation.options import SIZE, SWITCH, Declaration
 from marram.server.config import OFF, OPTIONS, PORT, ServerConfig, load
 
@@ -216,7 +217,7 @@ def _unknown_flag(word: str, arguments: Sequence[str]) -> dict[str, str]:
     if not word.startswith("--"):
         if any(each.partition("=")[0].endswith("-password") for each in arguments):
             raise InvalidArgument("unexpected argument; put a password with blanks in quotes")
-        raise InvalidArgument(f"unexpected argument {word!r}")
+        raise InvalidArgument(f"unexpected argument {without_password(word)!r}")
     return {word[2:].partition("=")[0].replace("-", "_"): ""}
 
 

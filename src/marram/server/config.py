@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from marram import compiled
 from marram.errors import InvalidArgument
 from marram.foundation.coding.text import BYTE_ORDER_MARK, utf8_of
-from marram.foundation.env.paths import expand_home
+from marram.foundation.env.paths import expand_home, is_url
 from marram.foundation.options import (
     AUTO,
     INTEGER,
@@ -252,6 +252,9 @@ class ServerConfig:
             object.__setattr__(self, each.name, convert(each, getattr(self, each.name), each.name))
         for name in ("host", "announce", "cluster", "replica_of"):  # an address has no blanks
             object.__setattr__(self, name, getattr(self, name).strip())
+        for name in ("dir", "host", "announce"):
+            if is_url(getattr(self, name)):
+                raise InvalidArgument(f"{name} can't be a URL")
         if not self.dir:
             raise InvalidArgument("dir is empty")
         if not self.host:

@@ -19,7 +19,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
-from marram.foundation.env.paths import expand_home
+from marram.foundation.env.paths import expand_home, is_url
 from marram.foundation.options import AUTO, options_from
 from marram.shared.backups import SERVE_IT
 
@@ -159,15 +159,6 @@ def open_async(
         return AsyncSharedDB(sharing)
 
     return Opening(opened)
-
-
-def is_url(address: Path) -> bool:
-    """Whether the address names a server, and not a directory."""
-    if not isinstance(address, str) or "://" not in address:
-        return False
-    import re
-
-    return re.match(r"[A-Za-z][A-Za-z0-9+.-]+://", address) is not None
 
 
 def _for_client(options: dict[str, Any], *names: str) -> dict[str, Any]:

@@ -22,7 +22,8 @@ from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.env.installation import install_command
 from marram.foundation.env.layout import OWNER_SOCKET
-from marram.shared.opening import is_url, prepare_shared
+from marram.foundation.env.paths import is_url
+from marram.shared.opening import prepare_shared
 
 if TYPE_CHECKING:
     from redis import Redis

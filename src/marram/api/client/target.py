@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 from marram.api.client import tcp
 from marram.errors import ConnectionLost, InvalidArgument
 from marram.foundation.coding.batch import DATABASES
+from marram.foundation.env.paths import without_password
 
 if TYPE_CHECKING:
     from marram.api.client.near_cache import NearCache
@@ -152,8 +153,7 @@ def host_and_port(text: str, default_port: int = DEFAULT_PORT) -> tuple[str, int
     """Parse HOST[:PORT]. Raises InvalidArgument."""
     match = re.fullmatch(_ADDRESS, text)
     if match is None:
-        shown = re.sub(r"(?s).*@", "...@", text)  # it may have a password
-        raise InvalidArgument(f"{shown!r} is not HOST:PORT")
+        raise InvalidArgument(f"{without_password(text)!r} is not HOST:PORT")
     return match["literal"] or match["host"], int(match["port"] or default_port)
 
 

@@ -10,7 +10,7 @@
     children.py       its child processes
     supervised.py     child processes that run a program's code, and end with their parent
     ticks.py          its monotonic clock
-    paths.py          `~` in the paths that people write
+    paths.py          `~` and URLs in the paths that people write
     installation.py   the command that installs an extra
     limits.py         how many more files the process may open
     file_users.py     which user new files belong to

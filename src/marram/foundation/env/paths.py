@@ -1,6 +1,7 @@
 """Paths as people write them, where no shell has expanded `~`: in code, files and variables.
 
-Every path that a caller or an operator gives passes through expand_home().
+Every path that a caller or an operator gives passes through expand_home(). People also
+write a URL where a path belongs, and it may have a password.
 
 Threading: any thread.
 """
@@ -32,6 +33,27 @@ def expand_home(path: str, *, keep_literal: bool = True) -> str:
         expanded,
     )
     return literal
+
+
+def is_url(address: object) -> bool:
+    """Whether the address names a server or a bucket, and not a directory."""
+    if not isinstance(address, str) or "://" not in address:
+        return False
+    import re
+
+    return re.match(r"[A-Za-z][A-Za-z0-9+.-]+://", address) is not None
+
+
+def without_password(address: str) -> str:
+    """Return an address for a message: with "..." for its login, and for all after `password=`.
+
+    >>> without_password("marram://:secret@db"), without_password("db,password=secret")
+    ('marram://...@db', 'db,password=...')
+    """
+    import re
+
+    address = re.sub(r"(?is)(?<=password=).*", "...", address)
+    return re.sub(r"(?s)^([\w+]+://)?.*@", r"\1...@", address)
 
 
 def _has_data(path: str) -> bool:

@@ -7,6 +7,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 from marram.errors import InvalidArgument
+from marram.foundation.env.paths import without_password
 
 WILDCARDS = ("", "0.0.0.0", "[::]")
 """The hosts that mean every address of a machine. No other machine reaches it by them."""
@@ -28,7 +29,7 @@ def split_address(text: str) -> tuple[str, int]:
         or not (port.isascii() and port.isdecimal() and len(port) <= 5)
         or not 0 < int(port) < 65536
     ):
-        raise InvalidArgument(f"{text[:80]!r} is not HOST:PORT")
+        raise InvalidArgument(f"{without_password(text)[:80]!r} is not HOST:PORT")
     return host, int(port)
 
 
