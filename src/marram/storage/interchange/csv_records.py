@@ -36,7 +36,8 @@ MAX_CHARACTERS: Final = 16 << 20
 
 _DELIMITERS: Final = ",;\t|"
 _OF_DATABASES: Final = "\t|"  # MySQL, PostgreSQL and SQLite export these without quoting cells
-_LINE_BREAK: Final = re.compile(r"[\r\n]")
+_IF_ORDINARY: Final = "--no-quotes if quotes are ordinary characters in this file"
+_LINE_BREAK: Final = re.compile(r"[\r\n]+")
 _TOTALS: Final = frozenset(("total", "totals", "total:", "grand total", "summe", "gesamt"))
 _SEARCHED_ROWS: Final = 50
 _to_json: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
@@ -84,12 +85,11 @@ def csv_records(
     header, key = _header(head, key)
     if header.has_title:
         report.note(f"the header is on line {header.line}; the text above it is not loaded")
-    spellings = {key, key.lower(), key.upper(), key.capitalize()}
-    spellings |= {f" {each}" for each in spellings} | {f"{each} " for each in spellings}
     names, unnamed, named, key_at = _layout(header, key)
     for line, cells in _rows(text, header, key, report, quotes):
-        if not spellings.isdisjoint(cells) and (again := _as_header(cells, header, key)):
-            if again.names != header.names:
+        names_key = key.lower() in map(str.lower, map(str.strip, cells))
+        if names_key and (again := _as_header(cells, header, key)):
+            if _names(cells) != header.names:
                 report.note(f"line {line} is another header; the rows below it follow that one")
                 header = again
                 names, unnamed, named, key_at = _layout(header, key)
@@ -103,10 +103,10 @@ def csv_records(
         if not found:
             if any(map(str.strip, cells)):
                 report.skip(line, f"the column {key!r} is empty")
-        elif found != key or list(map(str.strip, cells[:named])) != header.names:
+        else:
             if found.lower() in _TOTALS:
                 report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
-            elif found in names and not spellings.isdisjoint(cells):
+            elif names_key and (found in names or len(_lowered(names) & _lowered(cells)) > 1):
                 report.note(f"line {line} looks like another header, but is loaded as {found!r}")
             record = dict(zip(names, cells, strict=False))
             for name in unnamed:
@@ -125,8 +125,9 @@ def _as_header(cells: list[str], header: _Row, key: str) -> _Row | None:
     """Return a row as the header of a further file; None if it is data.
 
     Such a header has the same names in any order or case, or has only gained or only lost some.
+    With one column the case counts, because a list of words may well have "Word".
     """
-    known = {name.lower(): name for name in header.names}
+    known = {name.lower(): name for name in header.names if header.width > 1}
     names = [
         name if name in header.names else known.get(name.lower(), name) for name in _names(cells)
     ]
@@ -135,6 +136,10 @@ def _as_header(cells: list[str], header: _Row, key: str) -> _Row | None:
     if key not in new or len(new) < sum(map(bool, names)) or not (old == new or is_related):
         return None
     return header._replace(names=names, cells=len(cells))
+
+
+def _lowered(cells: list[str]) -> set[str]:
+    return {cell.strip().lower() for cell in cells}
 
 
 def _names(cells: list[str]) -> list[str]:
@@ -159,7 +164,8 @@ def _header(head: str, key: str) -> tuple[_Row, str]:
     )
     if found:  # a further file may have added columns
         alike = (row for row in found if row.delimiter == header.delimiter and row.width > 1)
-        header = next((row for row in alike if set(row.names) <= set(header.names)), header)
+        widest = _lowered(header.names)
+        header = next((row for row in alike if _lowered(row.names) <= widest), header)
     try:
         "".join(header.names).encode()
     except UnicodeEncodeError:
@@ -234,13 +240,20 @@ def _rows(
     try:
         for cells in reader:
             last = header.line + reader.line_num
-            if last > line and is_in_doubt:
+            if last == line and may_lack_quotes and len(cells) < header.cells:
+                if _are_rows(cells, header):
+                    raise NeedsOptions(
+                        f"line {line} has too few cells, because one begins with a quote. Give "
+                        f"--quotes if that is right, or {_IF_ORDINARY}",
+                        without_quotes,
+                    )
+            elif last > line and is_in_doubt:
                 problem = f"lines {line} to {last} are one row, because a cell begins with a quote"
                 are_rows = _are_rows(cells, header)
                 if are_rows and may_lack_quotes:
                     raise NeedsOptions(
                         f"{problem}, but each looks like a row. Give --quotes if they are one, or "
-                        "--no-quotes if quotes are ordinary characters in this file",
+                        f"{_IF_ORDINARY}",
                         without_quotes,
                     )
                 if are_rows or (may_lack_quotes and header.delimiter in "".join(cells)):
@@ -260,8 +273,8 @@ def _rows(
 
 def _are_rows(cells: list[str], header: _Row) -> bool:
     """Whether each line of a row would be a whole row, if quotes were ordinary characters."""
-    lines = filter(None, _LINE_BREAK.split(header.delimiter.join(cells)))
-    return all(each.count(header.delimiter) + 1 == header.cells > 1 for each in lines)
+    lines = _LINE_BREAK.split(header.delimiter.join(cells))
+    return all(each.count(header.delimiter) + 1 == header.cells for each in lines)
 
 
 def _lines(text: TextIO) -> Iterator[str]:
