@@ -15,7 +15,7 @@ try:
 except ImportError:
     from django_tasks import default_task_backend
 print(cache.get_or_set("answer", 42))  # 42
-print(default_task_backend.supports_defer, default_task_backend.supports_priority)  # True False
+print(default_task_backend.supports_defer, default_task_backend.supports_priority)  # True True
 """
 
 

@@ -75,7 +75,7 @@ def test_a_rollback_ends_the_lock_although_a_child_has_a_copy_of_the_socket(data
     with shared(data) as db:
         transaction = db.transaction(exclusive=True)
         with visit(data):
-            moved = transaction._view._held.lock.successor
+            moved = transaction._reader._held.lock.successor
             copy = os.dup(moved._own_end.fd)  # as after a fork in C
             try:
                 transaction.rollback()

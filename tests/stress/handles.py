@@ -201,7 +201,7 @@ class Handle:
             if job.attempt == 1 and int(job.value) % 4 == 1:
                 job.release()
             elif job.attempt == 1 and int(job.value) % 4 == 3:
-                job.retry(reason="once more")
+                job.retry(delay=0, reason="once more")
             else:
                 taken.append(job.value)
                 job.done()

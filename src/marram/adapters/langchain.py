@@ -33,7 +33,7 @@ class MarramStore(BaseStore[str, bytes]):
         self._location.delete_many(keys)
 
     def yield_keys(self, *, prefix: str | None = None) -> Iterator[str]:
-        return self._location.view.scan(prefix or "", keys_only=True)
+        yield from self._location.view.scan(prefix or "", keys_only=True)
 
     async def amget(self, keys: Sequence[str]) -> list[bytes | None]:
         return await (await self._async.view()).get_many(keys)

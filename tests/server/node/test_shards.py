@@ -164,7 +164,7 @@ def test_a_shard_with_room_for_only_part_of_a_move_keeps_reporting_it(net: Net) 
     a, b = begin(net, "ab").values()
     for number in range(3000):
         a("SET", f"k{number}", "v" * 100)
-    b("CONFIG", "SET", "maxmemory", "350000")
+    b("CONFIG", "SET", "maxmemory", "300000")
     net.delay_ms = lambda: 50
     b("CLUSTER", "TAKE", "0-16383")
     net.advance(5000)
