@@ -58,7 +58,7 @@ def is_declined(error: Error, shards: Shards) -> bool:
     if is_replica or text.startswith("ERR unknown command") or (is_denied and "'step'" in text):
         shards.no_steps_until_ns = posix_env().monotonic_ns() + _ASK_AGAIN_NS
         return True
-    return is_denied or isinstance(error, Locked | NoReplicas | StoreFailed)  # the step may only read
+    return is_denied or isinstance(error, Locked | NoReplicas | StoreFailed)  # it may only read
 
 
 def _read(replies: list[Reply]) -> Result | None:

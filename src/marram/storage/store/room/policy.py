@@ -216,6 +216,8 @@ class Disk(NamedTuple):
             is_close = share_bytes <= file_bytes <= share_bytes + _ROOMY_STEP_BYTES
             return file_bytes if is_close else share_bytes
         if self.spare_bytes() < LEFT_FREE_BYTES:
+            if not file_bytes:  # a new file would take the room that the log needs for deletions
+                return 0
             return max(file_bytes, min(full_bytes, self.room_bytes - LEFT_FREE_BYTES))
         is_tiny = not file_bytes and full_bytes <= 2 * _BASE_BYTES  # the log's own is enough
         return file_bytes if is_tiny or full_bytes <= file_bytes <= 2 * full_bytes else full_bytes
