@@ -87,6 +87,7 @@ class Shape:
     value_sizes: tuple[int, ...]
     counts: tuple[int, ...]
     has_ttls: bool
+    fill_max: int
 
 
 class Step:
@@ -327,6 +328,7 @@ class Step:
     def fill(self) -> Drawn:
         """Puts keys that may be evicted, and finds each whole or not at all."""
         count, size = self._random.choice(_FILLS)
+        count = min(count, self._shape.fill_max)
         first, value = self._random.randrange(10_000), self._random.randbytes(size)
         keys = [b"cache/%b%d" % (self._shape.prefix, first + n) for n in range(count)]
         return (keys, value), True

@@ -42,7 +42,8 @@ def _shape(plan: Plan, number: int) -> Shape:
         sizes = (*sizes * 4, 5000, 5000, 20_000, 90_000, *[1_500_000] * is_large)
     if "many keys" in plan.traits:
         counts = (*counts * 6, 100, *[600] * (not plan.is_foreign), *[13_000] * is_large)
-    return Shape(prefix, keys, sizes, counts, has_ttls=plan.bound != "evicting")
+    fill_max = 100 if plan.system == "etcd" else 10_000  # etcd takes 128 operations at once
+    return Shape(prefix, keys, sizes, counts, has_ttls=plan.bound != "evicting", fill_max=fill_max)
 
 
 class Writer:
