@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from marram.api.recipes.coroutines import finished
 from marram.api.recipes.stepping import Stepper
-from marram.api.recipes.steps import finished
 from marram.commands.queue_figures import STATES, figures, job, jobs
 from marram.foundation.coding.queue_keys import root_of
 from tests.api.client.faces import Blocking

@@ -10,8 +10,8 @@ import pytest
 import marram
 from marram.api.recipes import aio_lock as locks
 from marram.api.recipes import lock_keys, stepping
+from marram.api.recipes.coroutines import finished
 from marram.api.recipes.lock_keys import FLOOR, KEPT_NAMES, LOCKS, counter_of, sweep
-from marram.api.recipes.steps import finished
 from marram.foundation.env import posix_env
 from tests.api.client.faces import APART, FACES, FOREIGN, opened
 from tests.wear.measures import on_both_engines, rounds

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
 from marram.api.handles.aio_elements import AsyncHash, AsyncList, AsyncSet, AsyncSortedSet
 from marram.api.recipes.aio_retry import AsyncRetrying
-from marram.api.recipes.steps import timeout_of
+from marram.api.recipes.coroutines import timeout_of
 from marram.commands.call import Call
 from marram.errors import InvalidType
 from marram.foundation.arguments import A_VIEW, Duration, check_key

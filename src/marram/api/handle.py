@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Never, TypeVar, overload
 
 from marram.api.handles.elements import Hash, List, Set, SortedSet
+from marram.api.recipes.coroutines import timeout_of
 from marram.api.recipes.retry import Retrying
-from marram.api.recipes.steps import timeout_of
 from marram.commands.call import Call
 from marram.errors import InvalidType
 from marram.foundation.arguments import A_VIEW, Duration, check_key

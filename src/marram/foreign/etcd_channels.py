@@ -23,7 +23,7 @@ import grpc
 
 from marram.api.client.run_sync import PAUSE_S, Timeouts, pause, until
 from marram.api.client.tls import Tls, reason
-from marram.api.recipes.steps import backoff
+from marram.api.recipes.coroutines import backoff
 from marram.errors import (
     Closed,
     Conflict,

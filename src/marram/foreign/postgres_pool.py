@@ -21,7 +21,7 @@ from typing import Any
 from psycopg.pq.abc import PGresult
 
 from marram.api.client.run_sync import Timeouts, pause, until
-from marram.api.recipes.steps import backoff
+from marram.api.recipes.coroutines import backoff
 from marram.errors import Closed, ConnectionLost, OutcomeUnknown
 from marram.foreign.postgres_connection import (
     TOO_MANY,

@@ -458,7 +458,7 @@ def commit(puts: bool, deletes: bool, unchanged: bool, quiet: bool) -> str:
     return f"WITH {', '.join([passed, *parts])} SELECT {count} FROM passed"
 
 
-# -- queues (recipes/queue_keys.py) ----------------------------------------------------------------
+# -- queues (coding/queue_keys.py) -----------------------------------------------------------------
 
 _TAKEN: Final = "$6::bytea || name"
 _HELD: Final = "$7::bytea || name || $9::bytea"

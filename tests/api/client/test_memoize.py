@@ -10,7 +10,7 @@ import pytest
 
 import marram
 from marram.api.recipes import memo_claims
-from marram.api.recipes.steps import done
+from marram.api.recipes.coroutines import done
 from tests.api.client.faces import APART, FACES, Blocking, opened
 
 

@@ -19,8 +19,8 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.recipes.coroutines import done
 from marram.api.recipes.memo_claims import _claim
-from marram.api.recipes.steps import done
 from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, opened
 from tests.server.serving import DEADLINE_S
 

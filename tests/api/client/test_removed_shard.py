@@ -12,7 +12,7 @@ import pytest
 
 import marram
 from marram.api.client.url import Target
-from marram.api.recipes import steps
+from marram.api.recipes import coroutines
 from marram.cli.cluster.status import ask
 from marram.foundation.coding.slots import SLOTS
 from tests.api.client.faces import Blocking, url_of
@@ -83,7 +83,7 @@ def test_a_position_names_its_shard_once_the_first_was_drained(
     async def pause(_db: object, seconds: float) -> None:
         pauses.append(seconds)
 
-    monkeypatch.setattr(steps, "pause", pause)
+    monkeypatch.setattr(coroutines, "pause", pause)
     with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
         await_groups(first, 2)
         with marram.connect(url_of(first)) as db:
@@ -98,7 +98,7 @@ def test_a_position_names_its_shard_once_the_first_was_drained(
             assert before < db.position
             assert db.get(b"a", at_least=db.position) == b"late"
             with db.snapshot() as snapshot:  # which lacks the first shard's place, so a wait polls
-                steps.finished(steps.changed(db, b"", snapshot.position, 0.01))
+                coroutines.finished(coroutines.changed(db, b"", snapshot.position, 0.01))
             assert pauses == [0.01]
     with marram.open(tmp_path / "other") as other, pytest.raises(marram.InvalidArgument):
         other.watch(after=before)

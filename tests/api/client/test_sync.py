@@ -29,7 +29,7 @@ from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.thread_transport import Pool
 from marram.api.client.url import Target
 from marram.api.handles.aio_readers import AsyncSnapshot
-from marram.api.recipes.steps import finished, rows, with_snapshot
+from marram.api.recipes.coroutines import finished, rows, with_snapshot
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS
 from marram.foundation.protocol.replies import OK

@@ -11,7 +11,7 @@ import pytest
 
 import marram
 from marram.api.recipes import stepping
-from marram.api.recipes.steps import finished
+from marram.api.recipes.coroutines import finished
 from marram.api.workers import schedules
 from tests.simulated.disk import MemoryEnv
 

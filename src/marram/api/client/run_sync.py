@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
-from marram.api.recipes.steps import finished
+from marram.api.recipes.coroutines import finished
 from marram.errors import Error
 from marram.foundation.env import posix_env
 from marram.foundation.env.polling import READABLE, WRITABLE, new_poll

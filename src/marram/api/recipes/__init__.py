@@ -2,10 +2,10 @@
 
 A recipe uses only keys, TTLs, transactions and the change feed, so it works in the same way on an
 embedded store, a server and a cluster. Locks, queues and memoization are written once, as
-coroutines, and steps.py lets threads run them without an event loop.
+coroutines, and coroutines.py lets threads run them without an event loop.
 
 Building blocks
-    steps.py        runs one coroutine on both blocking and asynchronous handles
+    coroutines.py   runs one coroutine on both blocking and asynchronous handles
     retry.py        run(): a transaction that is retried after a conflict
     aio_retry.py    its signature for asyncio
     stepping.py     runs a step of a lock or a queue, next to the store or in a transaction
@@ -52,6 +52,6 @@ Typed views
 
 blocking.py and coded.py only have the names under which earlier releases pickled some classes.
 
-Opening a store imports at most retry.py, steps.py and leases.py. The other modules are imported on
-first use.
+Opening a store imports at most retry.py, coroutines.py and leases.py. The other modules are
+imported on first use.
 """

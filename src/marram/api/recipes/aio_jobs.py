@@ -19,9 +19,9 @@ from typing import Final, Generic, NamedTuple, Self, TypeVar
 
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.writes import BatchWrites
+from marram.api.recipes.coroutines import AnyTransaction
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.stepping import Stepper
-from marram.api.recipes.steps import AnyTransaction
 from marram.commands.queue_steps import DONE, RELEASE, RETRY
 from marram.errors import Error, InvalidArgument, JobLost
 from marram.foundation.arguments import Duration, to_seconds

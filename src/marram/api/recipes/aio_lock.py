@@ -24,11 +24,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Self
 
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, countdown, done
 from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.lock_keys import FLOOR, counter_of, is_sweep_due, read_floor, sweep
 from marram.api.recipes.retry import run
 from marram.api.recipes.stepping import Stepper
-from marram.api.recipes.steps import AnyHandle, AnyTransaction, countdown, done
 from marram.commands.lock_steps import BEGIN, FIRST, JOIN, LEAVE, TURN, entry_of
 from marram.errors import (
     CrossSlot,

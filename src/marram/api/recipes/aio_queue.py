@@ -33,11 +33,7 @@ from typing import Any, Final, Generic, Self, TypeVar, overload
 from marram.api.handles.writes import BatchWrites
 from marram.api.recipes.aio_jobs import AsyncJob, Terms, delay_ms
 from marram.api.recipes.codecs import Codec, decoded, encoded
-from marram.api.recipes.entries import Counts, Entry, read_entries
-from marram.api.recipes.leases import checked_ttl
-from marram.api.recipes.queue_keys import new_holder, new_id
-from marram.api.recipes.stepping import Stepper
-from marram.api.recipes.steps import (
+from marram.api.recipes.coroutines import (
     AnyHandle,
     Writer,
     backoff,
@@ -48,6 +44,10 @@ from marram.api.recipes.steps import (
     rows,
     with_snapshot,
 )
+from marram.api.recipes.entries import Counts, Entry, read_entries
+from marram.api.recipes.leases import checked_ttl
+from marram.api.recipes.queue_keys import new_holder, new_id
+from marram.api.recipes.stepping import Stepper
 from marram.commands import queue_steps as steps
 from marram.commands.steps import AGAIN, Argument, Step
 from marram.errors import (

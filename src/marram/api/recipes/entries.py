@@ -1,7 +1,7 @@
 """Looking at a queue without taking its jobs: counts and entries.
 
 Not here: counting the jobs, which is a step (commands/queue_steps.py).
-Threading: as the handle; the coroutines run on both kinds (steps.py).
+Threading: as the handle; the coroutines run on both kinds (coroutines.py).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from marram.api.handles.scans import Pair
 from marram.api.recipes.codecs import Codec, decoded
-from marram.api.recipes.steps import AnySnapshot, done, rows
+from marram.api.recipes.coroutines import AnySnapshot, done, rows
 from marram.foundation.coding.queue_keys import (
     QueueKeys,
     due_of,

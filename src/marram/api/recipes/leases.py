@@ -25,7 +25,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from marram.api.recipes.steps import AnyHandle, done, finished
+from marram.api.recipes.coroutines import AnyHandle, done, finished
 from marram.errors import Closed, Error, InvalidArgument
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.env import Task, posix_env

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Self
 
 from marram.api.handles.operations import Operations
-from marram.api.recipes import steps
 from marram.api.recipes.aio_lock import AsyncLock
+from marram.api.recipes.coroutines import finished
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
@@ -48,19 +48,19 @@ class Lock:
 
         Raises InvalidArgument if this thread already holds the lock through this object.
         """
-        return steps.finished(self._waited.acquire(timeout_s, timeout=timeout))
+        return finished(self._waited.acquire(timeout_s, timeout=timeout))
 
     def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
-        steps.finished(self._waited.renew())
+        finished(self._waited.renew())
 
     def release(self) -> None:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
-        steps.finished(self._waited.release())
+        finished(self._waited.release())
 
     def __enter__(self) -> Self:
-        steps.finished(self._waited.__aenter__())
+        finished(self._waited.__aenter__())
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        steps.finished(self._waited.__aexit__(kind, *_))
+        finished(self._waited.__aexit__(kind, *_))

@@ -16,7 +16,7 @@ Clients sweep now and then as they use new names, so the counters that earlier r
 are deleted, too.
 
 Not here: acquiring and releasing a lock (aio_lock.py).
-Threading: as the handle; the coroutines are steps (steps.py).
+Threading: as the handle; the coroutines run on both kinds (coroutines.py).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import quote
 
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, done, rows
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import AnyHandle, AnyTransaction, done, rows
 from marram.errors import ServerError
 from marram.foundation.env import posix_env
 from marram.foundation.knobs import knob

@@ -19,11 +19,11 @@ from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, Self, Type
 
 from marram.api.handles.operations import Operations
 from marram.api.recipes.codecs import Codec, value_codec
+from marram.api.recipes.coroutines import AnyHandle, finished
 from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.memo_claims import Results
 from marram.api.recipes.memo_keys import Keys, in_any_order
 from marram.api.recipes.memo_layers import decorator_name, is_awaited, layers_of, return_type
-from marram.api.recipes.steps import AnyHandle, finished
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration
 

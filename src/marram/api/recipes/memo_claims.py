@@ -30,9 +30,9 @@ from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.operations import Operations
 from marram.api.handles.writes import ttl_ms_of
 from marram.api.recipes.codecs import REFUSALS, Codec, decoded, decoded_many, encoded
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, changed, done, finished, rows
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import AnyHandle, AnyTransaction, changed, done, finished, rows
 from marram.errors import CrossSlot, Error, InvalidArgument, ServerError, StoreFull
 from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.coding.entry import WrongType
@@ -81,7 +81,7 @@ class Results:
         self._values = values
         self._ttl = ttl_s
         self._hold = hold_s
-        # A task must not block its event loop, so steps on a blocking handle run on a thread.
+        # A task must not block its event loop, so calls on a blocking handle run on a thread.
         self._uses_thread = for_tasks and not db._is_async
 
     def call(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> Any:
@@ -207,13 +207,13 @@ class Results:
         else:
             await changed(self._db, key, at, self._hold / 3)
 
-    def _do(self, step: Callable[..., Awaitable[R]], *args: Any) -> Awaitable[R]:
-        return self._do_on_thread(step, *args) if self._uses_thread else step(self._db, *args)
+    def _do(self, work: Callable[..., Awaitable[R]], *args: Any) -> Awaitable[R]:
+        return self._do_on_thread(work, *args) if self._uses_thread else work(self._db, *args)
 
-    async def _do_on_thread(self, step: Callable[..., Awaitable[R]], *args: Any) -> R:
+    async def _do_on_thread(self, work: Callable[..., Awaitable[R]], *args: Any) -> R:
         import asyncio
 
-        in_thread = asyncio.to_thread(lambda: finished(step(self._db, *args)))
+        in_thread = asyncio.to_thread(lambda: finished(work(self._db, *args)))
         work = asyncio.get_running_loop().create_task(in_thread)
         try:
             return await asyncio.shield(work)
@@ -267,7 +267,7 @@ def _commit(db: Operations, expected: Values, writes: Values, ttl: float | None)
     return db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None)
 
 
-# -- steps (steps.py) ------------------------------------------------------------------------------
+# -- on both kinds of handle (coroutines.py) -------------------------------------------------------
 
 
 def _get(db: AnyHandle, key: bytes) -> Awaitable[bytes | None]:

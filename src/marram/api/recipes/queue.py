@@ -10,12 +10,11 @@ from collections.abc import Iterable
 from typing import Generic, Self, TypeVar, overload
 
 from marram.api.handles.operations import Operations
-from marram.api.recipes import steps
 from marram.api.recipes.aio_jobs import AsyncJob
 from marram.api.recipes.aio_queue import AsyncQueue
 from marram.api.recipes.codecs import Codec
+from marram.api.recipes.coroutines import AnyTransaction, Writer, finished
 from marram.api.recipes.entries import Counts, Entry
-from marram.api.recipes.steps import AnyTransaction, Writer
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 V = TypeVar("V")
@@ -69,7 +68,7 @@ class Queue(Generic[V]):
         Raises InvalidType if `value` is not of the queue's type.
         """
         putting = self._waited.put(value, delay, on, attempts=attempts, unique=unique, ahead=ahead)
-        return steps.finished(putting)
+        return finished(putting)
 
     def put_many(
         self,
@@ -82,7 +81,7 @@ class Queue(Generic[V]):
     ) -> list[str]:
         """Add a job for each value, all or none, and return their ids. See put()."""
         putting = self._waited.put_many(values, delay, on, attempts=attempts, ahead=ahead)
-        return steps.finished(putting)
+        return finished(putting)
 
     @overload
     def take(self) -> Job[V]: ...
@@ -108,21 +107,21 @@ class Queue(Generic[V]):
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        found = steps.finished(self._waited.take(timeout_s, timeout=timeout))
+        found = finished(self._waited.take(timeout_s, timeout=timeout))
         return None if found is None else Job(found)
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Job[V]:
-        return Job(steps.finished(self._waited.__anext__()))
+        return Job(finished(self._waited.__anext__()))
 
     def counts(self) -> Counts:
         """Return the number of jobs in each state, at one point in time.
 
         Except with the memory engine, the time that this takes grows with the number of jobs.
         """
-        return steps.finished(self._waited.counts())
+        return finished(self._waited.counts())
 
     def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
         """List up to `limit` jobs without taking them: by state, and in each the oldest first.
@@ -130,18 +129,18 @@ class Queue(Generic[V]):
         state: list only the "ready", "delayed", "taken" or "dead" jobs. Delayed jobs are in the
         order in which they are due. A value that is not of the queue's type is an Undecodable.
         """
-        return steps.finished(self._waited.entries(state, limit))
+        return finished(self._waited.entries(state, limit))
 
     def revive(self, job_id: str) -> bool:
         """Give a dead job one more attempt. Return False if no dead job has this id."""
-        return steps.finished(self._waited.revive(job_id))
+        return finished(self._waited.revive(job_id))
 
     def drop(self, job_id: str) -> bool:
         """Delete a job in any state. Return False if no job has this id.
 
         A worker that has the job gets JobLost when it tries to complete it.
         """
-        return steps.finished(self._waited.drop(job_id))
+        return finished(self._waited.drop(job_id))
 
     def __repr__(self) -> str:
         return repr(self._waited).replace("Async", "", 1)
@@ -192,7 +191,7 @@ class Job(Generic[V]):
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
-        steps.finished(self._waited.done(on))
+        finished(self._waited.done(on))
 
     def retry(self, delay: Duration | None = None, reason: str = "") -> None:
         """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
@@ -203,7 +202,7 @@ class Job(Generic[V]):
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
-        steps.finished(self._waited.retry(delay, reason))
+        finished(self._waited.retry(delay, reason))
 
     def release(self, delay: Duration = 0) -> None:
         """Return the job to the queue without using an attempt.
@@ -212,20 +211,20 @@ class Job(Generic[V]):
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
-        steps.finished(self._waited.release(delay))
+        finished(self._waited.release(delay))
 
     def renew(self) -> None:
         """Extend the lease to its full length from now. Raises JobLost if it has been lost."""
-        steps.finished(self._waited.renew())
+        finished(self._waited.renew())
 
     def __enter__(self) -> Self:
-        steps.finished(self._waited.__aenter__())
+        finished(self._waited.__aenter__())
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, *_: object
     ) -> None:
-        steps.finished(self._waited.__aexit__(kind, error, *_))
+        finished(self._waited.__aexit__(kind, error, *_))
 
     def __repr__(self) -> str:
         return repr(self._waited).replace("Async", "", 1)

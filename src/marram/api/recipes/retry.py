@@ -4,7 +4,7 @@ The function's writes are committed once or not at all, but its other effects ha
 attempt. Only Conflict is retried, because it guarantees that nothing was written. OutcomeUnknown is
 passed on to the caller.
 
-Threading: as the handle; run() is a step (steps.py).
+Threading: as the handle; run() runs on both kinds (coroutines.py).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 from marram.api.handles.operations import Operations
 from marram.api.handles.readers import Transaction
-from marram.api.recipes.steps import (
+from marram.api.recipes.coroutines import (
     AnyHandle,
     backoff,
     done,

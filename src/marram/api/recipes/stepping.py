@@ -7,7 +7,7 @@ then runs here, and starts again whenever it needs something more (commands/fetc
 A server parks a step that has to wait. Otherwise the caller waits on the change feed.
 
 Not here: the steps (commands/steps.py).
-Threading: as the handle; the coroutines run on both kinds (steps.py).
+Threading: as the handle; the coroutines run on both kinds (coroutines.py).
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from functools import partial
 from typing import Final, TypeVar
 
 from marram.api.handles.scans import Scan
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, changed, done, rows
 from marram.api.recipes.retry import run
-from marram.api.recipes.steps import AnyHandle, AnyTransaction, changed, done, rows
 from marram.commands.fetching import fetched, run_fetching
 from marram.commands.steps import FOR_EVER_MS, Argument, Keys, Row, Step, Wait, end_of
 from marram.errors import CrossSlot, ServerError

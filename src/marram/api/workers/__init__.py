@@ -7,5 +7,5 @@
     slots.py       which queue gets the next free slot
     schedules.py   periodic jobs
 
-The logic is written once, as coroutines that run on both kinds of handle (recipes/steps.py).
+The logic is written once, as coroutines that run on both kinds of handle (recipes/coroutines.py).
 """

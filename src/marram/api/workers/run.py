@@ -29,7 +29,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from marram.api.recipes.aio_jobs import AsyncJob, reason_of
 from marram.api.recipes.aio_queue import OUTAGE, AsyncQueue, outage_pauses
-from marram.api.recipes.steps import AnySnapshot, rows, with_snapshot
+from marram.api.recipes.coroutines import AnySnapshot, rows, with_snapshot
 from marram.api.workers.plan import Plan, Route
 from marram.api.workers.slots import Slots
 from marram.commands.queue_steps import ALONE, READY, SWEEP

@@ -20,8 +20,8 @@ from typing import Any, Generic, TypeVar
 
 from marram.api.recipes.aio_jobs import AsyncJob
 from marram.api.recipes.aio_queue import AsyncQueue
+from marram.api.recipes.coroutines import finished
 from marram.api.recipes.queue import Job, Queue
-from marram.api.recipes.steps import finished
 from marram.api.workers.plan import Plan, Route
 from marram.api.workers.run import Run, Shell, Slot
 from marram.api.workers.schedules import Schedule, times_of

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import click
 
+from marram.api.recipes.coroutines import finished
 from marram.api.recipes.stepping import Stepper
-from marram.api.recipes.steps import finished
 from marram.cli.options import Location, json_option, location_options, print_json, write_bytes
 from marram.cli.queues import tables
 from marram.cli.render import plain

@@ -1,11 +1,11 @@
-"""Steps: code that is written once, as a coroutine, and runs on both kinds of handle.
+"""Code that is written once, as a coroutine, and runs on both kinds of handle.
 
-A step is a coroutine function whose first argument is a handle. It passes the results of the
+Such a coroutine function has a handle as its first argument. It passes the results of the
 handle's methods through done() or rows(), which await them if they are awaitable. The methods of a
-blocking handle return plain values, so on such a handle the step never suspends, and finished() can
+blocking handle return plain values, so on such a handle it never suspends, and finished() can
 run it to its end without an event loop.
 
-Threading: pure functions; a step runs where its handle may be used.
+Threading: pure functions; a coroutine runs where its handle may be used.
 """
 
 from __future__ import annotations
@@ -123,12 +123,12 @@ async def changed(
         await pause(db, min(wait_s, poll_s))
 
 
-def finished(step: Awaitable[T]) -> T:
-    """Run a step on a blocking handle to its end, and return its result.
+def finished(coroutine: Awaitable[T]) -> T:
+    """Run a coroutine on a blocking handle to its end, and return its result.
 
-    Raises InvalidArgument if the step suspends, which only a function of the user can cause.
+    Raises InvalidArgument if it suspends, which only a function of the user can cause.
     """
-    running = step.__await__()
+    running = coroutine.__await__()
     try:
         next(running)
     except StopIteration as end:
