@@ -9,6 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 import marram
+from marram.cli.queues import command
 from marram.foundation.coding.queue_keys import QueueKeys, root_of
 from marram.foundation.env import posix_env
 from tests.cli.running import Cli
@@ -129,6 +130,23 @@ def test_put_revive_and_drop(cli, store):
     assert counts(cli, where) == [0] * 5
 
 
+def test_drop_by_state_spares_a_job_that_has_changed_since_it_was_listed(
+    cli, tmp_path, monkeypatch
+):
+    list_jobs = command._all_jobs
+
+    def list_and_revive(db, name, state):
+        found = list_jobs(db, name, state)
+        db.queue(name).revive(found[0].id)
+        return found
+
+    monkeypatch.setattr(command, "_all_jobs", list_and_revive)
+    with filled("memory", tmp_path) as (where, ids):
+        said = cli.ok("queue", "drop", "mails", "--state", "dead", "--yes", *where)
+        assert said == "Dropped 0 jobs.\n"
+        assert "ready" in cli.ok("queue", "show", "mails", ids["dead"], *where)
+
+
 def test_mistakes_are_refused_and_change_nothing(cli, tmp_path):
     with filled("memory", tmp_path) as (where, _):
         for arguments, code, message in [
@@ -139,6 +157,7 @@ def test_mistakes_are_refused_and_change_nothing(cli, tmp_path):
             (("jobs", "\udcff"), 2, "UTF-8"),
             (("jobs", "mails", "--state", "dead", "--longer-than", 1), 2, "are taken"),
             (("revive", "mails"), 2, "--all"),
+            (("jobs", "mails", "--longer-than", "nan"), 2, "number"),
             (("drop", "mails"), 2, "--state"),
             (("drop", "mails", "--state", "dead"), 2, "--yes"),
         ]:

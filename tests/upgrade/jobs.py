@@ -3,7 +3,7 @@
     python jobs.py TARGET NAME COUNT
 
 TARGET: a URL to connect to, or a directory to share. After a line on its input, it puts COUNT jobs
-and completes as many, whoever has put them. It counts each under the lock, without a transaction.
+and completes as many, of any program. It counts each under the lock, without a transaction.
 """
 
 from __future__ import annotations

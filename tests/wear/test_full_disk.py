@@ -145,6 +145,7 @@ def test_a_disk_of_three_times_the_data_takes_every_write(
             for number in range(rounds(4) * count):
                 chosen = number if number < count else random.randrange(count)
                 WRITES[name](db, key(chosen), random.randbytes(value_bytes))
+            assert len(db) == count
     finally:
         umount(tmp_path)
 

@@ -315,15 +315,43 @@ def drop(t: Keys, root: bytes, id_: bytes, due_ms: int, has_searched: int) -> Re
     for key in (keys.ready + id_, keys.waiting(id_, due_ms), keys.dead + id_, keys.taken + id_):
         state = t.get(key)
         if state is not None:
-            t.delete(key)
-            if key.startswith(keys.taken):
-                t.delete(keys.lease(id_, read_deliveries(state).times))
+            _delete_state(t, keys, key, state)
             break
     else:
         if not has_searched:
             return [SEARCH]
     _delete_value(t, keys, id_)
     return [OK]
+
+
+def drop_listed(
+    t: Keys, root: bytes, id_: bytes, name: bytes, due_ms: int, attempts: int
+) -> Result:
+    """Delete a job if it is still as a listing has shown it: [OK], or [] if it has changed.
+
+    name: of its state. A listing calls a delayed job ready once it is due, and a taken one lost.
+    """
+    keys = QueueKeys(root)
+    places = {
+        b"ready": [keys.ready + id_, keys.waiting(id_, due_ms)],
+        b"delayed": [keys.waiting(id_, due_ms)],
+        b"taken": [keys.taken + id_],
+        b"lost": [keys.taken + id_],
+        b"dead": [keys.dead + id_],
+    }
+    for key in places.get(name, []):
+        state = t.get(key)
+        if state is not None and read_deliveries(state).attempts == attempts:
+            _delete_state(t, keys, key, state)
+            _delete_value(t, keys, id_)
+            return [OK]
+    return []
+
+
+def _delete_state(t: Keys, keys: QueueKeys, key: bytes, state: bytes) -> None:
+    t.delete(key)
+    if key.startswith(keys.taken):
+        t.delete(keys.lease(id_of(key), read_deliveries(state).times))
 
 
 _ID: Final = Text(1, ID_BYTES)
@@ -349,10 +377,11 @@ SWEEP: Final = Step("sweep", sweep, _START)
 COUNTS: Final = Step("counts", counts, writes=False)
 REVIVE: Final = Step("revive", revive, _ID)
 DROP: Final = Step("drop", drop, _ID, _TIME, _FLAG)
+DROP_LISTED: Final = Step("drop-listed", drop_listed, _ID, Text(1, 16), _TIME, Number(0, UNLIMITED))
 
 STEPS: Final = (
     *(TAKE, READY, UNTAKE, REQUEUE),
     *(DONE, DONE_AND_TAKE, RETRY, RELEASE),
     *(ADD, FIRE, SWEEP),
-    *(COUNTS, REVIVE, DROP),
+    *(COUNTS, REVIVE, DROP, DROP_LISTED),
 )

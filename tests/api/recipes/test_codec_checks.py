@@ -140,7 +140,8 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
 )
 def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case):
     codec = value_codec(case[0])
-    codec.decode(encoded(codec, case[1], "value"))
+    stored = encoded(codec, case[1], "value")
+    assert encoded(codec, codec.decode(stored), "value") == stored
 
 
 def test_a_refused_write_leaves_the_old_value_and_adds_no_job(tmp_path):

@@ -7,6 +7,7 @@ Threading: the main thread.
 from __future__ import annotations
 
 import json
+import math
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
@@ -22,7 +23,7 @@ from marram.cli.queues import tables
 from marram.cli.render import plain
 from marram.commands import queue_figures
 from marram.commands.queue_figures import STATES, Ranges, Summary
-from marram.commands.queue_steps import DROP, OK
+from marram.commands.queue_steps import DROP_LISTED, OK
 from marram.foundation.coding.queue_keys import QueueKeys, root_of
 
 if TYPE_CHECKING:
@@ -125,6 +126,8 @@ def jobs(
 
     --json prints one JSON object per line.
     """
+    if longer_than is not None and math.isnan(longer_than):
+        raise click.UsageError("--longer-than must be a number of seconds")
     if longer_than is not None and state not in (None, "taken"):
         raise click.UsageError("--longer-than is for jobs that are taken")
 
@@ -257,8 +260,8 @@ def drop(
         missing = [id_ for id_ in dict.fromkeys(ids) if not target.drop(id_)]
         count = len(set(ids)) - len(missing)
         for job in [] if state is None else _all_jobs(db, name, state):
-            # Not target.drop(), which would search the delayed jobs for each one.
-            count += finished(steps.run(DROP, (job.id.encode(), job.due_ms or 0, 0))) == [OK]
+            listed = job.id.encode(), job.state.encode(), job.due_ms or 0, job.attempts
+            count += finished(steps.run(DROP_LISTED, listed)) == [OK]
     _report("dropped", count, as_json)
     if missing:
         raise click.ClickException(f"the queue {name!r} has no job {missing[0]!r}")

@@ -1,7 +1,7 @@
 // The Queues view: the figures of all job queues, or the jobs and schedules of one.
 //
-// The URL has the queue, the state and the database. Revive and Drop send the same steps as a
-// program's revive() and drop() do (commands/queue_steps.py), so the server keeps the rules.
+// The URL has the queue, the state and the database. Revive and Drop send steps
+// (commands/queue_steps.py), which change a job only if it is still in the state that is shown.
 
 import { html, useState } from "./preact-htm-3.1.1.js";
 import { ask, askAll, request, shards } from "./api.js";
@@ -96,7 +96,8 @@ function columnsOf(name, state, change) {
 function Change({ name, verb, job, onDone, onClose }) {
   const isDrop = verb === "Drop";
   async function save() {
-    const [step, ...rest] = isDrop ? ["drop", job.id, job.due_ms ?? 0, 0] : ["revive", job.id];
+    const listed = [job.state, job.due_ms ?? 0, job.attempts];
+    const [step, ...rest] = isDrop ? ["drop-listed", job.id, ...listed] : ["revive", job.id];
     const reply = await ask(["STEP", rootOf(name), step, Date.now(), 0, ...rest]);
     onDone();
     if (reply[0] !== "ok") throw new Error(`This job is no longer ${job.state}, so nothing was changed.`);

@@ -27,7 +27,7 @@ Why nothing is lost:
 * An import cannot be cancelled once the source may have given the slots away: no shard would serve
   them. A new leader assumes this of the running import, because its predecessor may have asked.
 * Slots are never taken from a source that is known to be replaced. Its heir relies on that when it
-  asks who has which slots (catch_up.py).
+  asks which shard has each slot (catch_up.py).
 
 Imported keys are invisible, and don't expire, until the slots are taken. They keep their time to
 live even if one of the two wall clocks is wrong: the changes carry the source's times, so each

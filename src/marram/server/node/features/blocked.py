@@ -13,8 +13,8 @@ which marks the awaited keys as ready. serve() then retries the blocked commands
 
 A step of a queue or a lock also waits for times: the end of a delay, or of a lease. So its key has
 an alarm. When that rings and the first waiter has something to do, its wait ends with a null reply,
-and it asks again, through all checks. A waiter that was only told to look may never act on that. So
-the next one is told too, but only after _PASS_ON_MS: normally one waiter wakes for one job.
+and it asks again, through all checks. That waiter may never ask again. So the next one is woken
+too, but only after _PASS_ON_MS: normally one waiter wakes for one job.
 
 Not here: what each command pops (commands/lists.py, commands/sorted_sets.py, commands/streams.py).
 Threading: the node's thread.
