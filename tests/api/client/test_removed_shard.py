@@ -136,3 +136,20 @@ def test_as_many_tasks_as_nodes_leave_a_stopped_leader(tmp_path: Path, call: str
                 return await asyncio.gather(*(getattr(db, call)(b"k") for _ in range(3)))
 
         assert asyncio.run(main()) == [b"v" if call == "get" else 1] * 3
+
+
+def test_as_many_watches_as_nodes_leave_a_stopped_leader(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "a"))
+        _, last = (stack.enter_context(group(tmp_path / n, first, joins=True)) for n in "bc")
+        await_voters(last, 3)
+
+        async def main() -> list[bytes]:
+            async with marram.connect_async(url_of(first)) as db:
+                position = await db.position()
+                await db.put(b"k", b"w")
+                watches = [aiter(db.watch(b"k", after=position)) for _ in range(3)]
+                first.stop()
+                return [event.value for event in await asyncio.gather(*map(anext, watches))]
+
+        assert asyncio.run(main()) == [b"w"] * 3

@@ -80,11 +80,15 @@ class ShardStatus(NamedTuple):
 
 
 class Question(NamedTuple):
-    """A request for a shard's leader. feed: whose changes it asks for; None for the status."""
+    """A request for a shard's leader. feed: whose changes it asks for; None for the status.
+
+    address: of the node that the route named when the request was made.
+    """
 
     route: Route
     call: Call[Any]
     feed: Feed | None
+    address: str
 
 
 class Feed:
@@ -195,7 +199,7 @@ class Feeds:
         """
         wait_ms = self._wait_ms if wait_ms is None else min(wait_ms, self._wait_ms)
         found = [
-            Question(route, self._ask_status(route), None)
+            Question(route, self._ask_status(route), None, route.target.address)
             for route in self._wanted
             if route not in self._asked or self._asked[route].feed is not None
         ]
@@ -205,10 +209,10 @@ class Feeds:
                 continue
             if self._copied is not None:
                 if feed.name not in self._copied:
-                    found.append(Question(route, self._begin_copy(), feed))
+                    found.append(Question(route, self._begin_copy(), feed, route.target.address))
                 continue
             call = calls.changes(feed.onward, self._prefix, wait_ms, copies=feed.is_copying)
-            found.append(Question(route, call, feed))
+            found.append(Question(route, call, feed, route.target.address))
         self._asked |= {question.route: question for question in found}
         return found
 
@@ -258,7 +262,7 @@ class Feeds:
             route, (Timeouts(self._timeout_s), self._timeouts.now_ns())
         )
         timeouts.lost(error)
-        route.fail_over(error)
+        route.leave(question.address, error)
         if not self._routes and isinstance(error, ConnectionLost):
             self._wanted = {self._contact(route): None}  # it names this shard, if that still exists
         elif question.feed is not None and question.feed.is_copying:
