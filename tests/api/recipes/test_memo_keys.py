@@ -522,6 +522,92 @@ def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
         db.memoize()(ask)("a")
 
 
+def search(connection, query="", limit=10, offset=0):
+    return [connection, query, limit, offset]
+
+
+def injecting(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function("connection", *args, **kwargs)
+
+    return wrapper
+
+
+def run_by(run):
+    def decorate(function):
+        @wraps(function)
+        def wrapper(*args, **kwargs):
+            return run(function, *args, **kwargs)
+
+        return wrapper
+
+    return decorate
+
+
+def removing(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args[1:], **kwargs)
+
+    return wrapper
+
+
+def with_another_default(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args, **{"offset": 50} | kwargs)
+
+    return wrapper
+
+
+@pytest.mark.parametrize(
+    "decorator",
+    [
+        injecting,
+        removing,
+        with_another_default,
+        run_by(lambda function, *args, **kwargs: function("connection", *args, **kwargs)),
+        lambda function: passing(injecting(function)),
+    ],
+)
+def test_calls_that_a_decorator_can_tell_apart_have_their_own_results(db, decorator):
+    plain = decorator(search)
+    memoized = db.memoize(name=str(id(decorator)))(plain)
+    calls = [(("q", 5), {}), (("q", 5, 10), {}), (("q", 5), {"offset": 0}), (("q", 5, 7), {})]
+    if decorator is removing:
+        calls.append((("q", 5), {"limit": 7}))
+    for args, kwargs in calls * 2:
+        assert memoized(*args, **kwargs) == plain(*args, **kwargs)
+    assert [memoized.forget("q", 5), memoized.forget("q", 5, 10)] == [True, False]
+
+
+def test_a_decorator_changes_only_the_keys_that_it_can_make_ambiguous(db):
+    def keys(function, name):
+        key = db.memoize(name=name)(function).key
+        found = [key("c", "q", 5), key("c", query="q", limit=5), key("c", "q", 5, 0)]
+        return [each.partition(b"{")[2] for each in found]
+
+    def are_kept(decorator):
+        found = keys(decorator(search), str(id(decorator)))
+        return [each == keys(search, "search")[0] for each in found]
+
+    assert are_kept(passing) == are_kept(lru_cache) == [True, True, True]
+    assert are_kept(db.memoize()) == [True, True, True]
+    assert are_kept(run_by(Client())) == [True, True, False]
+    assert are_kept(removing) == [True, False, False]
+
+
+def test_an_ignored_argument_that_a_decorator_may_add_gets_one_warning(db):
+    memoized = db.memoize(name="injected", ignore=("connection",))(injecting(search))
+    with pytest.warns(RuntimeWarning, match="decorator injecting .* connection") as warned:
+        memoized("a"), memoized("b")
+    assert [each.filename for each in warned] == [__file__]
+    retried = db.memoize(name="retried", ignore=("connection",))(run_by(Client())(search))
+    assert retried.key(connection=1) == retried.key(connection=2)
+    assert retried.key(1, "q", 5, 5) == retried.key(2, "q", 5, 5)
+
+
 # -- any two calls ---------------------------------------------------------------------------------
 
 

@@ -10,6 +10,7 @@ Building blocks
     aio_retry.py    its signature for asyncio
     stepping.py     runs a step of a lock or a queue, next to the store or in a transaction
     leases.py       keeps a key with a TTL alive while its owner lives
+    warning.py      warnings that point at the program's own line
 
 Locks, queues and memoization
     lock_keys.py    the keys of locks, and the sweep that deletes those of unused names

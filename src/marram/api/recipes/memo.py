@@ -22,7 +22,7 @@ from marram.api.recipes.codecs import Codec, value_codec
 from marram.api.recipes.coroutines import AnyHandle, finished
 from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.memo_claims import Results
-from marram.api.recipes.memo_keys import Keys, in_any_order
+from marram.api.recipes.memo_keys import Keys
 from marram.api.recipes.memo_layers import decorator_name, is_awaited, layers_of, return_type
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration
@@ -156,7 +156,7 @@ def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:
         return results.call(db, keys.key(*args, **kwargs), args, kwargs)
 
     def forget(*args: Any, **kwargs: Any) -> bool:
-        return finished(_forget(results, keys.key(*args, **kwargs)))
+        return finished(_forget(results, keys, keys.key(*args, **kwargs)))
 
     def forget_all() -> int:
         return finished(results.forget_below(keys.all_prefix))
@@ -169,7 +169,7 @@ def _for_tasks(keys: Keys, results: Results) -> _Calls:
         return await results.answer(keys.key(*args, **kwargs), args, kwargs)
 
     async def forget(*args: Any, **kwargs: Any) -> bool:
-        return await _forget(results, keys.key(*args, **kwargs))
+        return await _forget(results, keys, keys.key(*args, **kwargs))
 
     async def forget_all() -> int:
         return await results.forget_below(keys.all_prefix)
@@ -192,8 +192,8 @@ def _for_either(
     return wrapper
 
 
-async def _forget(results: Results, key: bytes) -> bool:
-    prefix = in_any_order(key)
+async def _forget(results: Results, keys: Keys, key: bytes) -> bool:
+    prefix = keys.in_any_order(key)
     return await results.forget(key) if prefix is None else await results.forget_below(prefix) > 0
 
 

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import dis
 import inspect
-import warnings
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
@@ -35,6 +34,7 @@ from typing import Any, Final, NamedTuple
 from marram.api.recipes.memo_forms import NOTHING, Form, Forms, json_of, package_of
 from marram.api.recipes.memo_layers import is_wrapper, layers_of, signature_of
 from marram.api.recipes.plain_classes import name_of
+from marram.api.recipes.warning import warn
 
 # These tables name a class by its package and its own name, so that none has to be imported.
 _LOCKS: Final = ("Barrier", "Condition", "Event", "Lock", "RLock", "Semaphore")
@@ -224,12 +224,10 @@ class BoundForms(Forms):
             variables[path.partition(".")[0]].append(path)
         for name, paths in variables.items():
             names = tuple(paths) if len(paths) <= _PATHS_MAX else (name,)
-            warnings.warn(
+            warn(
                 f"memoize() cannot tell the results of {function_name} apart by {paths[0]}, "
                 f"because {found[paths[0]]} has no key. If it does not affect the results, pass "
-                f"ignore={names!r}. If it does, also put what identifies it into version= or key=",
-                RuntimeWarning,
-                stacklevel=_level_of_user(),
+                f"ignore={names!r}. If it does, also put what identifies it into version= or key="
             )
 
     def _variable(self, bound: Bound, path: str) -> list[Form]:
@@ -350,11 +348,3 @@ def _defaults_of(layer: Any, counted: Mapping[str, Any]) -> Iterator[Bound]:
 def _index(wanted: object, among: Sequence[object]) -> int | None:
     """Like list.index(), but by identity: == may be anything for a user's object."""
     return next((at for at, each in enumerate(among) if each is wanted), None)
-
-
-def _level_of_user() -> int:
-    """Return the stacklevel that makes the caller's warning point at the user's code."""
-    level, frame = 0, inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__", "").startswith("marram.api."):
-        level, frame = level + 1, frame.f_back
-    return level

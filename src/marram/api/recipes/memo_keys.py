@@ -1,13 +1,15 @@
 """The keys of a memoized function's results.
 
     marram-memo/NAME/VERSION/{DIGEST}           a result
-    marram-memo/NAME/VERSION/{DIGEST}/oORDER    a result for arguments with a dict of several items
+    marram-memo/NAME/VERSION/{DIGEST}/oORDER    a result that also depends on an order
 
 DIGEST is the hash of the function's identity and the arguments' forms, in which dicts are sorted.
 ORDER is the hash of their real orders, which a function can see. The braces are a hash tag: they
 keep the results for all orders, and their claims (memo_claims.py), on one shard.
 
 * f(1), f(x=1) and f(1, y=<its default>) have the same key; 1, 1.0, True and "1" have four keys.
+* Behind a decorator that adds or changes arguments, the signature does not say which parameter gets
+  which. So ORDER also has how a call gives them, if another call could have the same DIGEST.
 * What a release adds to a key never replaces a part of it. So a key of release 0.4 is still valid
   wherever it left nothing out, and is never read where it did.
 
@@ -18,6 +20,7 @@ Threading: any thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
+from contextlib import suppress
 from inspect import Parameter
 from json.encoder import encode_basestring
 from types import CellType
@@ -27,8 +30,16 @@ from urllib.parse import quote
 from marram.api.recipes.memo_bound import Bound, BoundForms, Memo
 from marram.api.recipes.memo_forms import Form, Forms, digest_of, json_of
 from marram.api.recipes.memo_identity import Identity
-from marram.api.recipes.memo_layers import decorator_name, function_name, signature_of
+from marram.api.recipes.memo_layers import (
+    Handling,
+    decorator_name,
+    decorators_of,
+    function_name,
+    handling_of,
+    signature_of,
+)
 from marram.api.recipes.plain_classes import name_of
+from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument, InvalidType
 
 MEMO: Final = "marram-memo/"
@@ -63,6 +74,8 @@ class Keys:
         parameters = self._signature.parameters
         self._ignored = {path for path in ignore if path.partition(".")[0] in parameters}
         self._check()
+        handlings = map(handling_of, decorators_of(function) if key is None else ())
+        self._handling = max(handlings, default=Handling.FORWARDS)
         # The number of parameters, if each takes one positional argument.
         are_positional = all(each.kind in _POSITIONAL for each in parameters.values())
         self._positional = len(parameters) if are_positional else None
@@ -89,9 +102,14 @@ class Keys:
                 text = forms.json_of(value, name)
             parts.append(self._heads[name] + text + b"]")
         key = b"%b{%b}" % (self._prefix, self._identity.digest(parts))
-        if forms is not None and forms.orders:
-            return b"%b/o%b" % (key, digest_of(json_of(forms.orders)).encode())
-        return key
+        orders = [] if forms is None else forms.orders
+        if self._handling and self._is_ambiguous(args, kwargs):
+            orders.append([len(args), *sorted(kwargs)])
+        return b"%b/o%b" % (key, digest_of(json_of(orders)).encode()) if orders else key
+
+    def in_any_order(self, key: bytes) -> bytes | None:
+        """Return the prefix of a call's keys for all values of ORDER; None if it has only one."""
+        return None if key.endswith(b"}") and not self._handling else key[: key.rindex(b"}") + 1]
 
     def _check(self) -> None:
         first = next(iter(self._signature.parameters), "")
@@ -130,10 +148,41 @@ class Keys:
         bound.apply_defaults()
         return bound.arguments.items()
 
+    def _is_ambiguous(self, args: Any, kwargs: Any) -> bool:
+        """Return whether a decorator can tell this call from a simpler one with the same digest.
 
-def in_any_order(key: bytes) -> bytes | None:
-    """Return the prefix of a call's keys for all orders of its dicts; None if it has only one."""
-    return None if key.endswith(b"}") else key[: key.rindex(b"}") + 1]
+        Warns if the decorator may have moved another argument to the place of an ignored one.
+        """
+        if not self._fits(args, kwargs):
+            return False  # its digest has the arguments as they are given
+        parameters = self._signature.parameters
+        names = [name for name, each in parameters.items() if each.kind in _POSITIONAL]
+        ignored = self._ignored.intersection(names[: len(args)]) - {"self", "cls"}
+        if ignored and self._fits((None, *args), kwargs):
+            decorator = decorator_name(max(decorators_of(self._function), key=handling_of))
+            warn_once(
+                f"memoize() cannot tell whether the decorator {decorator} adds an argument to "
+                f"{self._name}. If it does, ignore= leaves out another one than {min(ignored)}. "
+                "Use key= instead, or give that argument by name"
+            )
+        if kwargs and self._handling is Handling.CHANGES:
+            return True
+        given = dict(zip(names, args, strict=False)) | kwargs
+        counted = (given.keys() & parameters.keys()) - self._ignored
+        return any(self._is_default(given[name], parameters[name]) for name in counted)
+
+    def _fits(self, args: Any, kwargs: Any) -> bool:
+        with suppress(TypeError):
+            self._signature.bind(*args, **kwargs)
+            return True
+        return False
+
+    def _is_default(self, value: Any, parameter: Parameter) -> bool:
+        if type(value) is type(parameter.default):
+            json = _ArgumentForms(self._name, self._ignored, self._warned).json_of
+            with suppress(InvalidType):
+                return json(value, parameter.name) == json(parameter.default, parameter.name)
+        return False
 
 
 class _ArgumentForms(Forms):

@@ -9,12 +9,15 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+import dis
+import enum
 import inspect
+import re
 import sys
 import typing
 from collections.abc import Callable
-from functools import partial
-from types import FunctionType, MethodType, SimpleNamespace
+from functools import lru_cache, partial
+from types import CellType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, Final
 
 from marram.api.recipes.plain_classes import name_of
@@ -24,6 +27,20 @@ from marram.errors import InvalidArgument, InvalidType
 _UNEVALUATED: Final[dict[str, Any]] = (
     {"annotation_format": 3} if sys.version_info >= (3, 14) else {}
 )
+_TRANSPARENT: Final = (staticmethod, type(lru_cache(abs)))
+# The instructions with which one version of Python or another assembles f(x, *args, **kwargs).
+_ASSEMBLING: Final = frozenset(
+    ("BUILD_MAP", "CALL_INTRINSIC_1", "DICT_MERGE", "LIST_EXTEND", "LIST_TO_TUPLE", "PUSH_NULL")
+)
+_SIGNS: Final = {"BUILD_LIST": "[", "CALL_FUNCTION_EX": "()"}
+
+
+class Handling(enum.IntEnum):
+    """The most that a decorator can do to the arguments of a call."""
+
+    FORWARDS = 0  # function(*args, **kwargs)
+    ADDS = 1  # function(connection, *args, **kwargs), or run(function, *args, **kwargs)
+    CHANGES = 2  # anything else
 
 
 def layers_of(function: Any) -> list[Any]:
@@ -78,6 +95,37 @@ def decorator_name(function: Any) -> str | None:
             return type(layer).__qualname__
         return layer.__code__.co_qualname.partition(".<locals>")[0]
     return None
+
+
+def decorators_of(function: Any) -> list[Any]:
+    """Return the layers that decorators have made, less those that only cache, such as ours."""
+    return [
+        layer
+        for layer in filter(is_wrapper, layers_of(function))
+        if type(layer) not in _TRANSPARENT
+        and not (
+            type(layer) is FunctionType and layer.__globals__.get("__package__") == __package__
+        )
+    ]
+
+
+def handling_of(layer: Any) -> Handling:
+    """Return what a decorator's layer can do to arguments, by how its code uses them."""
+    if type(layer) is not FunctionType:
+        return Handling.CHANGES
+    code = layer.__code__
+    if code.co_argcount or code.co_kwonlyargcount:
+        return Handling.CHANGES
+    starred = [name for name in inspect.getargs(code)[1:] if name is not None]
+    steps = (step for step in dis.get_instructions(code) if step.opname not in _ASSEMBLING)
+    text = " ".join(_SIGNS.get(step.opname, str(step.argval)) for step in steps)
+    call = " ".join(["", *starred, "()"])
+    if not set(starred).isdisjoint(re.findall(r"\w+", text.replace(call, ""))):
+        return Handling.CHANGES
+    for name, cell in zip(code.co_freevars, layer.__closure__ or (), strict=True):
+        if cell != CellType() and cell.cell_contents is _inner(layer):
+            text = text.replace(f" {name}{call}", "").replace(f" to_thread {name} [{call}", "")
+    return Handling.ADDS if call in text else Handling.FORWARDS
 
 
 def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
