@@ -245,12 +245,25 @@ def test_a_decorators_settings_count_wherever_it_keeps_them(db):
     for decorator in (Scaled, scaled):
         db.clear()
         functions = [decorator(identity, factor) for factor in (2, 3, 2)]
-        assert [db.memoize()(each)(1) for each in functions] == [2, 3, 2]
+        assert [db.memoize(name=decorator.__name__)(each)(1) for each in functions] == [2, 3, 2]
         assert len(db) == 2
         assert len({db.memoize()(closed_over(each)).key() for each in functions}) == 2
-    assert db.memoize(ignore=("factor", "client"))(Scaled(identity, 2)).key(1) == (
-        db.memoize()(identity).key(1)
-    )
+    ignoring = db.memoize(ignore=("factor", "client"))(Scaled(identity, 2))
+    with pytest.warns(RuntimeWarning, match="by its decorators"):
+        assert ignoring.key(1) == db.memoize()(identity).key(1)
+
+
+def test_one_function_under_different_decorators_gets_one_warning(db):
+    def ask(prompt):
+        return prompt
+
+    for function in (ask, ask, lru_cache(ask), db.memoize()(ask), holding(1)(ask)):
+        db.memoize()(function)
+    db.memoize(name="another")(passing(ask))
+    db.memoize(version=2)(passing(ask))
+    with pytest.warns(RuntimeWarning, match=r"ask .*\(none; passing\).* name=") as warned:
+        db.memoize()(passing(ask)), db.memoize()(passing(ask)), db.memoize()(ask)
+    assert [each.filename for each in warned] == [__file__]
 
 
 def test_a_classmethod_has_results_for_each_subclass(db):
@@ -519,7 +532,7 @@ def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
     with pytest.raises(marram.InvalidType, match=r"the decorator test_\w+ changes"):
         db.memoize(ignore=("connection",))(connected(ask))("a")
     with pytest.raises(TypeError, match="missing"):
-        db.memoize()(ask)("a")
+        db.memoize(name="undecorated")(ask)("a")
 
 
 def search(connection, query="", limit=10, offset=0):
@@ -654,7 +667,7 @@ PASSINGS = [
     lambda memoize, value: memoize(identity).key(value=value),
     lambda memoize, value: memoize(with_any).key(a=0, b=value),
     lambda memoize, value: memoize(lambda *args: None).key(0, value),
-    lambda memoize, value: memoize(passing(with_any)).key(0, value),
+    lambda memoize, value: memoize(version=2)(passing(with_any)).key(0, value),
     lambda memoize, value: memoize(lambda argument=value: None).key(),
     lambda memoize, value: memoize(key=lambda _: value)(identity).key(0),
 ]
@@ -669,7 +682,9 @@ def test_calls_that_differ_have_different_keys_and_only_a_value_without_one_warn
         value = Client() if index is None else different_values()[index]
         for container in containers:
             value = container(value)
-        return BINDINGS[way](memoize, value).key() if way in BINDINGS else way(memoize, value)
+        if way in BINDINGS:  # a version for each, or one function would have different decorators
+            return BINDINGS[way](partial(memoize, version=way), value).key()
+        return way(memoize, value)
 
     for seed in range(SEED * 10**6, SEED * 10**6 + deep(500)):
         draw = random.Random(seed)
@@ -784,4 +799,5 @@ d73075cfbd2e5c3a98b1a42581d567c5 734bfd5ac6f0ddfe59590c93aeabeafc
 
 def test_keys_of_0_4_that_left_nothing_out_are_kept(db):
     expected = [f"marram-memo/f/0/{{{each}}}".encode() for each in DIGESTS_OF_0_4.split()]
-    assert keys_that_left_nothing_out(db) == expected
+    with pytest.warns(RuntimeWarning, match="by its decorators"):  # of identity()
+        assert keys_that_left_nothing_out(db) == expected

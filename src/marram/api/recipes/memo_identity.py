@@ -8,6 +8,9 @@ at the first call that finds it. Globals and code do not count.
 Release 0.4 counted only some variables of the outermost closure. These have kept their form and
 their place, so a function that binds nothing else has kept its keys.
 
+So the code of a decorator cannot count either. If one process memoizes a function under different
+decorators, and nothing else tells them apart, it gets a warning.
+
 Not here: the arguments of a call (memo_keys.py).
 Threading: any thread.
 """
@@ -16,14 +19,17 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Set
+from functools import lru_cache
 from hashlib import blake2b
 from inspect import Signature
-from types import CellType
+from types import CellType, FunctionType
 from typing import Any, NamedTuple
 
 from marram.api.recipes.memo_bound import Bound, BoundForms, bound_into
 from marram.api.recipes.memo_forms import NOTHING, Form, json_of
-from marram.api.recipes.memo_layers import layers_of
+from marram.api.recipes.memo_layers import decorator_name, decorators_of, layers_of
+from marram.api.recipes.plain_classes import name_of
+from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument
 
 
@@ -75,6 +81,18 @@ class Identity:
         state.update(b"%b%b]" % (comma if arguments else b"", b",".join(arguments)))
         return state.hexdigest().encode()
 
+    def check_decorators(self, function: Any, prefix: bytes) -> None:
+        """Warn if the function has had the same keys under other decorators."""
+        decorators = decorators_of(function)
+        names = ", ".join(str(decorator_name(each)) for each in decorators) or "none"
+        seen = _decorators_seen(prefix, self.digest([]), _code_of(layers_of(function)[-1]))
+        seen.setdefault(tuple(map(_code_of, decorators)), names)
+        if len(seen) > 1:
+            warn_once(
+                f"memoize() cannot tell the results of {self._name} apart by its decorators "
+                f"({'; '.join([*seen.values()])}). If they use one store, give each its own name="
+            )
+
     def __getstate__(self) -> dict[str, object]:
         # joblib and Dask pickle a script's functions by value. A lock and a hash have no pickle.
         self._read_late()
@@ -104,3 +122,13 @@ class Identity:
     def _begin(self) -> None:
         """Hash the bound values, so that large ones cost a call nothing."""
         self._begun = blake2b(b"[" + self._items, digest_size=16), b"," if self._items else b""
+
+
+@lru_cache(maxsize=1024)
+def _decorators_seen(prefix: bytes, digest: bytes, code: object) -> dict[object, str]:
+    """Return the record of a function's decorators: for the code of each stack, their names."""
+    return {}
+
+
+def _code_of(layer: object) -> object:
+    return layer.__code__ if type(layer) is FunctionType else name_of(type(layer))

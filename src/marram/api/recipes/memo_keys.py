@@ -84,6 +84,7 @@ class Keys:
         self._identity = Identity(name, function, self._signature, ignore, key is not None)
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
         self._prefix = self.all_prefix + f"{quote(str(version), safe='')}/".encode()
+        self._identity.check_decorators(function, self._prefix)
         self.memo = Memo(function, self._prefix, self._identity.ignored)
 
     def key(self, /, *args: Any, **kwargs: Any) -> bytes:

@@ -1,0 +1,13 @@
+"""What the tests of the API have in common."""
+
+import pytest
+
+from marram.api.recipes.memo_identity import _decorators_seen
+from marram.api.recipes.warning import warn_once
+
+
+@pytest.fixture(autouse=True)
+def warnings_of_a_new_process():
+    """Tests memoize the same functions under different decorators, each in its own store."""
+    _decorators_seen.cache_clear()
+    warn_once.cache_clear()
