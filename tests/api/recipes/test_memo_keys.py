@@ -266,6 +266,68 @@ def test_one_function_under_different_decorators_gets_one_warning(db):
     assert [each.filename for each in warned] == [__file__]
 
 
+def tax_of(percent):
+    @dataclass
+    class Tax:
+        amount: int = 1
+        rate = percent
+
+        @classmethod
+        def on(cls, prompt):
+            return cls.rate
+
+    return Tax
+
+
+def adder_of(number):
+    @dataclass
+    class Adder:
+        def __call__(self, prompt):
+            return number
+
+    return Adder
+
+
+def test_a_bound_class_from_a_factory_gets_one_warning(db):
+    for function, name in (
+        (closed_over(tax_of(7)), "value"),
+        (closed_over(pydantic.create_model("Answer", text=str)), "value"),
+        (closed_over({"tax": tax_of(7)()}), "value.tax"),
+        (holding(tax_of(7))(identity), "value"),
+        (tax_of(7).on, "cls"),
+        (adder_of(7)(), "self"),
+    ):
+        with pytest.warns(RuntimeWarning, match=rf"factory.*ignore=\('{name}',\)") as warned:
+            db.memoize(name="f")(function).key("tea")
+        assert [each.filename for each in warned] == [__file__]
+    db.memoize(ignore=("value",), version=7)(closed_over(tax_of(7))).key()
+    db.memoize()(closed_over((type(None), pydantic.RootModel[int], Box))).key()
+
+
+def test_an_argument_warns_if_its_class_is_from_a_factory_and_has_more_than_fields(db):
+    @dataclass
+    class Derived(Client):
+        pass
+
+    for value in (tax_of(7)(), [adder_of(7)()], enum.Enum("Level", {"LOW": 1}).LOW, Derived()):
+        ask = db.memoize()(identity)
+        with pytest.warns(RuntimeWarning, match="argument value.*factory.*key=") as warned:
+            ask.key(value), ask.key(value)
+        assert [each.filename for each in warned] == [__file__]
+
+    @dataclass(frozen=True, slots=True)
+    class Point:
+        x: int = 0
+
+    class Row(NamedTuple):
+        x: int = 0
+
+    class Question(pydantic.BaseModel):
+        x: int = 0
+
+    db.memoize()(identity).key([Point(), Row(), Question(), msgspec.defstruct("S", ["x"])(0)])
+
+
 def test_a_classmethod_has_results_for_each_subclass(db):
     found = [db.memoize()(kind.kind)() for kind in (Client, OtherClient)]
     assert found == ["Client", "OtherClient"]

@@ -5,7 +5,7 @@ Bound are the closure of each layer (memo_layers.py), the arguments of a partial
 form of an argument (memo_forms.py), or one of these:
 
     a function                  its name, defaults and bound values; if local, also its code
-    a class, a module           its name
+    a class, a module           its name; with a warning if the class is from a factory
     a view, collection, queue   its prefix, key or name
     a pattern, a deque ...      what the tables below say
     a handle, logger or lock    does not count; nor does a list or set that is only added to
@@ -31,7 +31,7 @@ from itertools import chain, pairwise, repeat
 from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from marram.api.recipes.memo_forms import NOTHING, Form, Forms, json_of, package_of
+from marram.api.recipes.memo_forms import NOTHING, Form, Forms, is_from_factory, json_of, package_of
 from marram.api.recipes.memo_layers import is_wrapper, layers_of, signature_of
 from marram.api.recipes.plain_classes import name_of
 from marram.api.recipes.warning import warn
@@ -196,7 +196,7 @@ class BoundForms(Forms):
         self._own_cells: list[CellType] = []
         self._functions: list[Any] = []  # those that were met: they may refer to each other
         self._is_quiet = False
-        self._without_form: dict[str, str] = {}  # for each path, the name of its type
+        self._doubts: dict[str, str] = {}  # for each path that its form does not identify, why
 
     def of_own(self, bound: list[Bound]) -> list[list[Form]]:
         """Return ["", name, form] for each of the function's own bound values."""
@@ -216,8 +216,8 @@ class BoundForms(Forms):
         return is_changed
 
     def warn(self, function_name: str, silenced: set[str]) -> None:
-        """Warn once for each variable with parts that have no form, and add these to `silenced`."""
-        found = {path: kind for path, kind in self._without_form.items() if path not in silenced}
+        """Warn once for each variable with doubtful parts, and add these to `silenced`."""
+        found = {path: cause for path, cause in self._doubts.items() if path not in silenced}
         silenced.update(found)
         variables: dict[str, list[str]] = defaultdict(list)
         for path in found:
@@ -226,7 +226,7 @@ class BoundForms(Forms):
             names = tuple(paths) if len(paths) <= _PATHS_MAX else (name,)
             warn(
                 f"memoize() cannot tell the results of {function_name} apart by {paths[0]}, "
-                f"because {found[paths[0]]} has no key. If it does not affect the results, pass "
+                f"because {found[paths[0]]}. If it does not affect the results, pass "
                 f"ignore={names!r}. If it does, also put what identifies it into version= or key="
             )
 
@@ -254,6 +254,8 @@ class BoundForms(Forms):
     def _other(self, value: Any, path: str) -> Form:
         kind = type(value)
         if issubclass(kind, type):
+            if is_from_factory(value):
+                self._from_factory(value, path)
             return ["class", name_of(value)]
         if kind in _BY_ITEMS:
             return [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
@@ -272,10 +274,13 @@ class BoundForms(Forms):
             return self._function(value, path)
         return self._unknown(value, path)
 
+    def _from_factory(self, kind: type, path: str) -> None:
+        self._doubts[path] = f"all classes from one factory have the name {name_of(kind)}"
+
     def _unknown(self, value: Any, path: str) -> Form:
         if self._is_quiet:
             return NOTHING
-        self._without_form[path] = name_of(type(value))
+        self._doubts[path] = f"{name_of(type(value))} has no key"
         return ["object", name_of(type(value))]
 
     def _function(self, function: Any, path: str) -> Form:

@@ -17,6 +17,9 @@ memoize() hashes these forms into its keys, so the form of a value must never ch
 Other values have no form. Neither repr() nor a model's JSON would do for them: both abbreviate, so
 different arrays, and different secrets, have the same text.
 
+A class counts by its name, which the classes from one factory share. An object of such a class has
+a form all the same, but it is reported if the class has more than fields.
+
 Not here: what becomes of a value without a form (memo_keys.py, memo_identity.py).
 Threading: each object by one thread at a time.
 """
@@ -26,10 +29,12 @@ from __future__ import annotations
 import dataclasses
 import enum
 import json
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Set
 from functools import cached_property
 from hashlib import blake2b
+from types import FunctionType
 from typing import Any, Final, TypeAlias
 
 from marram.api.recipes.plain_classes import name_of
@@ -41,6 +46,13 @@ NOTHING: Final[Form] = ["nothing"]
 
 _BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uuid", "ipaddress"))
 """Modules whose objects are fully described by their repr()."""
+
+_LIBRARIES: Final = frozenset(("abc", "builtins", "msgspec", "pydantic", "typing"))
+_GENERATED: Final = frozenset(
+    ("_abc_impl", "_asdict", "_field_defaults", "_fields", "_make", "_replace", "model_config")
+)
+"""What libraries add to a class that has only fields."""
+_HEAP_TYPE: Final = 1 << 9  # Py_TPFLAGS_HEAPTYPE: the class was made at run time
 
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
@@ -58,6 +70,31 @@ def digest_of(data: bytes) -> str:
 def package_of(kind: type) -> str:
     """Return the top-level package of a class."""
     return str(kind.__module__).partition(".")[0]  # a proxy's class has a property there
+
+
+def is_from_factory(kind: type) -> bool:
+    """Return whether a class cannot be found by its name, so that others may have that name."""
+    if not kind.__flags__ & _HEAP_TYPE:
+        return False
+    found: object = sys.modules.get(kind.__module__)
+    name, bracket, _ = kind.__qualname__.partition("[")  # pydantic makes a subclass for Page[int]
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return found is not (kind.__base__ if bracket else kind)
+
+
+def _has_only_fields(kind: type) -> bool:
+    """Return whether a class has no methods or attributes beside its fields, nor inherits any."""
+    known = _GENERATED.union(getattr(kind, "__struct_fields__", ()), getattr(kind, "_fields", ()))
+    if dataclasses.is_dataclass(kind):
+        known |= {field.name for field in dataclasses.fields(kind)}
+    for base in kind.__mro__:
+        for name, value in () if package_of(base) in _LIBRARIES else vars(base).items():
+            code_name = value.__code__.co_qualname if type(value) is FunctionType else ""
+            is_own_method = code_name.startswith(f"{base.__qualname__}.")
+            if is_own_method or not (name in known or name.startswith("__")):
+                return False
+    return True
 
 
 class Forms(ABC):
@@ -82,11 +119,19 @@ class Forms(ABC):
         if value is None or kind in (bool, int, str):
             return value  # type: ignore[no-any-return]
         content = self._content(value, kind, path)
-        return self._other(value, path) if content is None else [name_of(kind), *content]
+        if content is None:
+            return self._other(value, path)
+        if is_from_factory(kind) and not _has_only_fields(kind):
+            self._from_factory(kind, path)
+        return [name_of(kind), *content]
 
     @abstractmethod
     def _other(self, value: Any, path: str) -> Form:
         """Return the form of a value whose type is not in the table above."""
+
+    @abstractmethod
+    def _from_factory(self, kind: type, path: str) -> None:
+        """Report a class that its name does not identify."""
 
     def _attribute(self, value: Any, path: str) -> Form:
         """Return the form of a dataclass's attribute that is not a field."""

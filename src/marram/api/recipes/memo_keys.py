@@ -39,7 +39,7 @@ from marram.api.recipes.memo_layers import (
     signature_of,
 )
 from marram.api.recipes.plain_classes import name_of
-from marram.api.recipes.warning import warn_once
+from marram.api.recipes.warning import warn, warn_once
 from marram.errors import InvalidArgument, InvalidType
 
 MEMO: Final = "marram-memo/"
@@ -204,6 +204,16 @@ class _ArgumentForms(Forms):
 
     def _other(self, value: Any, path: str) -> Form:
         raise self._refusal(path, f"is of type {name_of(type(value))}, which has no key")
+
+    def _from_factory(self, kind: type, path: str) -> None:
+        if path not in self._warned:
+            self._warned.add(path)
+            warn(
+                f"memoize() cannot tell the results of {self._function} apart by the class of the "
+                f"argument {path}, because all classes from one factory have the name "
+                f"{name_of(kind)}. Define it at the top level of a module, or let key= return what "
+                "identifies it"
+            )
 
     def _attribute(self, value: Any, path: str) -> Form:
         # It is often a client or a lock, which release 0.4 accepted. So it is not refused.
