@@ -81,7 +81,35 @@ class Document(BaseModel):
     number: int = Field(alias="id")
 
 
+class Account(BaseModel):
+    id: int = 1
+    token: SecretStr = SecretStr("abc")
+
+    def __eq__(self, other):
+        return self.id == other.id
+
+    def __hash__(self):
+        return self.id
+
+
+class SameText(ToolCall):
+    def __eq__(self, other):
+        return self.text == other.text
+
+    __hash__ = ToolCall.__hash__
+
+
+@dataclasses.dataclass
+class Measured:
+    error: float | None = dataclasses.field(compare=False)
+
+
 LOSSES = [
+    (Account, Account(), "token: a secret"),
+    (*model_of(dict[str, list[Account]], {"a": [Account()]}), "token: a secret"),
+    (set[Account], {Account()}, "token: a secret"),
+    (Message, SameText(), "without tool"),
+    (Struct | list[Measured], [Measured(math.inf)], "error: inf would"),
     ("json", {"a": [{7: 1, "7": 2}]}, 'both become "7"'),
     ("json", {None: 1, "null": 2}, "both become"),
     ("json", {1e100: 1, "1e+100": 2}, "both become"),

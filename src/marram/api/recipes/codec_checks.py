@@ -29,6 +29,7 @@ from typing import Any, Final
 _CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 """Finds the names that the json module makes of keys that are not strings."""
 _STARS: Final = "**********"
+_SCALARS: Final = frozenset((bool, bytes, float, int, str, type(None)))
 _SEQUENCES: Final = (list, tuple, deque, set, frozenset)  # a set in an untyped field becomes a list
 
 
@@ -54,7 +55,7 @@ def check_model(
     declared: the classes that the codec's type names. Their objects must keep their class.
     """
     found = _read_back(data, decode)
-    if not _are_equal(value, found):
+    if not _are_same(value, found):
         _check_names(data.decode())
         for loss in _losses(value, found, declared):
             raise ValueError(loss)
@@ -85,9 +86,27 @@ def _are_equal(one: Any, other: Any) -> bool:
     return False
 
 
+def _are_same(one: Any, other: Any) -> bool:
+    """Compare field by field, because a class's own == may skip some. False: they may differ."""
+    kind = type(one)
+    if kind is not type(other):
+        return False
+    if kind in _SCALARS:
+        return bool(one == other)
+    if kind is dict:
+        return _are_same([*one, *one.values()], [*other, *other.values()])
+    if kind in (list, tuple, set, frozenset) and _SCALARS.issuperset(map(type, one)):
+        return bool(one == other)
+    if kind in (list, tuple):
+        return len(one) == len(other) and all(map(_are_same, one, other))
+    if (fields := _fields_of(one)) is not None:
+        return _are_same(fields, _fields_of(other))
+    return not isinstance(one, (Mapping, *_SEQUENCES)) and _are_equal(one, other)
+
+
 def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
     """Describe what `given` has lost, if it comes back as `found`."""
-    if _are_equal(given, found):
+    if _are_same(given, found):
         return
     if isinstance(given, float):
         if found is None and not isfinite(given):
@@ -104,6 +123,9 @@ def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
                 "the field"
             )
     elif isinstance(given, Set) and isinstance(found, Set):
+        equals = {item: item for item in found}
+        for item in filter(equals.__contains__, given):
+            yield from _losses(item, equals[item], declared)
         changed = found - given or {None}
         for item in given - found:
             if all(any(_losses(item, other, declared)) for other in changed):
