@@ -4,8 +4,8 @@ import asyncio
 import dataclasses
 import math
 import random
-from datetime import datetime
-from typing import Any
+from datetime import date, datetime
+from typing import Annotated, Any, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -46,6 +46,16 @@ class LongerStruct(Struct):
 
 class Outer(msgspec.Struct):
     inner: Struct
+
+
+class Options(TypedDict):
+    depth: int
+
+
+class Renamed(msgspec.Struct, rename="camel", tag=True):
+    full_name: str = ""
+    options: Options | None = None
+    days: dict[date, int] = {}
 
 
 @dataclasses.dataclass
@@ -138,6 +148,11 @@ LOSSES = [
     (Struct, Struct(math.inf), "inf would"),
     (Outer, Outer(LongerStruct()), "inner: .* without unit"),
     (Struct, Struct("text"), "could not be read"),
+    (Struct, {"contnet": 1.0}, "Struct has no field 'contnet'"),
+    (list[Outer], [{"inner": {"content": 1.0, "unit": "m"}}], "0: inner: Struct has no field 'un"),
+    (Outer, Outer({"unit": "m"}), "inner: Struct has no field 'unit'"),
+    (Renamed, {"full_name": "a"}, "no field 'full_name'"),
+    (Renamed, {"options": {"depth": 1, "width": 2}}, "options: .* no field 'width'"),
 ]
 
 
@@ -154,6 +169,8 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         ("msgpack", {7: 1, "7": 2, (1, 2): {3}, UUID(int=1): math.nan}),
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
+        model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"left out": 1}),
+        (Renamed, {"type": "Renamed", "fullName": "a", "days": {"2026-01-02": 1}}),
         model_of(tuple[int, Any], (1, (2,)), serialization_alias="other"),
         (Message, Greeting()),
         (Message, Note()),

@@ -8,6 +8,7 @@ field may be excluded on purpose. These are losses, and raise ValueError:
 * a secret of pydantic that was written as stars
 * NaN or infinity that was written as null
 * a field of a subclass that the declared class does not have
+* a key of a dict that a class of msgspec has no field for
 * a member of a union that is read as another member
 * a field that is read from another field, whose name is its alias
 
@@ -49,8 +50,8 @@ def check_msgpack(
 
 def check_model(
     value: Any, data: bytes, decode: Callable[[bytes], Any], declared: Container[type] = ()
-) -> None:
-    """Check the JSON that pydantic or msgspec has written for a value.
+) -> Any:
+    """Check the JSON that pydantic or msgspec has written for a value; return what it reads as.
 
     declared: the classes that the codec's type names. Their objects must keep their class.
     """
@@ -59,6 +60,18 @@ def check_model(
         _check_names(data.decode())
         for loss in _losses(value, found, declared):
             raise ValueError(loss)
+    return found
+
+
+def check_keys(given: Any, found: Any, path: str = "") -> None:
+    """Check that no dict has lost a key, as it does if msgspec converts it to a class."""
+    if not _are_equal(given, found):
+        for place, part, found_part in _parts(given, found):
+            if found_part is dataclasses.MISSING:
+                raise ValueError(
+                    f"{path}{type(found).__name__} has no field {place!r}: add it, or drop the key"
+                )
+            check_keys(part, found_part, f"{path}{place}: ")
 
 
 def _read_back(data: bytes, decode: Callable[[bytes], Any]) -> Any:
@@ -136,7 +149,7 @@ def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
                 yield f"{place} has an alias that is another field's name: rename that field"
             elif found_part is not dataclasses.MISSING:
                 yield from (f"{place}: {loss}" for loss in _losses(part, found_part, declared))
-            else:
+            elif not isinstance(given, Mapping):  # a serializer may leave out a key on purpose
                 yield (
                     f"{type(given).__name__} would come back as {type(found).__name__}, without "
                     f"{place}: declare the subclass, for example in a union"
@@ -164,6 +177,10 @@ def _parts(given: Any, found: Any) -> Iterator[tuple[object, Any, Any]]:
         for name in fields:
             if name in found_fields or type(given) is not type(found):
                 yield name, fields[name], found_fields.get(name, dataclasses.MISSING)
+    elif isinstance(given, Mapping) and found_fields is not None:
+        members = _by_stored_name(found, found_fields)
+        for key, item in given.items():
+            yield key, item, members.get(key, dataclasses.MISSING)
     elif isinstance(found, Mapping):
         items = given if isinstance(given, Mapping) else fields or {}
         in_order = dict(zip(items, found.values(), strict=True)) if len(items) == len(found) else {}
@@ -172,10 +189,21 @@ def _parts(given: Any, found: Any) -> Iterator[tuple[object, Any, Any]]:
                 yield key, item, found[key]
             elif key in in_order:  # the key has become a string
                 yield key, item, in_order[key]
+            elif items is given and found.keys() < given.keys():
+                yield key, item, dataclasses.MISSING  # a TypedDict
     elif (
         isinstance(given, _SEQUENCES) and isinstance(found, _SEQUENCES) and len(given) == len(found)
     ):
         yield from zip(range(len(given)), given, found, strict=True)
+
+
+def _by_stored_name(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
+    """Return an object's fields under the names that they have in JSON, and a struct's tag."""
+    if not hasattr(value, "__struct_config__"):
+        return fields
+    config = value.__struct_config__
+    renamed = zip(value.__struct_encode_fields__, fields.values(), strict=True)
+    return {config.tag_field: config.tag, **dict(renamed)}
 
 
 def _fields_of(value: Any) -> dict[str, Any] | None:

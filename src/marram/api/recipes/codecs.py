@@ -29,7 +29,7 @@ from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from marram.api.recipes.arrays import Arrays, is_array
 from marram.api.recipes.codec import Codec as Codec  # noqa: PLC0414 - re-exported
-from marram.api.recipes.codec_checks import check_json, check_model, check_msgpack
+from marram.api.recipes.codec_checks import check_json, check_keys, check_model, check_msgpack
 from marram.errors import Error, InvalidType, Unsupported
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.native.json_text import loads_many
@@ -215,7 +215,7 @@ def _msgspec(kind: Any) -> _Functions:
     def encode(value: Any) -> bytes:
         converted = msgspec.convert(value, kind)
         data: bytes = msgspec.json.encode(converted)
-        check_model(converted, data, decode)
+        check_keys(value, check_model(converted, data, decode))
         return data
 
     return _Functions(encode, decode)
