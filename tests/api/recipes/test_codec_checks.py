@@ -189,6 +189,29 @@ def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case
     assert encoded(codec, codec.decode(stored), "value") == stored
 
 
+@dataclasses.dataclass
+class Order:
+    price: int
+    total: int = dataclasses.field(init=False)
+    state: str = dataclasses.field(init=False, default="new")
+    unset: str = dataclasses.field(init=False, compare=False)
+    client: Any = dataclasses.field(init=False, compare=False, default_factory=object)
+
+    def __post_init__(self):
+        self.total = 2 * self.price
+
+
+@pytest.mark.parametrize("kind", [list[Order], list[Order | Note]], ids=["own", "pydantic"])
+def test_a_field_that_init_does_not_take_warns_once_if_it_would_come_back_changed(kind):
+    codec, order = value_codec(kind), Order(3)
+    order.unset, order.client = "a", None
+    assert codec.decode(encoded(codec, [order], "value")) == [order]
+    order.state = "paid"
+    with pytest.warns(RuntimeWarning, match=r"Order.state .*init=False") as warned:
+        encoded(codec, [order], "value"), encoded(codec, [order], "value")
+    assert [each.filename for each in warned] == [__file__]
+
+
 def test_a_refused_write_leaves_the_old_value_and_adds_no_job(tmp_path):
     def count(visits):
         visits[7] = visits.get(7, 0) + 1

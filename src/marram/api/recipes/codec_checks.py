@@ -12,6 +12,9 @@ field may be excluded on purpose. These are losses, and raise ValueError:
 * a member of a union that is read as another member
 * a field that is read from another field, whose name is its alias
 
+A dataclass's field with init=False is not read back. If it would change, that is only a warning: it
+may be a cache or a client, as in programs that work.
+
 Not here: what shapes.py and plain.py check while they encode.
 Threading: pure functions.
 """
@@ -26,6 +29,8 @@ from collections.abc import Callable, Container, Iterator, Mapping, Set
 from contextlib import suppress
 from math import isfinite
 from typing import Any, Final
+
+from marram.api.recipes.warning import warn_once
 
 _CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 """Finds the names that the json module makes of keys that are not strings."""
@@ -72,6 +77,23 @@ def check_keys(given: Any, found: Any, path: str = "") -> None:
                     f"{path}{type(found).__name__} has no field {place!r}: add it, or drop the key"
                 )
             check_keys(part, found_part, f"{path}{place}: ")
+
+
+def unread_fields(kind: Any) -> list[str]:
+    """Return the fields that are part of a dataclass's value, but that __init__() does not take."""
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    return [field.name for field in fields if field.compare and not field.init]
+
+
+def check_unread_fields(given: Any, found: Any) -> None:
+    """Warn of each of unread_fields() that would change, if `given` comes back as `found`."""
+    for name in unread_fields(type(given)):
+        if not _are_equal(getattr(given, name, None), getattr(found, name, None)):
+            warn_once(
+                f"{type(given).__qualname__}.{name} may come back with another value, because a "
+                "field with init=False is not read from the store. Let __init__() take it, or "
+                "declare it with compare=False if it need not be stored"
+            )
 
 
 def _read_back(data: bytes, decode: Callable[[bytes], Any]) -> Any:
@@ -144,6 +166,8 @@ def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
             if all(any(_losses(item, other, declared)) for other in changed):
                 yield from _losses(item, next(iter(changed)), declared)
     else:
+        if type(given) is type(found):
+            check_unread_fields(given, found)
         for place, part, found_part in _parts(given, found):
             if _is_read_from_another(given, place) and not _are_equal(part, found_part):
                 yield f"{place} has an alias that is another field's name: rename that field"

@@ -29,10 +29,12 @@ from __future__ import annotations
 import dataclasses
 import enum
 import inspect
+import json
 import types
 import typing
 from base64 import b64decode, b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import partial
@@ -42,6 +44,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID  # noqa: TID251 - only the type
 
 from marram.api.recipes.arrays import Arrays, is_array
+from marram.api.recipes.codec_checks import check_unread_fields, unread_fields
 from marram.api.recipes.columns import if_all
 from marram.errors import InvalidType
 from marram.foundation.native.json_text import loads_many, member_columns
@@ -336,13 +339,16 @@ def _optional(union: Shape, item: Shape) -> Shape:
 def _dataclass(kind: Any, known: dict[Any, Shape]) -> Shape:
     shapes: dict[str, Shape] = {}
     fields = [field for field in dataclasses.fields(kind) if field.init]
+    unread = unread_fields(kind)
 
     def write(value: Any) -> dict[str, Any]:
         if type(value) is not kind:
             raise ValueError(f"{value!r:.60} is no {kind.__name__}")
-        return {
-            name: _at(name, shape.write, getattr(value, name)) for name, shape in shapes.items()
-        }
+        written = {n: _at(n, shape.write, getattr(value, n)) for n, shape in shapes.items()}
+        if unread:
+            with suppress(TypeError, ValueError):  # what is not JSON is refused later
+                check_unread_fields(value, read(json.loads(json.dumps(written))))
+        return written
 
     def read(value: Any) -> Any:
         found = _instance(value, dict)
