@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import enum
 import math
 import random
 from datetime import date, datetime
@@ -10,6 +11,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
+import numpy as np
 import pydantic
 import pytest
 from pydantic import BaseModel, Field, SecretBytes, SecretStr
@@ -210,6 +212,35 @@ def test_a_field_that_init_does_not_take_warns_once_if_it_would_come_back_change
     with pytest.warns(RuntimeWarning, match=r"Order.state .*init=False") as warned:
         encoded(codec, [order], "value"), encoded(codec, [order], "value")
     assert [each.filename for each in warned] == [__file__]
+
+
+class Labelled(enum.Enum):
+    label: "a text for people"  # noqa: F722
+    A = 1
+
+
+class Guarded(enum.Enum):
+    _table: "math.OnlyForTypeCheckers"
+    A = 1
+
+
+@dataclasses.dataclass
+class Export:
+    model_fields: tuple = ()
+
+
+@for_each(
+    [
+        (Labelled, Labelled.A),
+        (Guarded, Guarded.A),
+        (Export, Export()),
+        (list[Annotated[int, np.zeros(2)]], [1]),
+    ]
+)
+def test_a_model_is_accepted_whatever_its_fields_annotations_have(case):
+    kind, value = model_of(*case)
+    codec = value_codec(kind)
+    assert codec.decode(codec.encode(value)) == value
 
 
 def test_a_refused_write_leaves_the_old_value_and_adds_no_job(tmp_path):

@@ -81,7 +81,8 @@ def classes_in(annotations: Iterable[Any]) -> dict[type, Named]:
         kind = pending.pop()
         functions = _functions_of(kind)
         if functions is None:
-            pending += filter(None, (typing.get_origin(kind), *typing.get_args(kind)))
+            if (origin := typing.get_origin(kind)) is not None:
+                pending += (origin, *typing.get_args(kind))
         elif kind not in found:
             found[kind] = Named(name_of(kind), kind, functions[0], partial(functions[1], kind))
             pending += _annotations(kind)
@@ -106,11 +107,11 @@ def _functions_of(kind: Any) -> tuple[Callable[[Any], Any], Callable[[Any, Any],
 
 
 def _annotations(kind: Any) -> list[Any]:
-    if hasattr(kind, "model_fields"):
+    if hasattr(kind, "model_fields") and hasattr(kind, "__pydantic_core_schema__"):
         return [field.annotation for field in kind.model_fields.values()]
     try:
         return list(typing.get_type_hints(kind).values())
-    except (NameError, TypeError):  # the program has to name such classes itself
+    except Exception:  # an annotation may be any text; the program has to name such classes itself
         return []
 
 
