@@ -121,6 +121,9 @@ class Pair(NamedTuple):
     second: int = 0
 
 
+Span = collections.namedtuple("Span", "start stop")
+
+
 class Struct(msgspec.Struct):
     content: Any
 
@@ -573,6 +576,17 @@ def test_ordinary_return_annotations_work_or_name_the_way_out(db):
         with pytest.raises(marram.InvalidType, match="JSON"):
             returning(annotation)({"a": Colour.RED})
     assert returning(typing.List)([1]) == [1]  # noqa: UP006
+    for annotation, result, stored, wrong in (
+        (typing.Literal["a", 1, None], 1, 1, True),
+        (tuple, (1, "a"), (1, "a"), [1]),
+        (typing.Sequence[Colour], (Colour.RED,), [Colour.RED], [1]),
+        (collections.abc.Sequence, ["a"], ["a"], "a"),
+        (Pair, Pair("a"), Pair("a"), Pair("a", "b")),
+        (Span, Span(1, 2), Span(1, 2), (1, 2)),
+    ):
+        assert repr(returning(annotation)(result)) == repr(stored)
+        with pytest.raises(marram.InvalidType, match="does not fit"):
+            returning(annotation)(wrong)
     with pytest.raises(marram.InvalidType, match='value="plain"'):
         returning(dict[int, str])
 

@@ -7,9 +7,11 @@
     pandas.Timestamp                 the same, with its nanoseconds
     bytes, numpy arrays              a string in base 64; of an array, its encoding (arrays.py)
     list[X]  set[X]  tuple[X, ...]   an array; for tuple[X, Y], with exactly these items
+    Sequence[X]                      an array, from a list or tuple; it is read as a list
+    Literal[...]                     the value, if that is a str, int, bool or None
     dict[str, X]                     an object
     X | Y | None                     the first type that fits; reading must choose the same one
-    a dataclass                      an object with the fields that __init__() takes
+    a dataclass, a named tuple       an object with the fields that __init__() takes
     an enum                          its value
 
 numpy's numbers are accepted for int and float, and a Timestamp without nanoseconds for datetime.
@@ -33,7 +35,7 @@ import json
 import types
 import typing
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -90,13 +92,17 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
     if is_array(kind):
         return _array(Arrays(kind))
     origin, parts = typing.get_origin(kind), typing.get_args(kind)
-    if not parts and (bare := origin or kind) in (list, set, frozenset, dict):
-        origin, parts = bare, (str, Any) if bare is dict else (Any,)
+    if not parts and (bare := origin or kind) in (list, set, frozenset, dict, tuple, Sequence):
+        origin, parts = bare, {dict: (str, Any), tuple: (Any, ...)}.get(bare, (Any,))
+    if origin is typing.Literal and {*map(type, parts)} <= {bool, int, str, types.NoneType}:
+        return _literal(parts)
+    if origin is Sequence:
+        return _sequence(_list(_shape(parts[0], known)))
     if origin is list:
         return _list(_shape(parts[0], known))
     if origin in (set, frozenset):
         return _as_list(origin, _shape(parts[0], known))
-    if origin is tuple and parts:
+    if origin is tuple:
         if parts[-1] is Ellipsis:
             return _as_list(tuple, _shape(parts[0], known))
         return _tuple([_shape(part, known) for part in parts])
@@ -112,9 +118,13 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
         return _text(kind, kind.isoformat, kind)
     if isinstance(kind, type) and issubclass(kind, enum.Enum):
         return _enum(kind)
-    if isinstance(kind, type) and dataclasses.is_dataclass(kind):
-        return known.get(kind) or _dataclass(kind, known)
+    if isinstance(kind, type) and (dataclasses.is_dataclass(kind) or _is_named_tuple(kind)):
+        return known.get(kind) or _record(kind, known)
     raise InvalidType(f"no codec for {kind!r}: give a Codec, or a class of pydantic or msgspec")
+
+
+def _is_named_tuple(kind: type) -> bool:
+    return issubclass(kind, tuple) and hasattr(kind, "_fields")
 
 
 def _same(value: Any) -> Any:
@@ -238,6 +248,21 @@ def _tuples(value: Any) -> Any:
     return tuple(map(_tuples, value)) if isinstance(value, list) else value
 
 
+def _literal(choices: tuple[Any, ...]) -> Shape:
+    def check(value: Any) -> Any:
+        if not any(type(value) is type(each) and value == each for each in choices):
+            raise ValueError(f"{value!r:.60} is not one of {choices!r:.60}")
+        return value
+
+    return Shape(check, check)
+
+
+def _sequence(as_list: Shape) -> Shape:
+    return as_list._replace(
+        write=lambda value: as_list.write(list(value) if type(value) is tuple else value)
+    )
+
+
 def _list(item: Shape) -> Shape:
     def each(work: Callable[[Any], Any]) -> Callable[[Any], Any]:
         return lambda value: [
@@ -336,9 +361,13 @@ def _optional(union: Shape, item: Shape) -> Shape:
     return union._replace(read_column=read_column)
 
 
-def _dataclass(kind: Any, known: dict[Any, Shape]) -> Shape:
+def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
+    """Return the Shape of a dataclass or a named tuple."""
     shapes: dict[str, Shape] = {}
-    fields = [field for field in dataclasses.fields(kind) if field.init]
+    if _is_named_tuple(kind):
+        fields = list(kind._fields)
+    else:
+        fields = [field.name for field in dataclasses.fields(kind) if field.init]
     unread = unread_fields(kind)
 
     def write(value: Any) -> dict[str, Any]:
@@ -374,10 +403,10 @@ def _dataclass(kind: Any, known: dict[Any, Shape]) -> Shape:
     def create(given: list[list[Any]]) -> list[Any]:
         return list(map(kind, *map(Shape.read_all, shapes.values(), given)))
 
-    names = [field.name.encode() for field in fields]
+    names = [name.encode() for name in fields]
     parameters = inspect.signature(kind).parameters.values()
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
-    is_positional = bool(fields) and places == [field.name for field in fields]
+    is_positional = bool(fields) and places == fields
     known[kind] = shape = Shape(write, read, read_column, load_column)
     try:
         hints = typing.get_type_hints(kind)
@@ -386,5 +415,5 @@ def _dataclass(kind: Any, known: dict[Any, Shape]) -> Shape:
     for name, hint in hints.items():
         if isinstance(hint, dataclasses.InitVar) and not hasattr(kind, name):
             raise InvalidType(f"no codec for {kind!r}, which does not keep {name}: give a Codec")
-    shapes.update({field.name: _shape(hints[field.name], known) for field in fields})
+    shapes.update({name: _shape(hints.get(name, Any), known) for name in fields})
     return shape
