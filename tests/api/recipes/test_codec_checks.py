@@ -2,14 +2,16 @@
 
 import asyncio
 import dataclasses
+import enum
 import math
 import random
-from datetime import datetime
-from typing import Any
+from datetime import date, datetime
+from typing import Annotated, Any, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
+import numpy as np
 import pydantic
 import pytest
 from pydantic import BaseModel, Field, SecretBytes, SecretStr
@@ -48,6 +50,16 @@ class Outer(msgspec.Struct):
     inner: Struct
 
 
+class Options(TypedDict):
+    depth: int
+
+
+class Renamed(msgspec.Struct, rename="camel", tag=True):
+    full_name: str = ""
+    options: Options | None = None
+    days: dict[date, int] = {}
+
+
 @dataclasses.dataclass
 class Point:
     x: float | None = 0.0
@@ -81,7 +93,35 @@ class Document(BaseModel):
     number: int = Field(alias="id")
 
 
+class Account(BaseModel):
+    id: int = 1
+    token: SecretStr = SecretStr("abc")
+
+    def __eq__(self, other):
+        return self.id == other.id
+
+    def __hash__(self):
+        return self.id
+
+
+class SameText(ToolCall):
+    def __eq__(self, other):
+        return self.text == other.text
+
+    __hash__ = ToolCall.__hash__
+
+
+@dataclasses.dataclass
+class Measured:
+    error: float | None = dataclasses.field(compare=False)
+
+
 LOSSES = [
+    (Account, Account(), "token: a secret"),
+    (*model_of(dict[str, list[Account]], {"a": [Account()]}), "token: a secret"),
+    (set[Account], {Account()}, "token: a secret"),
+    (Message, SameText(), "without tool"),
+    (Struct | list[Measured], [Measured(math.inf)], "error: inf would"),
     ("json", {"a": [{7: 1, "7": 2}]}, 'both become "7"'),
     ("json", {None: 1, "null": 2}, "both become"),
     ("json", {1e100: 1, "1e+100": 2}, "both become"),
@@ -110,6 +150,11 @@ LOSSES = [
     (Struct, Struct(math.inf), "inf would"),
     (Outer, Outer(LongerStruct()), "inner: .* without unit"),
     (Struct, Struct("text"), "could not be read"),
+    (Struct, {"contnet": 1.0}, "Struct has no field 'contnet'"),
+    (list[Outer], [{"inner": {"content": 1.0, "unit": "m"}}], "0: inner: Struct has no field 'un"),
+    (Outer, Outer({"unit": "m"}), "inner: Struct has no field 'unit'"),
+    (Renamed, {"full_name": "a"}, "no field 'full_name'"),
+    (Renamed, {"options": {"depth": 1, "width": 2}}, "options: .* no field 'width'"),
 ]
 
 
@@ -126,6 +171,8 @@ def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
         ("msgpack", {7: 1, "7": 2, (1, 2): {3}, UUID(int=1): math.nan}),
         (Revealed, Revealed(token="abc")),
         (Private, Private()),
+        model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"left out": 1}),
+        (Renamed, {"type": "Renamed", "fullName": "a", "days": {"2026-01-02": 1}}),
         model_of(tuple[int, Any], (1, (2,)), serialization_alias="other"),
         (Message, Greeting()),
         (Message, Note()),
@@ -142,6 +189,58 @@ def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case
     codec = value_codec(case[0])
     stored = encoded(codec, case[1], "value")
     assert encoded(codec, codec.decode(stored), "value") == stored
+
+
+@dataclasses.dataclass
+class Order:
+    price: int
+    total: int = dataclasses.field(init=False)
+    state: str = dataclasses.field(init=False, default="new")
+    unset: str = dataclasses.field(init=False, compare=False)
+    client: Any = dataclasses.field(init=False, compare=False, default_factory=object)
+
+    def __post_init__(self):
+        self.total = 2 * self.price
+
+
+@pytest.mark.parametrize("kind", [list[Order], list[Order | Note]], ids=["own", "pydantic"])
+def test_a_field_that_init_does_not_take_warns_once_if_it_would_come_back_changed(kind):
+    codec, order = value_codec(kind), Order(3)
+    order.unset, order.client = "a", None
+    assert codec.decode(encoded(codec, [order], "value")) == [order]
+    order.state = "paid"
+    with pytest.warns(RuntimeWarning, match=r"Order.state .*init=False") as warned:
+        encoded(codec, [order], "value"), encoded(codec, [order], "value")
+    assert [each.filename for each in warned] == [__file__]
+
+
+class Labelled(enum.Enum):
+    label: "a text for people"  # noqa: F722
+    A = 1
+
+
+class Guarded(enum.Enum):
+    _table: "math.OnlyForTypeCheckers"
+    A = 1
+
+
+@dataclasses.dataclass
+class Export:
+    model_fields: tuple = ()
+
+
+@for_each(
+    [
+        (Labelled, Labelled.A),
+        (Guarded, Guarded.A),
+        (Export, Export()),
+        (list[Annotated[int, np.zeros(2)]], [1]),
+    ]
+)
+def test_a_model_is_accepted_whatever_its_fields_annotations_have(case):
+    kind, value = model_of(*case)
+    codec = value_codec(kind)
+    assert codec.decode(codec.encode(value)) == value
 
 
 def test_a_refused_write_leaves_the_old_value_and_adds_no_job(tmp_path):

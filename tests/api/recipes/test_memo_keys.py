@@ -121,6 +121,9 @@ class Pair(NamedTuple):
     second: int = 0
 
 
+Span = collections.namedtuple("Span", "start stop")
+
+
 class Struct(msgspec.Struct):
     content: Any
 
@@ -245,12 +248,87 @@ def test_a_decorators_settings_count_wherever_it_keeps_them(db):
     for decorator in (Scaled, scaled):
         db.clear()
         functions = [decorator(identity, factor) for factor in (2, 3, 2)]
-        assert [db.memoize()(each)(1) for each in functions] == [2, 3, 2]
+        assert [db.memoize(name=decorator.__name__)(each)(1) for each in functions] == [2, 3, 2]
         assert len(db) == 2
         assert len({db.memoize()(closed_over(each)).key() for each in functions}) == 2
-    assert db.memoize(ignore=("factor", "client"))(Scaled(identity, 2)).key(1) == (
-        db.memoize()(identity).key(1)
-    )
+    ignoring = db.memoize(ignore=("factor", "client"))(Scaled(identity, 2))
+    with pytest.warns(RuntimeWarning, match="by its decorators"):
+        assert ignoring.key(1) == db.memoize()(identity).key(1)
+
+
+def test_one_function_under_different_decorators_gets_one_warning(db):
+    def ask(prompt):
+        return prompt
+
+    for function in (ask, ask, lru_cache(ask), db.memoize()(ask), holding(1)(ask)):
+        db.memoize()(function)
+    db.memoize(name="another")(passing(ask))
+    db.memoize(version=2)(passing(ask))
+    with pytest.warns(RuntimeWarning, match=r"ask .*\(none; passing\).* name=") as warned:
+        db.memoize()(passing(ask)), db.memoize()(passing(ask)), db.memoize()(ask)
+    assert [each.filename for each in warned] == [__file__]
+
+
+def tax_of(percent):
+    @dataclass
+    class Tax:
+        amount: int = 1
+        rate = percent
+
+        @classmethod
+        def on(cls, prompt):
+            return cls.rate
+
+    return Tax
+
+
+def adder_of(number):
+    @dataclass
+    class Adder:
+        def __call__(self, prompt):
+            return number
+
+    return Adder
+
+
+def test_a_bound_class_from_a_factory_gets_one_warning(db):
+    for function, name in (
+        (closed_over(tax_of(7)), "value"),
+        (closed_over(pydantic.create_model("Answer", text=str)), "value"),
+        (closed_over({"tax": tax_of(7)()}), "value.tax"),
+        (holding(tax_of(7))(identity), "value"),
+        (tax_of(7).on, "cls"),
+        (adder_of(7)(), "self"),
+    ):
+        with pytest.warns(RuntimeWarning, match=rf"factory.*ignore=\('{name}',\)") as warned:
+            db.memoize(name="f")(function).key("tea")
+        assert [each.filename for each in warned] == [__file__]
+    db.memoize(ignore=("value",), version=7)(closed_over(tax_of(7))).key()
+    db.memoize()(closed_over((type(None), pydantic.RootModel[int], Box))).key()
+
+
+def test_an_argument_warns_if_its_class_is_from_a_factory_and_has_more_than_fields(db):
+    @dataclass
+    class Derived(Client):
+        pass
+
+    for value in (tax_of(7)(), [adder_of(7)()], enum.Enum("Level", {"LOW": 1}).LOW, Derived()):
+        ask = db.memoize()(identity)
+        with pytest.warns(RuntimeWarning, match="argument value.*factory.*key=") as warned:
+            ask.key(value), ask.key(value)
+        assert [each.filename for each in warned] == [__file__]
+
+    @dataclass(frozen=True, slots=True)
+    class Point:
+        x: int = 0
+
+    class Row(NamedTuple):
+        x: int = 0
+
+    class Question(pydantic.BaseModel):
+        x: int = 0
+
+    db.memoize()(identity).key([Point(), Row(), Question(), msgspec.defstruct("S", ["x"])(0)])
 
 
 def test_a_classmethod_has_results_for_each_subclass(db):
@@ -498,6 +576,17 @@ def test_ordinary_return_annotations_work_or_name_the_way_out(db):
         with pytest.raises(marram.InvalidType, match="JSON"):
             returning(annotation)({"a": Colour.RED})
     assert returning(typing.List)([1]) == [1]  # noqa: UP006
+    for annotation, result, stored, wrong in (
+        (typing.Literal["a", 1, None], 1, 1, True),
+        (tuple, (1, "a"), (1, "a"), [1]),
+        (typing.Sequence[Colour], (Colour.RED,), [Colour.RED], [1]),
+        (collections.abc.Sequence, ["a"], ["a"], "a"),
+        (Pair, Pair("a"), Pair("a"), Pair("a", "b")),
+        (Span, Span(1, 2), Span(1, 2), (1, 2)),
+    ):
+        assert repr(returning(annotation)(result)) == repr(stored)
+        with pytest.raises(marram.InvalidType, match="does not fit"):
+            returning(annotation)(wrong)
     with pytest.raises(marram.InvalidType, match='value="plain"'):
         returning(dict[int, str])
 
@@ -519,7 +608,93 @@ def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
     with pytest.raises(marram.InvalidType, match=r"the decorator test_\w+ changes"):
         db.memoize(ignore=("connection",))(connected(ask))("a")
     with pytest.raises(TypeError, match="missing"):
-        db.memoize()(ask)("a")
+        db.memoize(name="undecorated")(ask)("a")
+
+
+def search(connection, query="", limit=10, offset=0):
+    return [connection, query, limit, offset]
+
+
+def injecting(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function("connection", *args, **kwargs)
+
+    return wrapper
+
+
+def run_by(run):
+    def decorate(function):
+        @wraps(function)
+        def wrapper(*args, **kwargs):
+            return run(function, *args, **kwargs)
+
+        return wrapper
+
+    return decorate
+
+
+def removing(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args[1:], **kwargs)
+
+    return wrapper
+
+
+def with_another_default(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args, **{"offset": 50} | kwargs)
+
+    return wrapper
+
+
+@pytest.mark.parametrize(
+    "decorator",
+    [
+        injecting,
+        removing,
+        with_another_default,
+        run_by(lambda function, *args, **kwargs: function("connection", *args, **kwargs)),
+        lambda function: passing(injecting(function)),
+    ],
+)
+def test_calls_that_a_decorator_can_tell_apart_have_their_own_results(db, decorator):
+    plain = decorator(search)
+    memoized = db.memoize(name=str(id(decorator)))(plain)
+    calls = [(("q", 5), {}), (("q", 5, 10), {}), (("q", 5), {"offset": 0}), (("q", 5, 7), {})]
+    if decorator is removing:
+        calls.append((("q", 5), {"limit": 7}))
+    for args, kwargs in calls * 2:
+        assert memoized(*args, **kwargs) == plain(*args, **kwargs)
+    assert [memoized.forget("q", 5), memoized.forget("q", 5, 10)] == [True, False]
+
+
+def test_a_decorator_changes_only_the_keys_that_it_can_make_ambiguous(db):
+    def keys(function, name):
+        key = db.memoize(name=name)(function).key
+        found = [key("c", "q", 5), key("c", query="q", limit=5), key("c", "q", 5, 0)]
+        return [each.partition(b"{")[2] for each in found]
+
+    def are_kept(decorator):
+        found = keys(decorator(search), str(id(decorator)))
+        return [each == keys(search, "search")[0] for each in found]
+
+    assert are_kept(passing) == are_kept(lru_cache) == [True, True, True]
+    assert are_kept(db.memoize()) == [True, True, True]
+    assert are_kept(run_by(Client())) == [True, True, False]
+    assert are_kept(removing) == [True, False, False]
+
+
+def test_an_ignored_argument_that_a_decorator_may_add_gets_one_warning(db):
+    memoized = db.memoize(name="injected", ignore=("connection",))(injecting(search))
+    with pytest.warns(RuntimeWarning, match="decorator injecting .* connection") as warned:
+        memoized("a"), memoized("b")
+    assert [each.filename for each in warned] == [__file__]
+    retried = db.memoize(name="retried", ignore=("connection",))(run_by(Client())(search))
+    assert retried.key(connection=1) == retried.key(connection=2)
+    assert retried.key(1, "q", 5, 5) == retried.key(2, "q", 5, 5)
 
 
 # -- any two calls ---------------------------------------------------------------------------------
@@ -568,7 +743,7 @@ PASSINGS = [
     lambda memoize, value: memoize(identity).key(value=value),
     lambda memoize, value: memoize(with_any).key(a=0, b=value),
     lambda memoize, value: memoize(lambda *args: None).key(0, value),
-    lambda memoize, value: memoize(passing(with_any)).key(0, value),
+    lambda memoize, value: memoize(version=2)(passing(with_any)).key(0, value),
     lambda memoize, value: memoize(lambda argument=value: None).key(),
     lambda memoize, value: memoize(key=lambda _: value)(identity).key(0),
 ]
@@ -583,7 +758,9 @@ def test_calls_that_differ_have_different_keys_and_only_a_value_without_one_warn
         value = Client() if index is None else different_values()[index]
         for container in containers:
             value = container(value)
-        return BINDINGS[way](memoize, value).key() if way in BINDINGS else way(memoize, value)
+        if way in BINDINGS:  # a version for each, or one function would have different decorators
+            return BINDINGS[way](partial(memoize, version=way), value).key()
+        return way(memoize, value)
 
     for seed in range(SEED * 10**6, SEED * 10**6 + deep(500)):
         draw = random.Random(seed)
@@ -698,4 +875,5 @@ d73075cfbd2e5c3a98b1a42581d567c5 734bfd5ac6f0ddfe59590c93aeabeafc
 
 def test_keys_of_0_4_that_left_nothing_out_are_kept(db):
     expected = [f"marram-memo/f/0/{{{each}}}".encode() for each in DIGESTS_OF_0_4.split()]
-    assert keys_that_left_nothing_out(db) == expected
+    with pytest.warns(RuntimeWarning, match="by its decorators"):  # of identity()
+        assert keys_that_left_nothing_out(db) == expected

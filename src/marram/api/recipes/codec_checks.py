@@ -8,8 +8,12 @@ field may be excluded on purpose. These are losses, and raise ValueError:
 * a secret of pydantic that was written as stars
 * NaN or infinity that was written as null
 * a field of a subclass that the declared class does not have
+* a key of a dict that a class of msgspec has no field for
 * a member of a union that is read as another member
 * a field that is read from another field, whose name is its alias
+
+A dataclass's field with init=False is not read back. If it would change, that is only a warning: it
+may be a cache or a client, as in programs that work.
 
 Not here: what shapes.py and plain.py check while they encode.
 Threading: pure functions.
@@ -26,9 +30,12 @@ from contextlib import suppress
 from math import isfinite
 from typing import Any, Final
 
+from marram.api.recipes.warning import warn_once
+
 _CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 """Finds the names that the json module makes of keys that are not strings."""
 _STARS: Final = "**********"
+_SCALARS: Final = frozenset((bool, bytes, float, int, str, type(None)))
 _SEQUENCES: Final = (list, tuple, deque, set, frozenset)  # a set in an untyped field becomes a list
 
 
@@ -48,16 +55,45 @@ def check_msgpack(
 
 def check_model(
     value: Any, data: bytes, decode: Callable[[bytes], Any], declared: Container[type] = ()
-) -> None:
-    """Check the JSON that pydantic or msgspec has written for a value.
+) -> Any:
+    """Check the JSON that pydantic or msgspec has written for a value; return what it reads as.
 
     declared: the classes that the codec's type names. Their objects must keep their class.
     """
     found = _read_back(data, decode)
-    if not _are_equal(value, found):
+    if not _are_same(value, found):
         _check_names(data.decode())
         for loss in _losses(value, found, declared):
             raise ValueError(loss)
+    return found
+
+
+def check_keys(given: Any, found: Any, path: str = "") -> None:
+    """Check that no dict has lost a key, as it does if msgspec converts it to a class."""
+    if not _are_equal(given, found):
+        for place, part, found_part in _parts(given, found):
+            if found_part is dataclasses.MISSING:
+                raise ValueError(
+                    f"{path}{type(found).__name__} has no field {place!r}: add it, or drop the key"
+                )
+            check_keys(part, found_part, f"{path}{place}: ")
+
+
+def unread_fields(kind: Any) -> list[str]:
+    """Return the fields that are part of a dataclass's value, but that __init__() does not take."""
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    return [field.name for field in fields if field.compare and not field.init]
+
+
+def check_unread_fields(given: Any, found: Any) -> None:
+    """Warn of each of unread_fields() that would change, if `given` comes back as `found`."""
+    for name in unread_fields(type(given)):
+        if not _are_equal(getattr(given, name, None), getattr(found, name, None)):
+            warn_once(
+                f"{type(given).__qualname__}.{name} may come back with another value, because a "
+                "field with init=False is not read from the store. Let __init__() take it, or "
+                "declare it with compare=False if it need not be stored"
+            )
 
 
 def _read_back(data: bytes, decode: Callable[[bytes], Any]) -> Any:
@@ -85,9 +121,27 @@ def _are_equal(one: Any, other: Any) -> bool:
     return False
 
 
+def _are_same(one: Any, other: Any) -> bool:
+    """Compare field by field, because a class's own == may skip some. False: they may differ."""
+    kind = type(one)
+    if kind is not type(other):
+        return False
+    if kind in _SCALARS:
+        return bool(one == other)
+    if kind is dict:
+        return _are_same([*one, *one.values()], [*other, *other.values()])
+    if kind in (list, tuple, set, frozenset) and _SCALARS.issuperset(map(type, one)):
+        return bool(one == other)
+    if kind in (list, tuple):
+        return len(one) == len(other) and all(map(_are_same, one, other))
+    if (fields := _fields_of(one)) is not None:
+        return _are_same(fields, _fields_of(other))
+    return not isinstance(one, (Mapping, *_SEQUENCES)) and _are_equal(one, other)
+
+
 def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
     """Describe what `given` has lost, if it comes back as `found`."""
-    if _are_equal(given, found):
+    if _are_same(given, found):
         return
     if isinstance(given, float):
         if found is None and not isfinite(given):
@@ -104,17 +158,22 @@ def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:
                 "the field"
             )
     elif isinstance(given, Set) and isinstance(found, Set):
+        equals = {item: item for item in found}
+        for item in filter(equals.__contains__, given):
+            yield from _losses(item, equals[item], declared)
         changed = found - given or {None}
         for item in given - found:
             if all(any(_losses(item, other, declared)) for other in changed):
                 yield from _losses(item, next(iter(changed)), declared)
     else:
+        if type(given) is type(found):
+            check_unread_fields(given, found)
         for place, part, found_part in _parts(given, found):
             if _is_read_from_another(given, place) and not _are_equal(part, found_part):
                 yield f"{place} has an alias that is another field's name: rename that field"
             elif found_part is not dataclasses.MISSING:
                 yield from (f"{place}: {loss}" for loss in _losses(part, found_part, declared))
-            else:
+            elif not isinstance(given, Mapping):  # a serializer may leave out a key on purpose
                 yield (
                     f"{type(given).__name__} would come back as {type(found).__name__}, without "
                     f"{place}: declare the subclass, for example in a union"
@@ -142,6 +201,10 @@ def _parts(given: Any, found: Any) -> Iterator[tuple[object, Any, Any]]:
         for name in fields:
             if name in found_fields or type(given) is not type(found):
                 yield name, fields[name], found_fields.get(name, dataclasses.MISSING)
+    elif isinstance(given, Mapping) and found_fields is not None:
+        members = _by_stored_name(found, found_fields)
+        for key, item in given.items():
+            yield key, item, members.get(key, dataclasses.MISSING)
     elif isinstance(found, Mapping):
         items = given if isinstance(given, Mapping) else fields or {}
         in_order = dict(zip(items, found.values(), strict=True)) if len(items) == len(found) else {}
@@ -150,10 +213,21 @@ def _parts(given: Any, found: Any) -> Iterator[tuple[object, Any, Any]]:
                 yield key, item, found[key]
             elif key in in_order:  # the key has become a string
                 yield key, item, in_order[key]
+            elif items is given and found.keys() < given.keys():
+                yield key, item, dataclasses.MISSING  # a TypedDict
     elif (
         isinstance(given, _SEQUENCES) and isinstance(found, _SEQUENCES) and len(given) == len(found)
     ):
         yield from zip(range(len(given)), given, found, strict=True)
+
+
+def _by_stored_name(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
+    """Return an object's fields under the names that they have in JSON, and a struct's tag."""
+    if not hasattr(value, "__struct_config__"):
+        return fields
+    config = value.__struct_config__
+    renamed = zip(value.__struct_encode_fields__, fields.values(), strict=True)
+    return {config.tag_field: config.tag, **dict(renamed)}
 
 
 def _fields_of(value: Any) -> dict[str, Any] | None:

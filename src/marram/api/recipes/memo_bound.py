@@ -5,7 +5,7 @@ Bound are the closure of each layer (memo_layers.py), the arguments of a partial
 form of an argument (memo_forms.py), or one of these:
 
     a function                  its name, defaults and bound values; if local, also its code
-    a class, a module           its name
+    a class, a module           its name; with a warning if the class is from a factory
     a view, collection, queue   its prefix, key or name
     a pattern, a deque ...      what the tables below say
     a handle, logger or lock    does not count; nor does a list or set that is only added to
@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import dis
 import inspect
-import warnings
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
@@ -32,9 +31,10 @@ from itertools import chain, pairwise, repeat
 from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from marram.api.recipes.memo_forms import NOTHING, Form, Forms, json_of, package_of
+from marram.api.recipes.memo_forms import NOTHING, Form, Forms, is_from_factory, json_of, package_of
 from marram.api.recipes.memo_layers import is_wrapper, layers_of, signature_of
 from marram.api.recipes.plain_classes import name_of
+from marram.api.recipes.warning import warn
 
 # These tables name a class by its package and its own name, so that none has to be imported.
 _LOCKS: Final = ("Barrier", "Condition", "Event", "Lock", "RLock", "Semaphore")
@@ -196,7 +196,7 @@ class BoundForms(Forms):
         self._own_cells: list[CellType] = []
         self._functions: list[Any] = []  # those that were met: they may refer to each other
         self._is_quiet = False
-        self._without_form: dict[str, str] = {}  # for each path, the name of its type
+        self._doubts: dict[str, str] = {}  # for each path that its form does not identify, why
 
     def of_own(self, bound: list[Bound]) -> list[list[Form]]:
         """Return ["", name, form] for each of the function's own bound values."""
@@ -216,20 +216,18 @@ class BoundForms(Forms):
         return is_changed
 
     def warn(self, function_name: str, silenced: set[str]) -> None:
-        """Warn once for each variable with parts that have no form, and add these to `silenced`."""
-        found = {path: kind for path, kind in self._without_form.items() if path not in silenced}
+        """Warn once for each variable with doubtful parts, and add these to `silenced`."""
+        found = {path: cause for path, cause in self._doubts.items() if path not in silenced}
         silenced.update(found)
         variables: dict[str, list[str]] = defaultdict(list)
         for path in found:
             variables[path.partition(".")[0]].append(path)
         for name, paths in variables.items():
             names = tuple(paths) if len(paths) <= _PATHS_MAX else (name,)
-            warnings.warn(
+            warn(
                 f"memoize() cannot tell the results of {function_name} apart by {paths[0]}, "
-                f"because {found[paths[0]]} has no key. If it does not affect the results, pass "
-                f"ignore={names!r}. If it does, also put what identifies it into version= or key=",
-                RuntimeWarning,
-                stacklevel=_level_of_user(),
+                f"because {found[paths[0]]}. If it does not affect the results, pass "
+                f"ignore={names!r}. If it does, also put what identifies it into version= or key="
             )
 
     def _variable(self, bound: Bound, path: str) -> list[Form]:
@@ -256,6 +254,8 @@ class BoundForms(Forms):
     def _other(self, value: Any, path: str) -> Form:
         kind = type(value)
         if issubclass(kind, type):
+            if is_from_factory(value):
+                self._from_factory(value, path)
             return ["class", name_of(value)]
         if kind in _BY_ITEMS:
             return [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
@@ -274,10 +274,13 @@ class BoundForms(Forms):
             return self._function(value, path)
         return self._unknown(value, path)
 
+    def _from_factory(self, kind: type, path: str) -> None:
+        self._doubts[path] = f"all classes from one factory have the name {name_of(kind)}"
+
     def _unknown(self, value: Any, path: str) -> Form:
         if self._is_quiet:
             return NOTHING
-        self._without_form[path] = name_of(type(value))
+        self._doubts[path] = f"{name_of(type(value))} has no key"
         return ["object", name_of(type(value))]
 
     def _function(self, function: Any, path: str) -> Form:
@@ -350,11 +353,3 @@ def _defaults_of(layer: Any, counted: Mapping[str, Any]) -> Iterator[Bound]:
 def _index(wanted: object, among: Sequence[object]) -> int | None:
     """Like list.index(), but by identity: == may be anything for a user's object."""
     return next((at for at, each in enumerate(among) if each is wanted), None)
-
-
-def _level_of_user() -> int:
-    """Return the stacklevel that makes the caller's warning point at the user's code."""
-    level, frame = 0, inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__", "").startswith("marram.api."):
-        level, frame = level + 1, frame.f_back
-    return level
