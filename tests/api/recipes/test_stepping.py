@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import marram
+from marram.api.client import step_calls
 from marram.api.recipes import leases
 from marram.api.recipes.stepping import Stepper
 from marram.commands.lock_steps import JOIN
@@ -137,6 +138,28 @@ def test_a_step_whose_reply_was_lost_is_undone(tmp_path, face, monkeypatch):
             ("taken", held.value, 1),
         ]
         assert [key for key, _ in db.scan(b"marram-locks/{x}/")] == [lock.key]
+
+
+def test_a_step_that_writes_is_not_run_again_after_a_lost_reply(running, monkeypatch):
+    read = step_calls._read
+
+    def lose_reply(replies):
+        monkeypatch.setattr(step_calls, "_read", read)
+        raise marram.OutcomeUnknown("the reply was lost")
+
+    with marram.connect(url_of(running)) as db:
+        jobs, lock = db.queue("x"), db.lock("x")
+        jobs.put_many(["completed", "in doubt", "untouched"])
+        job = jobs.take()
+        jobs._waited._requeue_at_ns = 2**63
+        with lock:
+            pass
+        for call in (job.done, lambda: jobs.take(timeout=0), lambda: lock.acquire(timeout=0)):
+            monkeypatch.setattr(step_calls, "_read", lose_reply)
+            with pytest.raises(marram.OutcomeUnknown):
+                call()
+        assert jobs.counts() == (2, 0, 0, 0)
+        assert lock.acquire(timeout=0)
 
 
 def test_a_user_without_the_command_is_refused_once_and_uses_transactions(running):

@@ -157,6 +157,6 @@ class KeyCalls(RemoteDB):
         try:
             return self._send(step_call(step, root, args, now_ms, wait_ms, home.timeout_s))
         except Error as error:
-            if is_declined(error, home.shards):
+            if is_declined(error, step, home.shards):
                 return None
             raise

@@ -19,6 +19,7 @@ from marram.errors import (
     InvalidArgument,
     Locked,
     NoReplicas,
+    OutcomeUnknown,
     ProtocolError,
     ReadOnly,
     ServerError,
@@ -50,8 +51,10 @@ def may_ask(shards: Shards) -> bool:
     return not shards.no_steps_until_ns or posix_env().monotonic_ns() > shards.no_steps_until_ns
 
 
-def is_declined(error: Error, shards: Shards) -> bool:
+def is_declined(error: Error, step: Step, shards: Shards) -> bool:
     """Whether a transaction may do what STEP was refused. If that will last, note it."""
+    if isinstance(error, OutcomeUnknown):  # a StoreFailed, but no refusal: rule write-sent-once
+        return not step.writes
     text = str(error) if isinstance(error, ServerError) else ""
     is_replica = isinstance(error, ReadOnly) and not isinstance(error, Redirected)
     is_denied = text.startswith("NOPERM")
