@@ -162,6 +162,28 @@ def test_a_step_that_writes_is_not_run_again_after_a_lost_reply(running, monkeyp
         assert lock.acquire(timeout=0)
 
 
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+def test_a_parked_acquire_keeps_its_place_if_its_connection_breaks(running, kind):
+    def acquire():
+        with marram.connect(url_of(running)) as db:
+            return db.lock("x").acquire(timeout=DEADLINE_S)
+
+    async def acquire_async():
+        async with marram.connect_async(url_of(running)) as db:
+            return await db.lock("x").acquire(timeout=DEADLINE_S)
+
+    with marram.connect(url_of(running)) as db, ThreadPoolExecutor(1) as thread:
+        with db.lock("x"), running.connect() as admin:
+            waiting = thread.submit(
+                acquire if kind == "threads" else lambda: asyncio.run(acquire_async())
+            )
+            until(lambda: parked(running), "the acquire to wait")
+            clients = admin.ask(b"CLIENT", b"LIST").splitlines()
+            (waiter,) = [line for line in clients if b"flags=b" in line]
+            admin.ask(b"CLIENT", b"KILL", b"ID", waiter.split()[0].removeprefix(b"id="))
+        assert waiting.result(DEADLINE_S)
+
+
 def test_a_user_without_the_command_is_refused_once_and_uses_transactions(running):
     rules = [*next(iter(documented_rules().values())), "-step"]
     with marram.connect(url_of_user(running, rules)) as db, ThreadPoolExecutor(1) as thread:

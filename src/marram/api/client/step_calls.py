@@ -43,7 +43,9 @@ def step_call(
     wait_ms = wait_ms and min(wait_ms, wait_ms_of(timeout_s))
     command = [b"STEP", root, step.name, b"%d" % now_ms, b"%d" % wait_ms]
     command += [arg if isinstance(arg, bytes) else b"%d" % arg for arg in args]
-    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, step.writes, False, root))
+    # A parked read counts as a write. Its broken connection then ends only this wait.
+    writes = step.writes or wait_ms > 0
+    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, writes, False, root))
 
 
 def may_ask(shards: Shards) -> bool:
