@@ -1,4 +1,4 @@
-"""A queue's worker outlives a restart of its server."""
+"""A queue's worker, and a lock's waiter, outlive a restart of its server."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 
 import marram
 from tests.api.client.postgres_server import postgres
+from tests.e2e.cluster import until
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, serving
 
@@ -71,3 +72,17 @@ def test_closing_the_handle_ends_the_wait_for_the_server(server, warned):
         assert warned.wait(DEADLINE_S)
         db.close()
         assert isinstance(taken.exception(DEADLINE_S), marram.Closed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("server", ["marram"], indirect=True)
+def test_a_locks_waiter_waits_for_its_server_while_its_place_lasts(server):
+    url, away = server
+    with ThreadPoolExecutor(2) as threads, marram.connect(url, timeout=2) as db:
+        with db.lock("x"):
+            patient = threads.submit(db.lock("x").acquire)
+            hasty = threads.submit(db.lock("x", ttl=1).acquire)
+            until(lambda: len(list(db.scan(b"marram-locks/{x}/"))) == 3, "both to wait")
+            with away():
+                assert isinstance(hasty.exception(DEADLINE_S), marram.ConnectionLost)
+        assert patient.result(DEADLINE_S)

@@ -24,19 +24,21 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Self
 
-from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, countdown, done
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
 from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.lock_keys import FLOOR, counter_of, is_sweep_due, read_floor, sweep
 from marram.api.recipes.retry import run
 from marram.api.recipes.stepping import Stepper
 from marram.commands.lock_steps import BEGIN, FIRST, JOIN, LEAVE, TURN, entry_of
 from marram.errors import (
+    ConnectionLost,
     CrossSlot,
     Error,
     InvalidArgument,
     InvalidType,
     Locked,
     LockLost,
+    NotLeader,
     OutcomeUnknown,
     ServerError,
     StoreFull,
@@ -185,8 +187,22 @@ class AsyncLock:
                 return False
             else:
                 wait_s = min(time_left(), self._ttl_s / 3)
-                found = await self._steps.run_or_wait(TURN, (entry.owner, entry.token), wait_s)
+                found = await self._turn(entry, wait_s, time_left)
         return True
+
+    async def _turn(
+        self, entry: _Entry, wait_s: float, time_left: Callable[[], float]
+    ) -> list[bytes] | None:
+        """Run the step turn(). While the server is away, keep trying for as long as a TTL lasts."""
+        ttl_left, pause_s = countdown(self._ttl_s), backoff(0.05, 1.0)
+        while True:
+            try:
+                return await self._steps.run_or_wait(TURN, (entry.owner, entry.token), wait_s)
+            except (ConnectionLost, NotLeader):
+                left_s, wait_s = min(time_left(), ttl_left()), 0
+                if left_s <= 0:
+                    raise
+                await pause(self._db, min(left_s, pause_s()))
 
     async def _join(self, entry: _Entry) -> list[bytes]:
         """On a full store, first delete the counters that may have filled it."""
