@@ -214,12 +214,12 @@ class Results:
         import asyncio
 
         in_thread = asyncio.to_thread(lambda: finished(work(self._db, *args)))
-        work = asyncio.get_running_loop().create_task(in_thread)
+        task = asyncio.get_running_loop().create_task(in_thread)
         try:
-            return await asyncio.shield(work)
+            return await asyncio.shield(task)
         except asyncio.CancelledError:  # the thread runs on; wait, so that cleanup comes after it
             with suppress(Exception):
-                await work
+                await task
             raise
 
 
