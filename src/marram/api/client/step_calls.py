@@ -19,6 +19,7 @@ from marram.errors import (
     InvalidArgument,
     Locked,
     NoReplicas,
+    OutcomeUnknown,
     ProtocolError,
     ReadOnly,
     ServerError,
@@ -42,7 +43,9 @@ def step_call(
     wait_ms = wait_ms and min(wait_ms, wait_ms_of(timeout_s))
     command = [b"STEP", root, step.name, b"%d" % now_ms, b"%d" % wait_ms]
     command += [arg if isinstance(arg, bytes) else b"%d" % arg for arg in args]
-    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, step.writes, False, root))
+    # A parked read counts as a write. Its broken connection then ends only this wait.
+    writes = step.writes or wait_ms > 0
+    return tuple.__new__(Parking if wait_ms else Call, ([command], _read, writes, False, root))
 
 
 def may_ask(shards: Shards) -> bool:
@@ -50,8 +53,10 @@ def may_ask(shards: Shards) -> bool:
     return not shards.no_steps_until_ns or posix_env().monotonic_ns() > shards.no_steps_until_ns
 
 
-def is_declined(error: Error, shards: Shards) -> bool:
+def is_declined(error: Error, step: Step, shards: Shards) -> bool:
     """Whether a transaction may do what STEP was refused. If that will last, note it."""
+    if isinstance(error, OutcomeUnknown):  # a StoreFailed, but no refusal: rule write-sent-once
+        return not step.writes
     text = str(error) if isinstance(error, ServerError) else ""
     is_replica = isinstance(error, ReadOnly) and not isinstance(error, Redirected)
     is_denied = text.startswith("NOPERM")
