@@ -32,7 +32,8 @@ TABLE = [
     (FULL, Evict(40, 40), Evict(0, 40)),
     (Figures(held_bytes=9000), Evict(50, 2650), Evict(0, 2650)),
     (FULL._replace(evictable_bytes=39), (Refuse, LimitReached), Evict(0, 40)),
-    (FULL._replace(evictable_bytes=39, is_exact=False), (Wait, LimitReached), Evict(0, 40)),
+    (FULL._replace(is_exact=False), Admit(0), Admit(0)),
+    (Figures(held_bytes=9000, is_exact=False), (Wait, LimitReached), (Wait, LimitReached)),
     (Figures(disk_error="full"), (Refuse, StoreFull), Admit(100)),
     (Figures(disk_error="full", is_freeing=True), (Wait, NoRoomYet), Admit(100)),
 ]

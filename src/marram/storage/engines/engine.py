@@ -255,6 +255,9 @@ class Engine:
         """Whether the last bounded_bytes() was exact. If not, further calls make it so."""
         return True
 
+    def weigh_more(self, size_bytes: int) -> None:
+        """Measure this much more, on the way to is_weighed(). Needs the lock. Raises OSError."""
+
     def throttle(self) -> float:
         """Return how far its background work is behind: from 0.0, not at all, to 1.0, too far."""
         return 0.0

@@ -196,8 +196,8 @@ class Store(StoreAccess):
         self.engine.open(self.checkpointer.context, self.group_commit.fail)
         self.reserve.open()
         if self.room.max_bytes:
-            with self.lock, contextlib.suppress(OSError):  # warns if the store is above its limit
-                self.room.keep_up(self.engine)
+            with self.lock, contextlib.suppress(OSError):
+                self.room.open(self.engine)
 
     def set_address(self, address: str) -> None:
         """Record in LOCK where this store is served, for processes that find it locked."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from random import Random
 
 import pytest
@@ -12,6 +14,7 @@ from marram.errors import StoreFull
 from marram.foundation.coding.batch import Batch, delete_range, patch, put, swap
 from marram.foundation.coding.entry import entry_of
 from marram.storage.engines.lsm import weights
+from marram.storage.store.write.writer import Writer
 from tests.depth import SEED, deep
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import engine_of, freeze, open_lsm
@@ -91,36 +94,110 @@ def test_a_small_range_deletion_needs_no_scan() -> None:
         assert engine_of(db).is_weighed()
 
 
-@pytest.mark.usefixtures("in_slices")
-@pytest.mark.parametrize("eviction", ["none", "lru"])
-def test_an_estimate_that_is_too_high_refuses_nothing_and_evicts_little(eviction: str) -> None:
+def filled(count: int, garbage_bytes: int = 0) -> MemoryEnv:
+    """Return a disk with a closed store, which has so many rows of 100 bytes."""
     env, random = MemoryEnv(), Random(1)
     with open_lsm(env) as db:
-        db.put_many({b"%03d" % number: b"" for number in range(200)})
-        db.put(b"large", random.randbytes(500_000))
+        db.put_many({b"%04d" % number: random.randbytes(96) for number in range(count)})
+        db.put(b"garbage", random.randbytes(garbage_bytes))
         db.checkpoint()
-        db.delete(b"large")
-    with open_lsm(env, max_bytes=100_000, eviction=eviction) as db:
-        assert not engine_of(db).is_weighed()
-        db.put(b"new", random.randbytes(20))
-        assert len(db) > (200 if eviction == "none" else 180)
+        db.delete(b"garbage")
+    return env
+
+
+@pytest.mark.usefixtures("in_slices")
+@pytest.mark.parametrize("eviction", ["none", "lru"])
+@pytest.mark.parametrize("may_block", [False, True])
+@pytest.mark.parametrize("garbage_bytes", [40_000, 500_000])
+def test_an_estimate_that_is_too_high_refuses_nothing_and_evicts_nothing(
+    eviction: str, may_block: bool, garbage_bytes: int
+) -> None:
+    with open_lsm(filled(650, garbage_bytes), max_bytes=100_000, eviction=eviction) as db:
+        db.store.writer.may_block = may_block
+        for number in range(30):
+            db.put(b"new%d" % number, bytes(1000))
+        assert len(db) == 680
         with pytest.raises(StoreFull):
             db.put(b"too large", bytes(100_000))
 
 
 @pytest.mark.usefixtures("in_slices")
-def test_on_an_estimate_no_more_is_evicted_than_is_written() -> None:
-    env = MemoryEnv()
-    with open_lsm(env) as db:
-        db.put_many({b"%04d" % number: b"" for number in range(1500)})
-        db.put(b"large", Random(1).randbytes(500_000))
-        db.checkpoint()
-        db.delete(b"large")
-    with open_lsm(env, max_bytes=100_000, eviction="lru") as db:
+def test_a_stale_size_evicts_nothing_after_a_large_range_deletion() -> None:
+    with open_lsm(filled(990), max_bytes=100_000, eviction="lru") as db:
+        db.store.write(Batch(None, [delete_range(0, b"0650", None)]))
+        for number in range(30):
+            db.put(b"new%d" % number, bytes(1000))
+        assert len(db) == 680
+
+
+@pytest.mark.usefixtures("in_slices")
+@pytest.mark.parametrize("eviction", ["none", "lru"])
+@pytest.mark.parametrize("in_units", [False, True])
+def test_a_full_store_is_measured_before_it_has_grown_by_a_sixteenth(
+    eviction: str, in_units: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    with open_lsm(filled(1000), max_bytes=100_000, eviction=eviction) as db:
+        writer, written = db.store.writer, 0
+        writer.may_block = False
+        while not engine_of(db).is_weighed():
+            with suppress(StoreFull), unit(writer) if in_units else nullcontext():
+                writer.write(Batch(None, [put(0, b"new%d" % written, bytes(1000))]))
+            written += 1
+        db.store.evict()
+        assert 1 < written <= 7
+        assert "the store holds" not in caplog.text, "it was within its limit when it was opened"
+
+
+@contextmanager
+def unit(writer: Writer) -> Iterator[None]:
+    writer.begin_unit(2000)
+    try:
+        yield
+    finally:
+        writer.end_unit()
+
+
+@pytest.mark.usefixtures("in_slices")
+def test_a_store_that_is_always_closed_before_it_is_measured_stays_bounded() -> None:
+    env = filled(1000)
+    for number in range(30):
+        with open_lsm(env, max_bytes=100_000, eviction="lru") as db:
+            db.put(b"new%d" % number, bytes(1000))
+            assert scanned_bytes(db) < 115_000
+
+
+@pytest.mark.usefixtures("in_slices")
+def test_a_store_whose_scan_is_always_restarted_by_range_deletions_stays_bounded() -> None:
+    with open_lsm(filled(1000), max_bytes=100_000, eviction="lru") as db:
+        for number in range(30):
+            db.put_many({b"tiny%d" % tiny: b"" for tiny in range(10)})
+            db.store.write(Batch(None, [delete_range(0, b"tiny", None)]))
+            db.put(b"new%d" % number, bytes(1000))
+            assert scanned_bytes(db) < 115_000
+
+
+@pytest.mark.usefixtures("in_slices")
+def test_without_eviction_a_write_waits_for_the_exact_size_of_a_full_store() -> None:
+    with open_lsm(filled(1000), max_bytes=100_000) as db, pytest.raises(StoreFull):
         db.put(b"new", b"value")
 
+
+@pytest.mark.usefixtures("in_slices")
+def test_a_large_store_far_above_its_limit_opens_whole_with_a_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    with open_lsm(filled(1000), max_bytes=50_000, eviction="lru") as db:
+        assert "the store holds 100000 bytes" in caplog.text
+        assert len(db) == 1000
+
+
+@pytest.mark.usefixtures("in_slices")
+def test_an_idle_server_measures_a_store_that_seems_too_large_and_then_evicts() -> None:
+    with open_lsm(filled(1000), max_bytes=95_000, eviction="lru") as db:
         assert not engine_of(db).is_weighed()
-        assert db.stats()["eviction"]["evicted_keys"] <= 3
+        while db.store.evict():
+            pass
+        assert 94_000 < scanned_bytes(db) <= 95_000
 
 
 @pytest.mark.parametrize("is_over", [False, True])

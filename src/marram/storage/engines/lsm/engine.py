@@ -322,6 +322,10 @@ class LsmEngine(BatchEngine):
         """See Engine."""
         return self.weights.is_exact()
 
+    def weigh_more(self, size_bytes: int) -> None:
+        """See Engine."""
+        self.weights.advance(size_bytes)
+
     def throttle(self) -> float:
         """Return how much to slow writers down; at 1.0 they wait for a flush or a compaction."""
         tree = self.map.tree

@@ -7,7 +7,7 @@ read, because its pointer has its size.
 
 No file has the total, so a keyspace is scanned after the store was opened, and after the deletion
 of a large range. A small keyspace is scanned at once. A large one is scanned a slice for each call
-of live_bytes(), and has an estimate until the scan's cursor reaches the end:
+of live_bytes(), and by advance(). It has an estimate until the scan's cursor reaches the end:
 
     keys below the cursor    were scanned, and later changes of them are added to the scan's sum
     the other keys           will be scanned as they are then, so their changes are not added
@@ -97,7 +97,7 @@ class Weights:
         self._raw_bytes: dict[int, int] = {}  # the uncompressed size of each file, by its number
 
     def follow_limit(self, limit_bytes: int) -> None:
-        """Keep the first estimate within this limit. With 0, stop keeping the totals."""
+        """Note the store's limit. With 0, stop keeping the totals."""
         self.limit_bytes = limit_bytes
         if not limit_bytes:
             self.forget()
@@ -134,6 +134,14 @@ class Weights:
                 active_bytes -= active.tallies[physical].tombstone_bytes
                 self._keep_count(physical)
         return active_bytes + round(max(0, total_bytes - active_bytes) * self._compression())
+
+    def advance(self, size_bytes: int) -> None:
+        """Scan until this much more is weighed, or the scans have ended. Raises OSError."""
+        self.live_bytes()  # which begins the scans, and settles the last batch
+        raw_bytes = size_bytes / self._compression()
+        for physical, account in enumerate(self.accounts):
+            while account.cursor is not None and raw_bytes > 0:
+                raw_bytes -= self._scan(physical, account)
 
     def weigh(self, physical: int, key: bytes) -> tuple[int, int] | None:
         """See contract.Space.weigh()."""
@@ -219,8 +227,8 @@ class Weights:
         except _UNREADABLE:
             return 0
 
-    def _scan(self, physical: int, account: Account) -> None:
-        """Weigh the next slice of a keyspace, or the rest of a small one."""
+    def _scan(self, physical: int, account: Account) -> int:
+        """Weigh the next slice of a keyspace, or the rest of a small one; return its weight."""
         map_ = self._map
         limit = _AT_ONCE if map_.about(physical)[0] < _AT_ONCE else SLICE_KEYS
         assert account.cursor is not None
@@ -231,20 +239,22 @@ class Weights:
         except _UNREADABLE as error:
             _logger.warning("max_bytes limits an estimate of the data's size: %s", error)
             account.cursor = None
-            return
-        size_bytes = account.scanned_bytes + sum([_weight(key, entry) for key, entry in rows])
+            return 0
+        size_bytes = sum([_weight(key, entry) for key, entry in rows])
+        account.scanned_bytes += size_bytes
         if len(rows) < limit:
-            account.total_bytes, account.cursor = size_bytes, None
+            account.total_bytes, account.cursor = account.scanned_bytes, None
         else:
-            account.scanned_bytes, account.cursor = size_bytes, rows[-1][0] + b"\0"
+            account.cursor = rows[-1][0] + b"\0"
+        return size_bytes
 
     def _estimates(self) -> list[Account]:
         """Return accounts in which each key has the average size of a row.
 
-        The average includes garbage, so it may be far too high. Their sum is therefore the limit at
-        most: no more is evicted than is written, until the scans have ended.
+        The average includes garbage, so it may be far too high.
         """
-        tree, ratio = self._map.tree, self._compression()
+        tree = self._map.tree
+        self._compression()  # which reads the files' uncompressed sizes
         rows = tree.version.rows - sum([level.tombstones for level in tree.version.occupied])
         size_bytes = sum(self._raw_bytes.values())
         for memtable in tree.memtables:
@@ -252,8 +262,7 @@ class Weights:
                 rows += len(space.map) - tally.tombstones
                 size_bytes += space.data_bytes
         keys = [counts.estimate(tree, self._map.table_counts, n)[0] for n in range(KEYSPACES)]
-        row_bytes = min(size_bytes / max(1, rows), self.limit_bytes / ratio / max(1, sum(keys)))
-        return [Account(int(count * row_bytes)) for count in keys]
+        return [Account(count * size_bytes // max(1, rows)) for count in keys]
 
     def _compression(self) -> float:
         """Return the size of the files as a share of that of their contents; 1.0 at most."""

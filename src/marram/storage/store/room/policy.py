@@ -10,7 +10,12 @@ judge() decides what happens to a batch:
 
 Rule admitted-batches-fit: a batch that adds data is admitted only if the store is within max_bytes
 once its victims are deleted. A store that was above its limit before does not grow. No key is
-evicted for a batch that is refused.
+evicted for a batch that is refused. The next rule is the exception.
+
+Rule estimates-take-nothing: while the size is an estimate, no key is evicted and no batch is
+refused for it, because the store may be well within its limit. The engine's scan for the exact size
+goes SCAN_FACTOR times as fast as batches add data, which bounds the excess. But each restart or
+large range deletion begins it again, so with an estimate far above the limit, batches wait for it.
 
 Rule refuse-last: a batch is refused only if no step that is running or due can make room for it:
 a checkpoint, a compaction, or the end of the engine's scan for its exact size. Otherwise it waits.
@@ -44,6 +49,10 @@ LEFT_FREE_BYTES: Final = 16 * 1024
 COPIES: Final = 4
 """New data takes room so many times: in the log, in a flush, and in the reserve for both."""
 
+SCAN_FACTOR: Final = 16
+"""While the size is an estimate, a batch has so many times its own size measured."""
+
+_FAR_SHARE: Final = 8  # an estimate is far above the limit if it is this share more
 _BASE_BYTES: Final = 2 * PIECE_BYTES
 _CREDIT_SHARE: Final = 64  # the size is asked for again after this share of the limit at most
 _ROOMY_SHARE: Final = 16
@@ -146,10 +155,13 @@ def judge(rules: Rules, figures: Figures, added_bytes: int, frees_room: bool) ->
     if added_bytes > limit:
         return Refuse(LimitReached(f"the write has {added_bytes} bytes, and max_bytes is {limit}"))
     needed_bytes = 0 if frees_room else max(0, min(excess_bytes, added_bytes))
+    if not figures.is_exact:
+        may_be_refused = needed_bytes > 0 and rules.eviction == "none"
+        is_far_above = excess_bytes > limit // _FAR_SHARE
+        return Wait(limit_error(rules, added_bytes)) if may_be_refused or is_far_above else Admit()
     if needed_bytes <= figures.evictable_bytes:
         return Evict(needed_bytes, excess_bytes)
-    error = limit_error(rules, added_bytes)
-    return Refuse(error) if figures.is_exact else Wait(error)
+    return Refuse(limit_error(rules, added_bytes))
 
 
 def limit_error(rules: Rules, added_bytes: int) -> LimitReached:

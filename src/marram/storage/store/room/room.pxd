@@ -24,6 +24,7 @@ cdef class Room:
     cdef GroupCommit _group_commit
     cdef LogWriter _probed_log
     cdef long long _credit_bytes, _unit_bytes, _probed_until, _exceeded_ms, _exceeded_since_ms
+    cdef long long _unweighed_bytes
     cdef bint _is_weighed
 
     @cython.locals(size_bytes="long long")

@@ -48,6 +48,7 @@ from marram.storage.store.removal.key_usage import KeyUsage
 from marram.storage.store.room.freeing import frees_room
 from marram.storage.store.room.pace import Pace
 from marram.storage.store.room.policy import (
+    SCAN_FACTOR,
     Admit,
     Evict,
     Figures,
@@ -133,6 +134,7 @@ class Room:
         "_probed_until",
         "_reserve",
         "_unit_bytes",
+        "_unweighed_bytes",
         "evicted_keys",
         "eviction",
         "has_log_grown",
@@ -174,6 +176,7 @@ class Room:
         self._probed_log: LogWriter | None = None  # there was memory for the batches of this log
         self._probed_until = 0  # up to this offset
         self._is_weighed = False  # the store's exact size has been known since it was opened
+        self._unweighed_bytes = 0  # added before that; an excess of this size needs no warning
         self._exceeded_since_ms = 0
         self._exceeded_ms = 0
 
@@ -185,6 +188,15 @@ class Room:
         self.eviction.follow(rules)
         engine.follow_limit(rules.max_bytes)
         self.cancel_credit()
+
+    def open(self, engine: Engine) -> None:
+        """Warn if the store is above its limit, as far as that is known. Raises OSError.
+
+        It waits for the exact size if a write would, because a write on an event loop cannot.
+        """
+        if isinstance(judge(self.rules, self._figures(engine), 0, False), Wait):
+            self._finish_scan(engine)
+        self.eviction.keep_up(engine)
 
     def cancel_credit(self) -> None:
         """Have the next batch judged: the store's size may have changed without admit()."""
@@ -242,19 +254,22 @@ class Room:
     def shrink(self, writer: Deleter) -> bool:
         """If the store is over its limit, evict what the last unit has added, and some keys more.
 
-        Returns whether more should follow.
+        Returns whether more should follow. While the excess is an estimate, it only measures.
         """
         added_bytes, self._unit_bytes = self._unit_bytes, 0
+        if self.max_bytes and added_bytes:
+            self._scan_for(writer.engine, added_bytes)
         if not self.max_bytes or self.rules.eviction == "none":
             return False
         figures = self._figures(writer.engine)
         excess_bytes = figures.held_bytes - self.max_bytes
         if excess_bytes <= 0:
             return False
+        if not figures.is_exact:
+            return True
         self._credit_bytes = 0
         wanted = Evict(min(added_bytes, excess_bytes), excess_bytes)
-        most = _AT_ONCE if figures.is_exact else 0
-        victims, size_bytes = self.eviction.choose(writer.engine, wanted, most, ())
+        victims, size_bytes = self.eviction.choose(writer.engine, wanted, _AT_ONCE, ())
         return self._delete(writer, victims) and size_bytes < excess_bytes
 
     def keep_up(self, engine: Engine) -> None:
@@ -270,14 +285,14 @@ class Room:
         engine = writer.engine
         self._credit_bytes = 0
         self.eviction.keep_up(engine)
+        self._scan_for(engine, most_bytes)
         # As if it replaced nothing, which needs no lookups.
         verdict = judge(self.rules, self._figures(engine), most_bytes, False)
         if not isinstance(verdict, Admit):
             verdict = self._plan(writer, batch)
         # An event loop cannot wait for the exact size. An estimate refuses nothing, so it goes on.
         if isinstance(verdict, Wait) and writer.may_block:
-            while not self._figures(engine).is_exact:
-                self._env.pause()
+            self._finish_scan(engine)
             verdict = self._plan(writer, batch)
         if isinstance(verdict, Refuse):
             self.pace.compact_expired()
@@ -299,8 +314,7 @@ class Room:
             verdict = judge(rules, figures, added_bytes, may_exceed)
         if not isinstance(verdict, Evict):
             return verdict
-        most = KEYS_MAX if figures.is_exact else 0  # an estimated excess may be none
-        victims, size_bytes = self.eviction.choose(engine, verdict, most, spared)
+        victims, size_bytes = self.eviction.choose(engine, verdict, KEYS_MAX, spared)
         if size_bytes < verdict.needed_bytes:
             figures = figures._replace(evictable_bytes=size_bytes)
         else:
@@ -308,10 +322,20 @@ class Room:
             figures = figures._replace(held_bytes=figures.held_bytes - size_bytes)
         return judge(rules, figures, added_bytes, may_exceed)
 
+    def _scan_for(self, engine: Engine, added_bytes: int) -> None:
+        """Keep the engine's scan for the exact size ahead of a batch that adds this much."""
+        if not engine.is_weighed():
+            self._unweighed_bytes += added_bytes
+            engine.weigh_more(SCAN_FACTOR * added_bytes)
+
+    def _finish_scan(self, engine: Engine) -> None:
+        while not self._figures(engine).is_exact:
+            self._env.pause()
+
     def _figures(self, engine: Engine) -> Figures:
         """Ask the engine for the store's size, and note when it goes over or below the limit."""
         held_bytes, is_exact = engine.bounded_bytes(), engine.is_weighed()
-        is_over = 0 < self.max_bytes < held_bytes
+        is_over = is_exact and 0 < self.max_bytes < held_bytes
         if is_over and not self._exceeded_since_ms:
             self._exceeded_since_ms = self._now_ms()
         elif self._exceeded_since_ms and not is_over:
@@ -319,7 +343,7 @@ class Room:
             self._exceeded_since_ms = 0
         if is_exact and not self._is_weighed:
             self._is_weighed = True
-            if is_over:
+            if is_over and held_bytes - self._unweighed_bytes > self.max_bytes:
                 _logger.warning(
                     "the store holds %d bytes, and max_bytes is %d: writes will %s",
                     held_bytes,
