@@ -12,7 +12,7 @@ import pytest
 from marram.api.embedded.db import DB
 from marram.errors import StoreFull
 from marram.foundation.coding.batch import Batch, delete_range, patch, put, swap
-from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.entry import deadline_of, entry_of
 from marram.storage.engines.lsm import weights
 from marram.storage.store.write.writer import Writer
 from tests.depth import SEED, deep
@@ -38,6 +38,13 @@ def total_bytes(db: DB) -> int:
     engine = engine_of(db)
     engine.bounded_bytes()
     return sum(account.total_bytes for account in engine.weights.accounts)
+
+
+def assert_counts_are_right(db: DB) -> None:
+    engine = engine_of(db)
+    for space in engine.spaces[:2]:
+        deadlines = [deadline_of(entry) for _, entry in space.rows(b"", None, 10**6, False)]
+        assert engine.map.count(space.number) == (len(deadlines), sum(map(bool, deadlines)))
 
 
 def change(db: DB, env: MemoryEnv, random: Random) -> None:
@@ -79,6 +86,8 @@ def test_the_total_is_exact_after_any_history(seed: int) -> None:
                     if engine_of(db).is_weighed():
                         assert found == scanned_bytes(db)
                         compared += 1
+                if random.random() < 0.1:
+                    assert_counts_are_right(db)
     assert compared > 50
 
 
@@ -92,6 +101,38 @@ def test_a_small_range_deletion_needs_no_scan() -> None:
 
         assert total_bytes(db) == 196 * 8
         assert engine_of(db).is_weighed()
+
+
+@pytest.mark.usefixtures("in_slices")
+def test_a_key_that_was_weighed_needs_no_second_lookup_for_the_count() -> None:
+    with open_lsm(filled(100), **ROOMY) as db:
+        db.put_many({b"0007": b"", b"new": b""})
+        db.delete(b"0003")
+        total_bytes(db)
+
+        assert engine_of(db).map.tree.active.tallies[0].unsure_count <= 1  # the replayed deletion
+        assert len(db) == 100
+
+
+def test_a_weighed_row_that_a_compaction_then_removes_is_subtracted_once() -> None:
+    env = MemoryEnv()
+    with open_lsm(env, **ROOMY) as db:
+        db.put_many({b"key": b"old", b"other": b"old"}, ttl=1)
+        db.checkpoint()
+        env.advance(2000)
+        db.put(b"key", b"new")
+        engine_of(db).compact(None, None)
+
+        assert total_bytes(db) == 6
+        assert_counts_are_right(db)
+
+
+def test_a_write_that_interrupts_a_count_does_not_wait_for_it() -> None:
+    with open_lsm(**ROOMY) as db:
+        db.put(b"first", b"")
+        with engine_of(db).map.counting:  # as a signal handler finds it
+            db.put(b"second", b"")
+        assert len(db) == 2
 
 
 def filled(count: int, garbage_bytes: int = 0) -> MemoryEnv:

@@ -8,7 +8,8 @@ A write can't afford to look its key up in the tables. So a key that enters a me
 new, and is *unsure*. When the count is asked for, the unsure keys are looked up and the tallies are
 corrected. A flush looks them up too, if the keyspace has few or the count was asked for
 since the last flush. Otherwise the count becomes unknown, and the next request counts all keys,
-once. resolve() does all of this at once, and recount.py does it in pieces.
+once. resolve() does all of this at once, and recount.py does it in pieces. In a store with a limit,
+each write does look its keys up, and weights.py corrects the tally with what it finds.
 
 `table_counts` and each tally have to be right by themselves, not only in their sum. A flush writes
 `table_counts` to the manifest, and recovery replays the log on top of that.

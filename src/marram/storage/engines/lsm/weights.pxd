@@ -3,7 +3,8 @@
 cimport cython
 
 from marram.storage.engines.lsm.map cimport LsmMap
-from marram.storage.engines.lsm.memtable.memtable cimport Memtable
+from marram.storage.engines.lsm.memtable.memtable cimport Memtable, Tree
+from marram.storage.engines.lsm.memtable.tally cimport Tally
 
 
 cdef Py_ssize_t _weight(bytes key, entry) except -1
@@ -22,7 +23,7 @@ cdef class Weights:
     cdef readonly list accounts
     cdef public bint is_applied
     cdef LsmMap _map
-    cdef dict _before, _raw_bytes
+    cdef dict _before, _older, _raw_bytes
     cdef readonly object limit_bytes
     cdef object _ratio, _ratio_of
 
@@ -35,9 +36,13 @@ cdef class Weights:
     )
     cpdef live_bytes(self)
 
+    @cython.locals(tree=Tree)
     cpdef note(self, Py_ssize_t physical, bytes key)
 
     @cython.locals(account=Account, physical=Py_ssize_t, key=bytes)
     cdef _settle(self)
+
+    @cython.locals(tally=Tally, physical=Py_ssize_t, key=bytes, older=dict)
+    cdef _correct_counts(self)
 
     cdef Py_ssize_t _weight_now(self, Py_ssize_t physical, bytes key) except -1

@@ -3,7 +3,7 @@
 Each physical keyspace has a running total. Before a batch is applied, its keys are weighed as they
 are; afterwards they are weighed again, and the difference is added. Flushes and compactions leave
 the total as it is, except for the expired rows that a compaction removes. A value in a blob is not
-read, because its pointer has its size.
+read, because its pointer has its size. These lookups also correct the count of keys (counts.py).
 
 No file has the total, so a keyspace is scanned after the store was opened, and after the deletion
 of a large range. A small keyspace is scanned at once. A large one is scanned a slice for each call
@@ -15,7 +15,7 @@ of live_bytes(), and by advance(). It has an estimate until the scan's cursor re
 The totals are of uncompressed bytes. What is not in the active memtable counts as much less as the
 files are smaller than their contents.
 
-Not here: what happens at the limit (store/room/), and the number of keys (counts.py).
+Not here: what happens at the limit (store/room/).
 Threading: under the store's lock, unless a method says otherwise.
 """
 
@@ -78,6 +78,7 @@ class Weights:
     __slots__ = (
         "_before",
         "_map",
+        "_older",
         "_ratio",
         "_ratio_of",
         "_raw_bytes",
@@ -92,6 +93,8 @@ class Weights:
         self._map = map_
         self.limit_bytes: int = 0
         self._before: dict[tuple[int, bytes], int] = {}  # the weights of the noted keys
+        # For those that are new to the active memtable: their deadlines; -1 if they are missing.
+        self._older: dict[tuple[int, bytes], int] = {}
         self._ratio = 1.0
         self._ratio_of: ref[Version] | None = None  # weakly: rule files-outlive-versions
         self._raw_bytes: dict[int, int] = {}  # the uncompressed size of each file, by its number
@@ -104,7 +107,7 @@ class Weights:
 
     def forget(self) -> None:
         """Drop the totals, as when all data was replaced."""
-        self.accounts, self._before = [], {}
+        self.accounts, self._before, self._older = [], {}, {}
         self._ratio_of, self._raw_bytes = None, {}
 
     # -- asking ----------------------------------------------------------------------------------
@@ -160,8 +163,17 @@ class Weights:
         if self.is_applied:
             self._settle()
         place = (physical, key)
-        if place not in self._before:
-            self._before[place] = self._weight_now(physical, key)
+        if place in self._before:
+            return
+        tree = self._map.tree
+        entry = tree.active.get(physical, key)
+        if entry is None:
+            try:
+                entry = self._map.get_older(tree, 0, physical, key, False)
+                self._older[place] = -1 if entry is None or entry is DELETED else deadline_of(entry)
+            except _UNREADABLE:
+                pass
+        self._before[place] = _weight(key, entry)
 
     def note_range(self, physical: int, start: bytes, stop: bytes | None) -> None:
         """note() the keys of a range. If they are many, the keyspace is scanned again instead."""
@@ -191,6 +203,8 @@ class Weights:
 
     def take_expired(self, rows: Sequence[bytes], weights: list[int]) -> None:
         """Subtract the rows that a compaction removes. weights: from weigh_expired()."""
+        if rows:  # note() may have found one of them
+            self._older = {}
         if not self.accounts or len(weights) < len(rows):  # the totals were begun since
             self.forget()
             return
@@ -211,7 +225,23 @@ class Weights:
             physical, key = place
             account = self.accounts[physical]
             account.add(key, self._weight_now(physical, key) - self._before.pop(place))
+        if self._older:
+            self._correct_counts()
         self.is_applied = False
+
+    def _correct_counts(self) -> None:
+        """Use the lookups of note() for the count of keys too, so that no flush repeats them."""
+        older, self._older = self._older, {}
+        if self._map.counting.locked():  # perhaps by a count that a signal handler has interrupted
+            return
+        with self._map.counting:
+            for (physical, key), deadline_ms in older.items():
+                tally = self._map.tree.active.tallies[physical]
+                # After a range deletion a recount relies on the new keys staying unsure.
+                if not tally.is_unknown and tally.is_unsure(key):
+                    tally.make_sure(key)
+                    if deadline_ms >= 0:
+                        tally.correct(-1, -1 if deadline_ms else 0)
 
     def _keep_count(self, physical: int) -> None:
         """Keep the count of a small keyspace exact: eviction compares all keys of such a one."""
