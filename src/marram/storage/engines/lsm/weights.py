@@ -3,11 +3,11 @@
 Each physical keyspace has a running total. Before a batch is applied, its keys are weighed as they
 are; afterwards they are weighed again, and the difference is added. Flushes and compactions leave
 the total as it is, except for the expired rows that a compaction removes. A value in a blob is not
-read, because its pointer has its size.
+read, because its pointer has its size. These lookups also correct the count of keys (counts.py).
 
 No file has the total, so a keyspace is scanned after the store was opened, and after the deletion
 of a large range. A small keyspace is scanned at once. A large one is scanned a slice for each call
-of live_bytes(), and has an estimate until the scan's cursor reaches the end:
+of live_bytes(), and by advance(). It has an estimate until the scan's cursor reaches the end:
 
     keys below the cursor    were scanned, and later changes of them are added to the scan's sum
     the other keys           will be scanned as they are then, so their changes are not added
@@ -15,7 +15,7 @@ of live_bytes(), and has an estimate until the scan's cursor reaches the end:
 The totals are of uncompressed bytes. What is not in the active memtable counts as much less as the
 files are smaller than their contents.
 
-Not here: what happens at the limit (store/room/), and the number of keys (counts.py).
+Not here: what happens at the limit (store/room/).
 Threading: under the store's lock, unless a method says otherwise.
 """
 
@@ -78,6 +78,7 @@ class Weights:
     __slots__ = (
         "_before",
         "_map",
+        "_older",
         "_ratio",
         "_ratio_of",
         "_raw_bytes",
@@ -92,19 +93,21 @@ class Weights:
         self._map = map_
         self.limit_bytes: int = 0
         self._before: dict[tuple[int, bytes], int] = {}  # the weights of the noted keys
+        # For those that are new to the active memtable: their deadlines; -1 if they are missing.
+        self._older: dict[tuple[int, bytes], int] = {}
         self._ratio = 1.0
         self._ratio_of: ref[Version] | None = None  # weakly: rule files-outlive-versions
         self._raw_bytes: dict[int, int] = {}  # the uncompressed size of each file, by its number
 
     def follow_limit(self, limit_bytes: int) -> None:
-        """Keep the first estimate within this limit. With 0, stop keeping the totals."""
+        """Note the store's limit. With 0, stop keeping the totals."""
         self.limit_bytes = limit_bytes
         if not limit_bytes:
             self.forget()
 
     def forget(self) -> None:
         """Drop the totals, as when all data was replaced."""
-        self.accounts, self._before = [], {}
+        self.accounts, self._before, self._older = [], {}, {}
         self._ratio_of, self._raw_bytes = None, {}
 
     # -- asking ----------------------------------------------------------------------------------
@@ -135,6 +138,14 @@ class Weights:
                 self._keep_count(physical)
         return active_bytes + round(max(0, total_bytes - active_bytes) * self._compression())
 
+    def advance(self, size_bytes: int) -> None:
+        """Scan until this much more is weighed, or the scans have ended. Raises OSError."""
+        self.live_bytes()  # which begins the scans, and settles the last batch
+        raw_bytes = size_bytes / self._compression()
+        for physical, account in enumerate(self.accounts):
+            while account.cursor is not None and raw_bytes > 0:
+                raw_bytes -= self._scan(physical, account)
+
     def weigh(self, physical: int, key: bytes) -> tuple[int, int] | None:
         """See contract.Space.weigh()."""
         entry = self._map.get_pointer(physical, key)
@@ -152,8 +163,17 @@ class Weights:
         if self.is_applied:
             self._settle()
         place = (physical, key)
-        if place not in self._before:
-            self._before[place] = self._weight_now(physical, key)
+        if place in self._before:
+            return
+        tree = self._map.tree
+        entry = tree.active.get(physical, key)
+        if entry is None:
+            try:
+                entry = self._map.get_older(tree, 0, physical, key, False)
+                self._older[place] = -1 if entry is None or entry is DELETED else deadline_of(entry)
+            except _UNREADABLE:
+                pass
+        self._before[place] = _weight(key, entry)
 
     def note_range(self, physical: int, start: bytes, stop: bytes | None) -> None:
         """note() the keys of a range. If they are many, the keyspace is scanned again instead."""
@@ -183,6 +203,8 @@ class Weights:
 
     def take_expired(self, rows: Sequence[bytes], weights: list[int]) -> None:
         """Subtract the rows that a compaction removes. weights: from weigh_expired()."""
+        if rows:  # note() may have found one of them
+            self._older = {}
         if not self.accounts or len(weights) < len(rows):  # the totals were begun since
             self.forget()
             return
@@ -203,7 +225,23 @@ class Weights:
             physical, key = place
             account = self.accounts[physical]
             account.add(key, self._weight_now(physical, key) - self._before.pop(place))
+        if self._older:
+            self._correct_counts()
         self.is_applied = False
+
+    def _correct_counts(self) -> None:
+        """Use the lookups of note() for the count of keys too, so that no flush repeats them."""
+        older, self._older = self._older, {}
+        if self._map.counting.locked():  # perhaps by a count that a signal handler has interrupted
+            return
+        with self._map.counting:
+            for (physical, key), deadline_ms in older.items():
+                tally = self._map.tree.active.tallies[physical]
+                # After a range deletion a recount relies on the new keys staying unsure.
+                if not tally.is_unknown and tally.is_unsure(key):
+                    tally.make_sure(key)
+                    if deadline_ms >= 0:
+                        tally.correct(-1, -1 if deadline_ms else 0)
 
     def _keep_count(self, physical: int) -> None:
         """Keep the count of a small keyspace exact: eviction compares all keys of such a one."""
@@ -219,8 +257,8 @@ class Weights:
         except _UNREADABLE:
             return 0
 
-    def _scan(self, physical: int, account: Account) -> None:
-        """Weigh the next slice of a keyspace, or the rest of a small one."""
+    def _scan(self, physical: int, account: Account) -> int:
+        """Weigh the next slice of a keyspace, or the rest of a small one; return its weight."""
         map_ = self._map
         limit = _AT_ONCE if map_.about(physical)[0] < _AT_ONCE else SLICE_KEYS
         assert account.cursor is not None
@@ -231,20 +269,22 @@ class Weights:
         except _UNREADABLE as error:
             _logger.warning("max_bytes limits an estimate of the data's size: %s", error)
             account.cursor = None
-            return
-        size_bytes = account.scanned_bytes + sum([_weight(key, entry) for key, entry in rows])
+            return 0
+        size_bytes = sum([_weight(key, entry) for key, entry in rows])
+        account.scanned_bytes += size_bytes
         if len(rows) < limit:
-            account.total_bytes, account.cursor = size_bytes, None
+            account.total_bytes, account.cursor = account.scanned_bytes, None
         else:
-            account.scanned_bytes, account.cursor = size_bytes, rows[-1][0] + b"\0"
+            account.cursor = rows[-1][0] + b"\0"
+        return size_bytes
 
     def _estimates(self) -> list[Account]:
         """Return accounts in which each key has the average size of a row.
 
-        The average includes garbage, so it may be far too high. Their sum is therefore the limit at
-        most: no more is evicted than is written, until the scans have ended.
+        The average includes garbage, so it may be far too high.
         """
-        tree, ratio = self._map.tree, self._compression()
+        tree = self._map.tree
+        self._compression()  # which reads the files' uncompressed sizes
         rows = tree.version.rows - sum([level.tombstones for level in tree.version.occupied])
         size_bytes = sum(self._raw_bytes.values())
         for memtable in tree.memtables:
@@ -252,8 +292,7 @@ class Weights:
                 rows += len(space.map) - tally.tombstones
                 size_bytes += space.data_bytes
         keys = [counts.estimate(tree, self._map.table_counts, n)[0] for n in range(KEYSPACES)]
-        row_bytes = min(size_bytes / max(1, rows), self.limit_bytes / ratio / max(1, sum(keys)))
-        return [Account(int(count * row_bytes)) for count in keys]
+        return [Account(count * size_bytes // max(1, rows)) for count in keys]
 
     def _compression(self) -> float:
         """Return the size of the files as a share of that of their contents; 1.0 at most."""
