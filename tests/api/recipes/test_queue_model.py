@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_s
 
 import marram
 from marram.api.embedded.db import open_db
-from marram.api.recipes import aio_jobs, aio_queue, leases, queue_keys, stepping, steps
+from marram.api.recipes import aio_jobs, aio_queue, coroutines, leases, queue_keys, stepping
 from tests.depth import deep
 from tests.simulated.disk import MemoryEnv
 
@@ -51,7 +51,7 @@ class Workers(RuleBasedStateMachine):
         self.clock = Clocked(self.env)
         self.patches = [
             mock.patch.object(module, "posix_env", lambda: self.clock)
-            for module in (steps, stepping, aio_jobs, queue_keys, aio_queue)
+            for module in (coroutines, stepping, aio_jobs, queue_keys, aio_queue)
         ]
         # A worker's lease is renewed when the test says so.
         self.patches.append(mock.patch.object(leases.Lease, "keep"))

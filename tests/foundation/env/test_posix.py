@@ -842,7 +842,7 @@ def test_a_child_runs_the_same_marram(
 
 
 def test_p3_a_killed_child_leaves_no_zombie_and_wakes_its_waiters(helper: Child) -> None:
-    before = open_descriptors()
+    before, pipes = open_descriptors(), {helper._sending.fileno(), helper._receiving.fileno()}
     raised: list[type[BaseException]] = []
 
     def work() -> None:
@@ -857,7 +857,7 @@ def test_p3_a_killed_child_leaves_no_zombie_and_wakes_its_waiters(helper: Child)
     thread.join(10)
     assert len(raised) == 1
     assert not state_of(helper.pid)
-    assert len(before) - len(open_descriptors()) == 2
+    assert open_descriptors() <= before - pipes
     helper.kill()
     for call in (lambda: helper.send(b"x"), lambda: helper.receive(1)):
         with pytest.raises(OSError):
