@@ -125,6 +125,16 @@ def test_quotes_that_may_be_ordinary_characters_swallow_no_rows(cli, delimiter):
     assert quoted == "OK (2 records)\n"
 
 
+def test_a_quote_in_the_header_swallows_no_rows(cli):
+    Path("songs").write_text('id\t"size\tname\n1\t3\tA\n2\t4"\tB\n3\t5\tC\n')
+    done = cli("load", "songs", "--key", "id", "--dir", "data")
+    assert done.code == 1 and "nothing was loaded" in done.error
+    cli.ok(*shlex.split(done.error.partition("Try: marram ")[2]))
+    assert (list(stored()), stored()["2"]['"size']) == (["1", "2", "3"], '4"')
+    wrapped = b'id\t"size\nin cm"\n1\t3\n'
+    assert cli.ok("load", "--key", "id", "--dir", "other", stdin=wrapped) == "OK (1 records)\n"
+
+
 def test_a_cell_that_may_have_swallowed_rows_is_noted(cli):
     for table in (b'id,a\n1,"x\n2,y"\n3,"x\n4,y"\n', b'id\ta\tb\n1\t"x\ty\n2\tz"\n3\t\t\n'):
         done = cli("load", "--key", "id", "--dir", "data", stdin=table)
@@ -167,7 +177,7 @@ def test_a_later_header_is_followed(cli):
 
 
 def test_a_row_that_may_be_a_header_with_other_names_is_noted(cli):
-    for more in (b"id,town,n\n2,Bonn,9", b"town,id,name\nBonn,2,Bob"):
+    for more in (b"id,town,n\n2,Bonn,9", b"town,id,name\nBonn,2,Bob", b"Name,city,n\nBob,Bonn,2"):
         done = cli("load", "--key", "id", "--dir", "data", stdin=b"id,name,city\n1,Ada,\n\n" + more)
         assert "line 4 looks like another header" in done.error, more
 
@@ -185,6 +195,13 @@ def test_the_ids_of_mongoexport_are_keys(cli):
     assert stored() == {"65a1": records[0], "7": records[1]}
     compound = cli("load", "--key", "_id", "--dir", "data", stdin=b'[{"_id": {"a": 1}, "b": "x"}]')
     assert compound.code == 1 and "Try" not in compound.error
+
+
+def test_the_advice_for_several_pages_of_records_keeps_the_key(cli):
+    Path("pages").write_text('{"n": 1, "users": [{"id": 1}]}\n{"n": 1, "users": [{"id": 2}]}')
+    error = cli("load", "pages", "--key", "id", "--dir", "data").error
+    cli.ok(*shlex.split(error.partition("Try: marram ")[2]))
+    assert stored() == {"1": {"id": 1}, "2": {"id": 2}}
 
 
 def test_json_is_stored_with_its_digits(cli):

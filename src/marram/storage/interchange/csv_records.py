@@ -65,14 +65,16 @@ class _Row(NamedTuple):
         return [name or f"column {at}" for at, name in enumerate(names, 1)]
 
 
-def csv_options(head: str) -> list[str]:
+def csv_options(head: str, quotes: bool | None = None) -> list[str]:
     """Return the options of `marram load` for a table that begins so; [] without a header."""
-    rows = _first_rows(head)
+    rows = _first_rows(head, quotes)
     if not rows:
         return []
     names = [name for name in _likely_header(rows).names if name]
     key = likely_key(names) or names[0]
-    return [] if key[0].isdigit() else ["--key", key]  # a number or a date is data
+    if key[0].isdigit():  # a number or a date is data
+        return []
+    return ["--key", key, *["--no-quotes"] * (quotes is False)]
 
 
 def csv_records(
@@ -82,10 +84,11 @@ def csv_records(
 
     head: the beginning of `text`. quotes: whether cells may be quoted; None if that is not known.
     """
-    header, key = _header(head, key)
+    header, key = _header(head, key, quotes)
     if header.has_title:
         report.note(f"the header is on line {header.line}; the text above it is not loaded")
     names, unnamed, named, key_at = _layout(header, key)
+    known = _lowered(names)
     for line, cells in _rows(text, header, key, report, quotes):
         names_key = key.lower() in map(str.lower, map(str.strip, cells))
         if names_key and (again := _as_header(cells, header, key)):
@@ -93,6 +96,7 @@ def csv_records(
                 report.note(f"line {line} is another header; the rows below it follow that one")
                 header = again
                 names, unnamed, named, key_at = _layout(header, key)
+                known = _lowered(names)
             continue
         if len(cells) != (width := len(names)):
             if any(map(str.strip, cells[named:])) or (len(cells) == 1 < named and cells[0].strip()):
@@ -106,7 +110,9 @@ def csv_records(
         else:
             if found.lower() in _TOTALS:
                 report.note(f"line {line} looks like a row of totals, and is loaded as {found!r}")
-            elif names_key and (found in names or len(_lowered(names) & _lowered(cells)) > 1):
+            elif (names_key and found in names) or (
+                (names_key or found.lower() in known) and len(known & _lowered(cells)) > 1
+            ):
                 report.note(f"line {line} looks like another header, but is loaded as {found!r}")
             record = dict(zip(names, cells, strict=False))
             for name in unnamed:
@@ -150,9 +156,9 @@ def _names(cells: list[str]) -> list[str]:
     return names
 
 
-def _header(head: str, key: str) -> tuple[_Row, str]:
+def _header(head: str, key: str, quotes: bool | None) -> tuple[_Row, str]:
     """Return the header, and its spelling of `key`, which may differ in case."""
-    rows = _first_rows(head)
+    rows = _first_rows(head, quotes)
     found = [row for row in rows if key.lower() in map(str.lower, row.names)]
     if not rows:
         raise InvalidArgument("the file has no header, a row with the names of the columns")
@@ -173,7 +179,7 @@ def _header(head: str, key: str) -> tuple[_Row, str]:
     if not found:
         raise NeedsOptions(
             f"there is no column {key!r}; line {header.line} has {listed(header.names)}",
-            csv_options(head),
+            csv_options(head, quotes),
         )
     for row in rows[: rows.index(header)]:
         is_joined = (row.delimiter, row.block) == (header.delimiter, header.block)
@@ -201,13 +207,14 @@ def _likely_header(rows: list[_Row]) -> _Row:
     return next(fitting, rows[0])
 
 
-def _first_rows(head: str) -> list[_Row]:
+def _first_rows(head: str, quotes: bool | None) -> list[_Row]:
     """Return the first rows that are not empty, as they read with each delimiter."""
     rows: list[_Row] = []
+    quoting: Final = csv.QUOTE_NONE if quotes is False else csv.QUOTE_MINIMAL
     for delimiter in _DELIMITERS:
         lines = io.StringIO(head, newline="")
-        reader, has_title = csv.reader(lines, delimiter=delimiter, skipinitialspace=True), False
-        block = 0
+        reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, quoting=quoting)
+        has_title, block = False, 0
         with suppress(csv.Error):  # it may be the wrong delimiter
             for cells in islice(reader, _SEARCHED_ROWS):
                 names = _names(cells)
@@ -236,6 +243,13 @@ def _rows(
     is_in_doubt = quotes is None
     may_lack_quotes = is_in_doubt and header.delimiter in _OF_DATABASES
     without_quotes = ["--key", key, "--no-quotes"] if may_lack_quotes else []
+    has_lines = (name for name in header.names if _LINE_BREAK.search(name))
+    if may_lack_quotes and header.delimiter in "".join(has_lines):
+        raise NeedsOptions(
+            f"the header goes on to line {header.line}, because a name begins with a quote. Give "
+            f"--quotes if that is right, or {_IF_ORDINARY}",
+            without_quotes,
+        )
     line, usual_limit = header.line + 1, csv.field_size_limit(MAX_CHARACTERS)
     try:
         for cells in reader:

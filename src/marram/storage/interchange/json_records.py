@@ -99,6 +99,10 @@ def json_records(
         problem = f"the records have no field {key!r} with text or a number{fields}"
         if isinstance(record, dict) and key in record:  # no other field was meant
             raise InvalidArgument(problem)
+        if isinstance(record, dict) and not within:  # it may be one of several pages of records
+            for path, inner in _lists(record).items():
+                if key in inner:
+                    raise NeedsOptions(problem, ["--key", key, "--in", path])
         options = _key_option(record)
         raise NeedsOptions(
             problem,
