@@ -36,6 +36,14 @@ def test_the_url_of_a_bucket_does_not_become_a_directory(cli):
     assert (cli("put", "k", "v", "--dir", "s3://bucket/app").code, os.listdir()) == (2, [])
 
 
+@pytest.mark.parametrize("command", ["restore data --dir", "convert --engine lsm --dir data --to"])
+def test_a_store_is_not_copied_into_a_directory_that_is_named_like_a_url(cli, command):
+    cli.ok("put", "k", "v", "--dir", "data")
+    for url in (f"file://{Path.cwd().as_posix()}/copy", URL):
+        done = cli(*command.split(), url)
+        assert (done.code, os.listdir()) == (2, ["data"]) and "hush" not in done.error
+
+
 @pytest.mark.parametrize(
     "line",
     [

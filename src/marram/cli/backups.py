@@ -20,6 +20,7 @@ from marram.cli.options import (
     UserPath,
     directory_options,
     json_option,
+    new_directory,
     print_json,
     store_options,
 )
@@ -276,7 +277,7 @@ def restore(
     from marram.storage.tools.series import choose, is_series
 
     assert location.directory is not None
-    env, path, target = posix_env(), absolute(source), absolute(location.directory)
+    env, path, target = posix_env(), absolute(source), new_directory(location.directory)
     to = None if moment is None else parse_restore_point(moment)
     archive = archive_at(source, key_file)
     with progress.show("restore", size=True) as on_progress:

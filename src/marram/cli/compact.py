@@ -21,6 +21,7 @@ from marram.cli.options import (
     coding_options,
     directory_options,
     json_option,
+    new_directory,
     print_json,
     store_options,
 )
@@ -173,7 +174,7 @@ def convert(
     if engine is None and compression is None:
         raise click.UsageError("give --engine, --compression, or both")
     assert location.directory is not None
-    path = absolute(target)
+    path = new_directory(target)
     advice = "convert a copy that `marram backup` has made"
     with needing_the_store(location.directory, advice), progress.show("convert") as on_progress:
         done = convert_store(

@@ -21,7 +21,7 @@ import click
 
 from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.errors import InvalidArgument
-from marram.foundation.env.paths import expand_home, is_url
+from marram.foundation.env.paths import absolute, expand_home, is_url
 from marram.foundation.options import ENGINES
 
 if TYPE_CHECKING:
@@ -211,6 +211,13 @@ def make_location(
     else:
         password = os.environ.get("MARRAM_PASSWORD", "")
     return Location(None, address, keyspace, password)
+
+
+def new_directory(path: str) -> str:
+    """Return the absolute path for a copy of a store. Raises click.UsageError for a URL."""
+    if is_url(path):
+        raise click.UsageError("the new store's directory can't be a URL; give a local path")
+    return absolute(path)
 
 
 # -- bytes in and out ------------------------------------------------------------------------------
