@@ -69,6 +69,10 @@ def problems(net: Net, name: str) -> str:
     return " ".join(status_of(net.worlds[name])["problems"])
 
 
+def size_of(net: Net, name: str) -> int:
+    return len(status_of(net.worlds[name])["groups"][0]["members"])
+
+
 def give_up(net: Net, by: Client, lost: bytes) -> None:
     net.advance(5000)
     assert by("CLUSTER", "REMOVE", lost.hex(), "FORCE") == OK
@@ -112,6 +116,20 @@ def test_a_new_shard_of_another_cluster_is_not_drawn_into_this_one(net: Net) -> 
     net.world("b", cluster="new", beside="x", machine=MemoryEnv(seed=7))
     net.advance(5000)
     assert shard(net, "b").slot_map == SlotMap()
+
+
+@pytest.mark.parametrize("contact", "abx")
+def test_a_node_with_old_data_joins_only_the_shard_that_it_names(net: Net, contact: str) -> None:
+    """Its data names the nodes of shard b, and those of shard a."""
+    halves(net)
+    net.world("x", cluster="new")
+    net.world("n", cluster=contact, machine=backup_of(net, "b"))
+    net.advance(10_000)
+    assert [name for name in "abx" if size_of(net, name) > 1] == [contact]
+    if contact == "b":
+        assert shard(net, "n").shard_id == shard(net, "b").shard_id
+    else:
+        assert "needs an empty directory" in problems(net, "n")
 
 
 def test_a_new_shard_says_why_it_has_not_joined(net: Net) -> None:

@@ -4,6 +4,9 @@ Every member dials every other member of its shard, so two members usually have 
 Either carries messages in both directions. The connections to other shards are kept here too, but
 shard_connections.py chooses them.
 
+Any leader admits a joining node that connects to it, and that node's directory may still name the
+nodes of any shard or cluster. So it dials only its contact, and the leader that it is referred to.
+
 Connections outlive a change of the password. So a node whose password has changed opens a probe to
 each of the others, until that one has the new password too. A rotation that missed a node then
 shows as a problem at once, and not only at the next failover.
@@ -59,7 +62,8 @@ class Mesh:
         """
         state = self._state
         connected = {peer.node_id for peer in self.peers if peer.address}
-        for member in state.roster.members.all_nodes - connected - {state.node_id}:
+        members = frozenset[bytes]() if state.is_joining else state.roster.members.all_nodes
+        for member in members - connected - {state.node_id}:
             for address in to_try(member):
                 self.meet(address, now_ns)
         password = state.replication.node.settings.replication.password
