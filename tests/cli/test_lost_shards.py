@@ -12,8 +12,10 @@ import pytest
 
 import marram
 from marram.api.client.url import parse_address
+from marram.api.recipes.lock_keys import FLOOR, counter_of
 from marram.cli.cluster import lost_shards, rebalance, status
 from marram.cli.cluster.lost_shards import check_drained
+from marram.foundation.coding.slots import slot_of
 from marram.storage.tools.backup import backup
 from tests.api.client.spread import (
     address_of,
@@ -86,6 +88,22 @@ def test_a_backup_is_recovered_only_once_its_shard_is_down(
         cli.ok("cluster", "recover", "--dir", restored, "--yes")
         with group(restored.parent, first):  # at other addresses, which the open handle finds
             assert db.get_many([LOW, HIGH]) == [b"v", b"v"]
+
+
+def test_a_new_shard_does_not_take_over_the_bucket_of_another(tmp_path: Path) -> None:
+    (tmp_path / "bucket").mkdir()
+    url = f"file://{tmp_path}/bucket"
+    options = {"backup_to": url, "restore_from": url, "frame_port": 0}
+    with serving(tmp_path / "a", cluster="new", **options) as first:
+        contact = address_of(first, "frame")
+        await_rest(first)
+    uploaded = sorted((tmp_path / "bucket").rglob("*"))
+    with (
+        pytest.raises(marram.InvalidArgument, match="a bucket URL of its own"),
+        serving(tmp_path / "b", cluster=contact, group="new", **options),
+    ):
+        pass
+    assert sorted((tmp_path / "bucket").rglob("*")) == uploaded
 
 
 def test_a_backup_is_refused_while_its_shard_runs_on_other_nodes(
@@ -213,6 +231,22 @@ def test_a_shard_is_given_up_only_if_it_is_down_and_the_operator_confirms(
         assert db.get_many([LOW, HIGH]) == [None, b"v"]
         with db.lock("any"):
             assert reasons(cli, first) == []
+
+
+def test_a_new_lock_name_is_refused_while_the_shard_of_the_floor_is_down(
+    shards: tuple[Running, Running],
+) -> None:
+    """Without the floor, its tokens could repeat."""
+    up, down = shards if slot_of(FLOOR) < 8192 else shards[::-1]
+    used, new, *_ = (
+        name for name in "abcdefgh" if (slot_of(counter_of(name)) < 8192) != (slot_of(FLOOR) < 8192)
+    )
+    with marram.connect(f"marram://{address_of(up)}", timeout=2) as db:
+        with db.lock(used):
+            down.stop()
+        with pytest.raises(marram.ConnectionLost):
+            db.lock(new).acquire(timeout=0)
+        assert db.lock(used).acquire(timeout=0)
 
 
 def test_a_shard_is_not_given_up_while_another_one_is_down(
