@@ -333,6 +333,25 @@ def test_a_rebalance_plans_after_the_moves_that_are_in_flight(cli: Cli, tmp_path
         assert ask(first, "CLUSTER", "SHARE") == b"0-16383"
 
 
+def test_a_rebalance_does_not_wait_for_ever_for_a_shard_that_serves_nothing(
+    monkeypatch: pytest.MonkeyPatch, cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    """It was recovered with an import, and waits for a shard that is down."""
+    first, second = shards
+    with group(tmp_path / "three", first) as third:
+        await_rest(first, second, third)
+        second.stop()
+        ask(third, "CLUSTER", "TAKE", "0-99")
+    cli.ok("cluster", "recover", "--dir", tmp_path / "three/data", "--yes")
+    monkeypatch.setattr(rebalance, "_PATIENCE_S", 0)
+    polls = iter(range(10))
+    with group(tmp_path / "three", first) as third:
+        until(lambda: "catching_up" in reasons(cli, third), "the recovered shard to lead")
+        server = parse_address(address_of(third))
+        with pytest.raises(marram.Error, match=r"do not arrive: shard \w+ serves nothing"):
+            rebalance.status_at_rest(server, status.ask_status(server), lambda *_: next(polls))
+
+
 def test_a_rebalance_fails_if_its_target_goes_down(
     monkeypatch: pytest.MonkeyPatch, shards: tuple[Running, Running]
 ) -> None:
