@@ -273,6 +273,28 @@ def test_a_shard_is_not_removed_while_it_keeps_keys_for_another() -> None:
 # -- status and rebalance --------------------------------------------------------------------------
 
 
+def test_an_address_that_two_nodes_have_had_is_refused_with_their_ids(
+    cli: Cli, tmp_path: Path
+) -> None:
+    """As after a node was started again with an empty directory."""
+    with group(tmp_path / "a") as first:
+        at = "--connect", address_of(first)
+
+        def nodes() -> list[str]:
+            members = json.loads(ask(first, "CLUSTER", "STATUS"))["groups"][0]["members"]
+            return [node["node"][:8] for node in members if node["role"] == "learner"]
+
+        with group(tmp_path / "b", first, joins=True) as old:
+            until(nodes, "a node to join")
+            address, port = address_of(old), old.address()[1]
+        contact = address_of(first, "frame")
+        with serving(tmp_path / "c", cluster=contact, resp_port=port, frame_port=0):
+            until(lambda: len(nodes()) == 2, "another node to join")
+            for words in (["remove", address], ["replace", address, address]):
+                error = cli("cluster", *words, *at).error
+                assert "by its id" in error and all(node in error for node in nodes())
+
+
 def test_a_stranger_at_a_shards_address_does_not_pass_for_it(
     cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
 ) -> None:
