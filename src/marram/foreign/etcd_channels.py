@@ -93,7 +93,12 @@ _MEANINGS: Final[tuple[tuple[str, type[Error], str], ...]] = (
         LogGone,
         "etcd has compacted what it held at that position: begin with a new snapshot",
     ),
-    ("lease not found", Conflict, "the ttl was over before the key was written; nothing changed"),
+    (
+        "lease not found",
+        Conflict,
+        "the lease for the key's ttl has expired, or was revoked or lost in a restore; nothing "
+        "changed, so try again",
+    ),
 )
 """(a part of etcd's message, the exception to raise, its text)."""
 

@@ -141,8 +141,10 @@ def test_keys_with_a_long_ttl_share_leases_and_never_expire_early(db):
     assert len(leases) <= 2
     for each in leases:
         shared().ask("/etcdserverpb.Lease/LeaseRevoke", messages.LeaseRevokeRequest(id=each))
-    with suppress(marram.Conflict):  # once, and nothing is written
+    try:
         db.put(b"session", b"new", ttl=month_s)
+    except marram.Conflict as conflict:  # once, and nothing is written
+        assert "revoked" in str(conflict) and "try again" in str(conflict)
     db.put(b"session", b"new", ttl=month_s)
     assert db.get(b"session") == b"new"
 
