@@ -393,6 +393,24 @@ def test_a_coroutine_is_cancelled_at_its_time_limit_and_the_worker_goes_on(tmp_p
     on_a_loop(tmp_path, main)
 
 
+def test_a_time_limit_uses_an_attempt_also_inside_async_with(tmp_path):
+    async def main(db):
+        jobs, attempts = db.queue("x", time_limit=0.01, attempts=2, backoff=0), []
+        await jobs.put(1)
+
+        async def hang(job):
+            attempts.append(job.attempt)
+            async with job:
+                await asyncio.Event().wait()
+
+        await marram.AsyncWorker({jobs: hang}).run(until_empty=True)
+        assert attempts == [1, 2]
+        (dead,) = await jobs.entries("dead")
+        assert dead.reason == "it exceeded its time limit of 0.01 seconds"
+
+    on_a_loop(tmp_path, main)
+
+
 def test_a_coroutine_that_ignores_its_cancellation_is_stuck(tmp_path, caplog):
     async def main(db):
         jobs = db.queue("x", time_limit=0.01, attempts=1)

@@ -55,7 +55,7 @@ class AsyncJob(Generic[V]):
     """A taken job. `async with job` calls done() at the end, or retry() after an exception.
 
     If the block is cancelled, or left by KeyboardInterrupt or SystemExit, it calls release()
-    instead; but only ten times for each job.
+    instead; but only ten times for each job, and not after the job's time limit.
     """
 
     def __init__(self, terms: Terms, id_: bytes, state: bytes) -> None:
@@ -176,14 +176,19 @@ class AsyncJob(Generic[V]):
     def _is_overdue(self) -> bool:
         return self._deadline_ns is not None and posix_env().monotonic_ns() >= self._deadline_ns
 
+    def _late_reason(self) -> str:
+        return f"it exceeded its time limit of {self._terms.time_limit_s:g} seconds"
+
     def _backoff_s(self) -> float:
         first_s = self._terms.backoff_s
         doubled_s = first_s * 2.0 ** min(self._deliveries.attempts - 1, 40)
         return min(doubled_s, max(first_s, _BACKOFF_MAX_S))
 
     async def _interrupt(self, reason: str) -> None:
-        """Give the job back because its worker is stopping."""
-        if self.releases < _RELEASES_MAX:
+        """Give the job back because its worker is stopping, or its time is up."""
+        if self._is_overdue():
+            await self.retry(None, self._late_reason())
+        elif self.releases < _RELEASES_MAX:
             await self.release()
         else:
             await self.retry(0, reason)

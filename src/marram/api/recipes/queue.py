@@ -150,7 +150,7 @@ class Job(Generic[V]):
     """A taken job. `with job` calls done() at the end, or retry() after an exception.
 
     If the block is left by KeyboardInterrupt or SystemExit, it calls release() instead; but only
-    ten times for each job.
+    ten times for each job, and not after the job's time limit.
     """
 
     __slots__ = ("_waited",)

@@ -190,7 +190,10 @@ class Run:
             await self._shell.finish()
             for _, job in running:
                 with suppress(JobLost):
-                    await (job.retry(None, _late(job)) if job._is_overdue() else job.release())
+                    if job._is_overdue():
+                        await job.retry(None, job._late_reason())
+                    else:
+                        await job.release()
             for job in handed:
                 await _give_back(job)
         except Error as error:
@@ -325,7 +328,7 @@ class Run:
     async def _fail(self, job: AsyncJob[Any], error: BaseException, *, is_late: bool) -> None:
         _logger.error("%s has failed", _name(job), exc_info=error)
         is_cancelled = is_late and not isinstance(error, Exception)
-        reason = _late(job) if is_cancelled else reason_of(type(error), error)
+        reason = job._late_reason() if is_cancelled else reason_of(type(error), error)
         with suppress(JobLost):
             await self._patiently(partial(job.retry, None, reason))
 
@@ -403,7 +406,3 @@ async def _give_back(job: AsyncJob[Any]) -> None:
 def _name(job: AsyncJob[Any]) -> str:
     """Name a job for the log, without its value, which may be private."""
     return f"job {job.id} of the queue {job._terms.name!r} (attempt {job.attempt})"
-
-
-def _late(job: AsyncJob[Any]) -> str:
-    return f"it exceeded its time limit of {job._terms.time_limit_s:g} seconds"
