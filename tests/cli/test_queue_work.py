@@ -54,6 +54,14 @@ async def for_asyncio():
 
     return marram.AsyncWorker({db.queue("jobs", time_limit=2): handle}, grace=0.1)
 
+def closed():
+    with marram.open("data", shared=True, linger=0) as db:
+        return marram.Worker({db.queue("jobs"): handle})
+
+async def closed_async():
+    async with marram.open_async("data", shared=True, linger=0) as db:
+        return marram.AsyncWorker({db.queue("jobs"): asyncio.sleep})
+
 def nothing(): pass
 def idle(): return marram.Worker({})
 def wrong_option(): return worker(grace=-1)
@@ -108,6 +116,8 @@ def test_a_mistake_ends_the_command_with_one_error(db, tmp_path):
         ("app:handle", 2, "needs arguments"),
         ("app:nothing", 2, "must return a marram.Worker"),
         ("app:idle", 1, "no queue and no schedule"),
+        ("app:closed", 1, "without `with`"),
+        ("app:closed_async", 1, "without `with`"),
         ("app:wrong_option", 1, "grace must be"),
         ("app:exits", 1, "before it has returned a Worker"),
         ("app:faulty", 1, "ZeroDivisionError"),

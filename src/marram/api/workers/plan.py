@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from marram.api.recipes.aio_jobs import delay_ms
 from marram.api.recipes.aio_queue import AsyncQueue
 from marram.api.workers.schedules import Schedule
-from marram.errors import InvalidArgument, InvalidType
+from marram.errors import Closed, InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
@@ -67,9 +67,17 @@ class Plan:
         self.schedules.append(schedule)
 
     def check(self) -> None:
-        """Raise InvalidArgument if a run would have nothing to do."""
+        """Raise InvalidArgument if a run would have nothing to do, and Closed if it could not."""
         if not (self.routes or self.schedules):
             raise InvalidArgument("this worker has no queue and no schedule")
+        for queue in [each.queue for each in self.routes] + [each.queue for each in self.schedules]:
+            try:
+                queue._db._check_open()
+            except Closed:
+                raise Closed(
+                    f"the handle of the queue {queue.name!r} is closed: in a function that returns "
+                    "a worker, open the store without `with`"
+                ) from None
 
     def stop(self, at_once: bool = False) -> None:
         """Begin the grace period, unless it has begun. at_once: end it."""
