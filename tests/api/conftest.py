@@ -2,12 +2,12 @@
 
 import pytest
 
-from marram.api.recipes.memo_identity import _decorators_seen
+from marram.api.recipes.memo_identity import _seen
 from marram.api.recipes.warning import warn_once
 
 
 @pytest.fixture(autouse=True)
 def warnings_of_a_new_process():
     """Tests memoize the same functions under different decorators, each in its own store."""
-    _decorators_seen.cache_clear()
+    _seen.cache_clear()
     warn_once.cache_clear()

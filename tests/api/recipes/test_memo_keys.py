@@ -269,6 +269,33 @@ def test_one_function_under_different_decorators_gets_one_warning(db):
     assert [each.filename for each in warned] == [__file__]
 
 
+def test_two_functions_of_one_name_in_one_file_get_one_warning(db):
+    def converter(is_upper, **options):
+        if is_upper:
+
+            def convert(text):
+                return text.upper()
+        else:
+
+            def convert(text):
+                return text.lower()
+
+        return db.memoize(**options)(convert)
+
+    converter(True), converter(True), converter(False, version=2)
+    converter(True, name="shared on purpose"), converter(False, name="shared on purpose")
+    with pytest.warns(RuntimeWarning, match=r"convert .* lines \d+ and \d+ .* name=") as warned:
+        converter(False), converter(True), converter(False)
+    assert [each.filename for each in warned] == [__file__]
+
+
+def test_an_ignore_without_its_comma_is_explained(db):
+    with pytest.raises(marram.InvalidArgument, match=r"write ignore=\('client',\)"):
+        db.memoize(name="f", ignore="client")(lambda prompt, client: prompt)
+    ignoring = db.memoize(name="f", ignore="x")(lambda x: 0)  # this has always worked
+    assert ignoring.key(1) == ignoring.key(2)
+
+
 def tax_of(percent):
     @dataclass
     class Tax:

@@ -9,7 +9,8 @@ Release 0.4 counted only some variables of the outermost closure. These have kep
 their place, so a function that binds nothing else has kept its keys.
 
 So the code of a decorator cannot count either. If one process memoizes a function under different
-decorators, and nothing else tells them apart, it gets a warning.
+decorators, and nothing else tells them apart, it gets a warning. So does one that memoizes two
+functions of the same name from one file.
 
 Not here: the arguments of a call (memo_keys.py).
 Threading: any thread.
@@ -21,7 +22,7 @@ import threading
 from collections.abc import Set
 from functools import lru_cache
 from hashlib import blake2b
-from inspect import Signature
+from inspect import Signature, getargs
 from types import CellType, FunctionType
 from typing import Any, NamedTuple
 
@@ -85,12 +86,27 @@ class Identity:
         """Warn if the function has had the same keys under other decorators."""
         decorators = decorators_of(function)
         names = ", ".join(str(decorator_name(each)) for each in decorators) or "none"
-        seen = _decorators_seen(prefix, self.digest([]), _code_of(layers_of(function)[-1]))
+        seen = _seen(prefix, self.digest([]), _code_of(layers_of(function)[-1]))
         seen.setdefault(tuple(map(_code_of, decorators)), names)
         if len(seen) > 1:
             warn_once(
                 f"memoize() cannot tell the results of {self._name} apart by its decorators "
                 f"({'; '.join([*seen.values()])}). If they use one store, give each its own name="
+            )
+
+    def check_definition(self, function: Any, prefix: bytes) -> None:
+        """Warn if another `def` in the function's file has had the same keys."""
+        inner = layers_of(function)[-1]
+        if type(inner) is not FunctionType:
+            return
+        code = inner.__code__
+        seen = _seen(prefix, self.digest([]), (code.co_filename, repr(getargs(code))))
+        seen.setdefault(code.co_firstlineno, str(code.co_firstlineno))
+        if len(seen) > 1:
+            warn_once(
+                f"memoize() cannot tell the two functions {self._name} apart, in the lines "
+                f"{' and '.join([*seen.values()][:2])} of {code.co_filename}. If they use one "
+                "store, give each its own name= or version="
             )
 
     def __getstate__(self) -> dict[str, object]:
@@ -125,8 +141,12 @@ class Identity:
 
 
 @lru_cache(maxsize=1024)
-def _decorators_seen(prefix: bytes, digest: bytes, code: object) -> dict[object, str]:
-    """Return the record of a function's decorators: for the code of each stack, their names."""
+def _seen(prefix: bytes, digest: bytes, source: object) -> dict[object, str]:
+    """Return the record of what has had these keys, and a warning's text for each.
+
+    source: a function's code, for its stacks of decorators; or a file and parameters, for the lines
+    that define such a function.
+    """
     return {}
 
 

@@ -67,6 +67,7 @@ class Keys:
         key: Callable[..., object] | None,
     ) -> None:
         """The arguments are those of memoize(). Raises InvalidType, InvalidArgument."""
+        is_named = bool(name)  # then functions may share their results on purpose
         self._name = name = name or function_name(function)
         self._function = function
         self._choose = key
@@ -85,6 +86,8 @@ class Keys:
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
         self._prefix = self.all_prefix + f"{quote(str(version), safe='')}/".encode()
         self._identity.check_decorators(function, self._prefix)
+        if not is_named:
+            self._identity.check_definition(function, self._prefix)
         self.memo = Memo(function, self._prefix, self._identity.ignored)
 
     def key(self, /, *args: Any, **kwargs: Any) -> bytes:
