@@ -290,10 +290,10 @@ def test_two_functions_of_one_name_in_one_file_get_one_warning(db):
 
 
 def test_an_ignore_without_its_comma_is_explained(db):
-    with pytest.raises(marram.InvalidArgument, match=r"write ignore=\('client',\)"):
+    with pytest.raises(marram.InvalidArgument, match="with one name it needs a comma"):
         db.memoize(name="f", ignore="client")(lambda prompt, client: prompt)
-    ignoring = db.memoize(name="f", ignore="x")(lambda x: 0)  # this has always worked
-    assert ignoring.key(1) == ignoring.key(2)
+    ignoring = db.memoize(name="f", ignore="xy")(lambda x, y: 0)  # this has always worked
+    assert ignoring.key(1, 2) == ignoring.key(3, 4)
 
 
 def tax_of(percent):

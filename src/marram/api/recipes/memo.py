@@ -103,8 +103,6 @@ class Memoize:
     def __post_init__(self) -> None:
         if callable(self.ttl):
             raise InvalidType("memoize() is called first: write @db.memoize()")
-        if isinstance(self.ignore, str) and len(self.ignore) > 1:
-            raise InvalidArgument(f"ignore is a tuple of names: write ignore=({self.ignore!r},)")
 
     @overload
     def __call__(  # type: ignore[overload-overlap]  # a coroutine function is a function, too

@@ -60,7 +60,8 @@ class Identity:
         known = parameters.keys() | {each.name for each in bound}
         if unknown := sorted(path for path in ignore if path.partition(".")[0] not in known):
             raise InvalidArgument(
-                f"{name} has no argument or bound value {', '.join(unknown)} to ignore"
+                f"{name} has no argument or bound value {', '.join(unknown)} to ignore. "
+                "Give a tuple of names; with one name it needs a comma, as in ignore=('log',)"
             )
         if has_key:  # it gets only the arguments that a call gives, so the defaults count here
             bound = [each for each in bound if not each.is_self]
