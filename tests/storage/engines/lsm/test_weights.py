@@ -10,10 +10,11 @@ from random import Random
 import pytest
 
 from marram.api.embedded.db import DB
-from marram.errors import StoreFull
+from marram.errors import Reentered, StoreFull
 from marram.foundation.coding.batch import Batch, delete_range, patch, put, swap
 from marram.foundation.coding.entry import deadline_of, entry_of
 from marram.storage.engines.lsm import weights
+from marram.storage.engines.lsm.write import flush_steps
 from marram.storage.store.write.writer import Writer
 from tests.depth import SEED, deep
 from tests.simulated.disk import MemoryEnv
@@ -261,6 +262,25 @@ def test_expired_keys_in_tables_do_not_keep_a_store_full(is_over: bool) -> None:
         env.run_background()
 
         db.put(b"new", bytes(5000))
+
+
+def test_a_finalizer_that_writes_while_a_flush_counts_is_refused(monkeypatch) -> None:
+    """Weighing its batch could need the lock `counting`, which its own thread has."""
+    count, refused = flush_steps.exact_or_none, []
+
+    def count_after_a_finalizer(*arguments):
+        try:
+            db.put(b"last", b"words")
+        except Reentered:
+            refused.append(True)
+        return count(*arguments)
+
+    with open_lsm(**ROOMY) as db:
+        db.put(b"key", b"value")
+        with monkeypatch.context() as patched:
+            patched.setattr(flush_steps, "exact_or_none", count_after_a_finalizer)
+            db.checkpoint()
+        assert refused and set(db) == {b"key"}
 
 
 def test_a_put_does_not_seem_to_fail_if_its_victims_cannot_be_deleted() -> None:

@@ -90,7 +90,7 @@ def count_tables(
     tables_alone = Tree(Memtable(0), (), tree.version)
     keys, volatile = count_rows(map_.tables, tables_alone, physical, pause=stay_asked)
     with editor.editing():
-        with map_.counting:
+        with lock, map_.counting:
             if editor.drifts[physical] is not drift:
                 return
             map_.table_counts[physical] = (

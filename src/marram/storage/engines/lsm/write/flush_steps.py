@@ -115,7 +115,7 @@ class LsmGeneration:
             version = map_.tree.version.apply(
                 VersionEdit(tuple((0, table) for table in self._tables))
             )
-            with map_.counting:
+            with context.lock, map_.counting:
                 table_counts = tuple(
                     exact_or_none(self._memtables, map_.table_counts, n) for n in range(KEYSPACES)
                 )
