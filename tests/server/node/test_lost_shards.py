@@ -132,6 +132,29 @@ def test_a_node_with_old_data_joins_only_the_shard_that_it_names(net: Net, conta
         assert "needs an empty directory" in problems(net, "n")
 
 
+def test_a_node_asks_again_if_the_leader_that_admitted_it_falls_silent(net: Net) -> None:
+    """The admission has reached no other node, so the next leader does not know this one."""
+    leader = net.world("a", cluster="new")
+    others = [net.world(name, cluster="a") for name in "bc"]
+    net.advance(2500)
+    net.delay_ms = lambda: 5
+    joining = net.world("n", cluster="b").node.replication.membership
+    while joining.node_id not in leader.node.replication.membership.roster.members.all_nodes:
+        net.advance(1)
+    for wire in net.wires:
+        if wire.peer.host is leader and wire.host in others:
+            wire.inbox.clear()
+    for other in others:
+        net.cut(leader, other)
+    while not joining.leader:
+        net.advance(1)
+    vanish(net, "a", is_silent=True)
+    net.heal()
+    net.advance(15_000)
+    assert not joining.is_joining
+    assert size_of(net, "b") == 4
+
+
 def test_a_new_shard_says_why_it_has_not_joined(net: Net) -> None:
     net.world("b", cluster="new", beside="a")
     net.advance(1000)

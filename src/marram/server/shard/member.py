@@ -27,6 +27,7 @@ from marram.server.replication.replica_connection import ReplicaConnection
 from marram.server.replication.role import ServerRole
 
 _MS_NS: Final = 1_000_000
+SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
 
 
 class MemberState:

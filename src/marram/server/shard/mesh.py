@@ -25,7 +25,7 @@ from marram.cluster.replication.election import ElectionMessage
 from marram.cluster.replication.member_messages import NO_SHARD
 from marram.server.replication.address import split_address
 from marram.server.replication.hooks import Mismatch
-from marram.server.shard.member import MemberState
+from marram.server.shard.member import SILENT_NS, MemberState
 from marram.server.shard.peers import Peer, PeerEvents
 
 _MS_NS: Final = 1_000_000
@@ -70,7 +70,9 @@ class Mesh:
         for peer in [each for each in self.peers if each.address and each.password != password]:
             if peer.node_id in state.roster.members.all_nodes:
                 self.meet(peer.address, now_ns, is_probe=True)
-        if not self._contact or state.leader:
+        # A leader can die before an admission commits, and a joining node has no election timer.
+        is_silent = now_ns - state.heard_ns.get(state.leader, now_ns) > SILENT_NS
+        if not self._contact or (state.leader and not (state.is_joining and is_silent)):
             return
         for peer in [each for each in self.peers if each.node_id and each.address]:
             if state.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
