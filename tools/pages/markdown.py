@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 _CODE = re.compile(r"(`[^`]*`)")
 _NEEDS_QUOTING = re.compile(
-    r"\b\w+://(?:[^\s,;]*[^\s,;.)]|\.\.\.)?"  # a URL, which would become a link
+    r'\b\w+://(?:[^\s,;"]*[^\s,;".:)]|\.\.\.)?'  # a URL, which would become a link
     r"|(?<![\w-])--[a-z][a-z0-9-]*"  # a flag
     r"|\b__\w+__\b(?:\(\))?"  # a special name, which would become bold
 )
