@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pathlib
 import re
+from collections import defaultdict
 from typing import Any
 
 import pytest
@@ -67,6 +68,7 @@ GROUPS = {
     "cluster": "Cluster",
     "marram": "marram's own",
 }
+DESCRIBED = ("connection", "server", "cluster", "marram")  # marram does these in its own way
 
 
 def manual() -> list[str]:
@@ -75,35 +77,35 @@ def manual() -> list[str]:
     return ["README.md", *(f"docs/{name}" for name in sorted(names))]
 
 
-def rows_of(command: Command) -> list[str]:
-    """A table row for a command, and one for each subcommand."""
-    support = "marram" if command.support is Support.OWN else command.support.value
-    note = f" *{command.note}*" if command.note else ""
-    summary = command.summary.rstrip(".")
-    rows = [f"| `{command.name.upper()}` | {support} | {summary}.{note} |"]
-    for sub in command.subcommands:
-        name = sub.name.rpartition("|")[2].upper()
-        sub_note = f" *{sub.note}*" if sub.note else ""
-        rows.append(
-            f"| `{command.name.upper()} {name}` | {sub.support.value} "
-            f"| {sub.summary.rstrip('.')}.{sub_note} |"
-        )
-    return rows
+def commands_of(group: str) -> list[tuple[str, Command]]:
+    """The commands of a group and their subcommands, each with its whole name; without HELP."""
+    found = []
+    for command in sorted((c for c in TABLE.values() if c.group == group), key=lambda c: c.name):
+        found.append((command.name.upper(), command))
+        for sub in command.subcommands:
+            found.append((f"{command.name} {sub.name.rpartition('|')[2]}".upper(), sub))
+    return [(f"`{name}`", command) for name, command in found if not name.endswith(" HELP")]
+
+
+def command_table(group: str) -> str:
+    """A row for each command that needs a description, after a list of the others."""
+    plain, rows = [], defaultdict(list)
+    for name, command in commands_of(group):
+        if group not in DESCRIBED and command.support is Support.FULL and not command.note:
+            plain.append(name)
+            continue
+        support = "marram" if command.support is Support.OWN else command.support.value
+        summary = f"{command.summary.rstrip('.')}."
+        note = f" *{command.note}*" if command.note and command.note != summary else ""
+        rows[f"{support} | {summary}{note}"].append(name)
+    table = ["| command | support | what it does |", "|---|---|---|"]
+    table += (f"| {', '.join(names)} | {text} |" for text, names in rows.items())
+    return "\n\n".join(filter(None, [", ".join(plain), "\n".join(table) if rows else ""]))
 
 
 def command_tables() -> str:
-    """All commands, a table a group."""
-    parts = []
-    shown = 0
-    for group, title in GROUPS.items():
-        commands = sorted((c for c in TABLE.values() if c.group == group), key=lambda c: c.name)
-        shown += len(commands)
-        lines = [f"### {title}", "", "| command | support | what it does |", "|---|---|---|"]
-        for command in commands:
-            lines += rows_of(command)
-        parts.append("\n".join(lines))
-    assert shown == len(TABLE), "a group without a title"
-    return "\n\n".join(parts)
+    assert {command.group for command in TABLE.values()} <= GROUPS.keys(), "a group lacks a title"
+    return "\n\n".join(f"### {title}\n\n{command_table(group)}" for group, title in GROUPS.items())
 
 
 def check(document: pathlib.Path, part: str, known: str) -> None:
