@@ -64,8 +64,9 @@ class Site:
         self.ask(name, b"CLUSTER", b"TAKE", slots.encode())
 
         def has_taken() -> bool:
-            is_moving = any({"leaving", "swept"} & self.entry(each).keys() for each in "ab")
+            # In this order: the giver's slots are not leaving before the move, either.
             own = Slots.read(self.ask(name, b"CLUSTER", b"SHARE").decode())
+            is_moving = any({"leaving", "swept"} & self.entry(each).keys() for each in "ab")
             return Slots.read(slots) <= own and not is_moving
 
         until(has_taken, f"{name} to take {slots}")
