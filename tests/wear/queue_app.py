@@ -23,7 +23,10 @@ BACKLOG_MAX = 100
 
 
 def opened(directory):
-    return marram.open(directory, shared=True, linger=0.2, checkpoint_log_bytes=200_000)
+    """The log and the client-side cache are small, so that both reach their limits early."""
+    return marram.open(
+        directory, shared=True, linger=0.2, checkpoint_log_bytes=200_000, near_bytes=1_000_000
+    )
 
 
 def worker():
