@@ -21,6 +21,7 @@ OF_FAULTS = (
     40158,  # with asyncio's loop, each request of an import waited for a delayed acknowledgement
     43854,  # the test did not expect SIGTERM to abort a script
     43905,  # slots paused for a backlog of long values, and a rebalance planned during that move
+    60517,  # a range deletion was acknowledged by a shard that had just given its slot away
 )
 """Those that have found a fault."""
 

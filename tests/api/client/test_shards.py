@@ -14,6 +14,7 @@ import pytest
 import marram
 from marram.api.client.calls import Slice, Slices
 from marram.api.client.leader import Member, SlotRange, Topology
+from marram.api.client.readers import RemoteTransactionReader
 from marram.api.client.shards import Merge, Part, Shards, cover_all_slots, slot_of_range
 from marram.api.client.url import Target
 from marram.api.recipes.leases import Lease
@@ -197,6 +198,28 @@ def test_a_client_goes_on_while_one_shard_is_split_in_two(tmp_path: Path, face: 
             db.put(b"a", b"1")
             assert db.popitem() == (b"a", b"1")
             assert db.count() == 0
+
+
+@pytest.mark.parametrize("face", ["blocking", "asyncio"])
+def test_a_batch_deletes_its_range_although_the_slot_moves_meanwhile(
+    tmp_path: Path, face: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    commit, slots = RemoteTransactionReader.commit_writes, [slot_of(b"k1")]
+
+    async def move_and_commit(self: Any, writes: Any) -> None:
+        if slots:
+            slot = slots.pop()
+            take(second, range(slot, slot + 1))
+        await commit(self, writes)
+
+    monkeypatch.setattr(RemoteTransactionReader, "commit_writes", move_and_commit)
+    with group(tmp_path / "one") as first, group(tmp_path / "two", first) as second:
+        await_groups(first, 2)
+        with connected(face, first) as db:
+            db.put(b"{k1}m", b"v")
+            with db.batch() as batch:
+                batch.delete_range(b"{k1}a", b"{k1}z")
+            assert (slots, db.get(b"{k1}m")) == ([], None)
 
 
 def follow(feed: Iterable[Any], copy: dict[bytes, bytes]) -> str:

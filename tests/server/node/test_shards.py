@@ -364,6 +364,24 @@ def test_a_snapshot_shows_keys_that_moved_out_later_and_none_that_were_arriving(
     assert clients["b"]("SNAPSHOT", "GET", other, "k") == [None]
 
 
+@pytest.mark.parametrize(
+    "commit",
+    [
+        ("WRITES", 1, "DELRANGE", "{k1}a", "{k1}z"),
+        ("RANGES", 1, "{k1}a", "{k1}z", "WRITES", 1, "PUT", "b", "v", 0),
+    ],
+    ids=["deleted", "scanned"],
+)
+def test_a_commit_conflicts_if_the_slot_of_its_range_has_moved(net: Net, commit) -> None:
+    """A range names no key, so the command is not redirected."""
+    clients = begin(net, "ab")
+    number, _ = clients["a"]("SNAPSHOT", "OPEN")
+    move(net, clients["b"], str(slot_of(b"k1")))
+    clients["b"]("SET", "{k1}m", "v")
+    assert "CONFLICT" in str(clients["a"]("COMMITAT", number, *commit))
+    assert clients["a"]("GET", "b") is None
+
+
 def test_a_blocked_client_is_redirected_with_its_key_while_other_slots_are_leaving(
     net: Net,
 ) -> None:

@@ -271,7 +271,7 @@ def commitat(context: Context, args: Args) -> Reply:
     keys = [args[index] for index in read.keys]
     conflict = context.node.snapshots.changed_since(snapshot, keys, read.ranges)
     context.node.snapshots.close(context.session, integer(args[1]))
-    if conflict:
+    if conflict or (snapshot.has_lost_slots and any(each.word == b"DELRANGE" for each in writes)):
         raise CommandError(CONFLICT)
     if not changes:
         return context.position(snapshot.pin.position)

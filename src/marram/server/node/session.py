@@ -87,6 +87,7 @@ class OpenSnapshot:
     served: bytes | None  # the slots that this server served then (Store.served)
     locks: bool  # it holds the write lock
     until_ms: int = 0  # the earliest deadline of the keys that it has shown, or 0
+    has_lost_slots: bool = False  # this shard has given slots away since
 
 
 class Session:

@@ -82,6 +82,15 @@ class Snapshots:
         """Snapshots open now, of all sessions."""
         return sum(len(session.snapshots) for session in self._holders)
 
+    def note_lost_slots(self) -> None:
+        """Record that this shard has given slots away, and so can't check or delete their keys.
+
+        A range names no slot, so a command that has one is not redirected. It conflicts instead.
+        """
+        for session in self._holders:
+            for snapshot in session.snapshots.values():
+                snapshot.has_lost_slots = True
+
     def changed_since(
         self,
         snapshot: OpenSnapshot,
@@ -90,6 +99,8 @@ class Snapshots:
     ) -> bool:
         """Whether a key or range was written since the snapshot, or a key it showed has expired."""
         keyspace = snapshot.keyspace
+        if ranges and snapshot.has_lost_slots:
+            return True
         if snapshot.locks and snapshot.pin.position == self._store.last:
             return False
         has_expired = not snapshot.locks and 0 < snapshot.until_ms <= self._store.now_ms()
