@@ -97,6 +97,7 @@ def test_a_new_shard_does_not_take_over_the_bucket_of_another(tmp_path: Path) ->
     with serving(tmp_path / "a", cluster="new", **options) as first:
         contact = address_of(first, "frame")
         await_rest(first)
+        until(lambda: [*(tmp_path / "bucket").glob("copies/[0-9]*")], "the first upload")
     uploaded = sorted((tmp_path / "bucket").rglob("*"))
     with (
         pytest.raises(marram.InvalidArgument, match="a bucket URL of its own"),
