@@ -31,7 +31,8 @@ Why nothing is lost:
 
 Imported keys are invisible, and don't expire, until the slots are taken. They keep their time to
 live even if one of the two wall clocks is wrong: the changes carry the source's times, so each
-request for changes is sent together with one for the source's time.
+request for changes is sent together with one for the source's time. Only a slot's owner deletes its
+expired keys, so the copy includes those that the source has not deleted yet.
 
 Threading: the thread that owns the node.
 """

@@ -171,13 +171,16 @@ class Store(StoreAccess):
     def serve(self, slots: bytes | None, arrives_since_ms: int) -> None:
         """Show only the keys of these slots; None shows all.
 
+        Meanwhile only commands delete expired keys. A hidden key's owner may have renewed it, and
+        the change feed would report its deletion all the same.
+
         arrives_since_ms: when the import of another shard's slots began; 0 if there is none. Keys
         that expire after that time are kept, because a change that removes their deadline may still
         be in flight. After a restart the row ARRIVES_KEY has this time.
         """
         with self.lock:
             self.served = self.room.eviction.served = slots
-            self.expiry.until_ms = arrives_since_ms or NEVER_MS
+            self.expiry.is_paused = slots is not None or arrives_since_ms > 0
             self.engine.keep_expired(arrives_since_ms or NEVER_MS)
 
     # -- opening ---------------------------------------------------------------------------------

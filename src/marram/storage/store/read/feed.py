@@ -222,10 +222,12 @@ class _Cursor:
     def _copy(self, pin: Pin) -> Generator[Event | None, None, FeedPosition]:
         """Generate the initial copy; return the position at which the changes continue."""
         store, (keyspace, prefix, slots, _) = self._store, self._scope
+        # An import gets expired keys too, so that their new shard reports their deletion.
+        now_ms = self._pinned_ms if slots is None else 0
         slots = slots or store.served
         while store.committed < pin.position:
             yield None
-        now_ms, ahead_ms = self._pinned_ms, store.clock.ahead_ms
+        ahead_ms = store.clock.ahead_ms
         stop = after_prefix(prefix)
         before = Event("delete_range", prefix, stop, 0, "", "")
         onward: bytes | None = prefix

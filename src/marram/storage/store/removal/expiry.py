@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from marram.foundation.coding.batch import Batch, Change, edit, expire_delete
 from marram.foundation.coding.collections import HASH, REMOVE
-from marram.foundation.coding.entry import NEVER_MS, Entry, is_expired
+from marram.foundation.coding.entry import Entry, is_expired
 from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
 from marram.storage.engines.contract import DueFields, Space
@@ -48,7 +48,7 @@ class Expiry:
     """Deletes the expired keys of one store.
 
     is_active: whether keys that no client reads are deleted. Reads hide them either way.
-    until_ms: keys with later deadlines are kept (Store.serve()).
+    is_paused: likewise, none are deleted while the store has another shard's keys (Store.serve()).
     count, field_count: how many expired keys and hash fields were deleted, here or by commands.
     on_expire, on_expire_fields: called under the lock with what is about to be deleted.
     began_ms: returns the time of the commands that are running without the lock.
@@ -60,9 +60,9 @@ class Expiry:
         "count",
         "field_count",
         "is_active",
+        "is_paused",
         "on_expire",
         "on_expire_fields",
-        "until_ms",
         "watch_clocks",
     )
 
@@ -73,7 +73,7 @@ class Expiry:
         self.count: int = 0
         self.field_count: int = 0
         self.is_active: bool = True
-        self.until_ms: int = NEVER_MS
+        self.is_paused: bool = False
         self.on_expire: Callable[[list[tuple[int, bytes]]], None] | None = None
         self.on_expire_fields: Callable[[list[Change]], None] | None = None
         self.watch_clocks: Callable[[], None] | None = watch_clocks
@@ -94,11 +94,11 @@ class Expiry:
         """
         if writer.group_commit.closed is not None or writer.group_commit.failure is not None:
             return 0
-        if writer.read_only or not self.is_active:
+        if writer.read_only or self.is_paused or not self.is_active:
             return 0
         if self.watch_clocks is not None:
             self.watch_clocks()
-        now_ms = min(now_ms or self.passed_ms(), self.until_ms)
+        now_ms = now_ms or self.passed_ms()
         keys, hashes = self._due(writer.engine.spaces, limit, now_ms, but)
         changes = self._announced(keys, hashes)
         if not changes:
