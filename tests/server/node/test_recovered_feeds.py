@@ -1,4 +1,4 @@
-"""A change feed over several shards, one of which gets a new id from `marram cluster recover`."""
+"""A change feed over several shards, which are recovered, given up or removed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from marram.errors import LogGone
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import OK
 from marram.server.shard.recover import recover
+from tests.server.node.lives import vanish
 from tests.server.node.replicas import Net
+from tests.server.node.test_lost_shards import backup_of, bring_back, give_up
 from tests.server.node.test_shards import begin, move, shard
 from tests.server.node.watching import Watcher
 from tests.simulated.disk import MemoryEnv
@@ -128,3 +130,54 @@ def test_a_feed_does_not_ask_a_removed_shard_again(net: Net) -> None:
     watcher.read()
     watcher._feeds._refresh()  # as when a shard is unreachable
     assert [question.route.target.host for question in watcher._feeds.questions(0)] == ["a"]
+
+
+def keep_trying(watcher: Watcher) -> list[int]:
+    """Like counts(), whose read() ends at the first request that fails."""
+    for _ in range(5):
+        watcher.read()
+    return counts(watcher)
+
+
+@pytest.mark.parametrize("at", "ab")
+def test_an_open_feed_finds_a_shard_that_comes_back_at_another_address(net: Net, at: str) -> None:
+    watcher = Watcher(net, at)
+    watcher.read()
+    move_and_write(net, "b")
+    assert counts(watcher) == [1]
+    backup = backup_of(net, "b")
+    vanish(net, "b")
+    keep_trying(watcher)
+    client = bring_back(net, backup, "c")
+    net.advance(5000)
+    assert client("INCR", "k") == 2
+    net.advance(100)
+    assert keep_trying(watcher) == [1, 2]
+
+
+@pytest.mark.parametrize("at", "ab")
+def test_an_open_feed_ends_when_a_shard_is_given_up(net: Net, at: str) -> None:
+    move_and_write(net, "b")
+    watcher, lost = Watcher(net, at), shard(net, "b").shard_id
+    watcher.read()
+    vanish(net, "b")
+    keep_trying(watcher)
+    give_up(net, net.worlds["a"].client(), lost)
+    net.advance(3000)
+    with pytest.raises(LogGone):
+        keep_trying(watcher)
+
+
+def test_a_feed_ends_if_its_slots_have_passed_through_two_removed_shards(net: Net) -> None:
+    watcher = Watcher(net, "b")
+    watcher.read()
+    for old, new in ("ac", "cd"):
+        client = net.world(new, cluster="new", beside="b").client()
+        net.advance(5000)
+        move(net, client, "0-16383")
+        assert client("INCR", "k") > 0
+        net.advance(5000)
+        assert client("CLUSTER", "REMOVE", shard(net, old).shard_id.hex()) == OK
+    net.advance(5000)
+    with pytest.raises(LogGone, match="removed"):
+        Watcher(net, "d", watcher.position).read()

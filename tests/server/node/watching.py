@@ -61,7 +61,9 @@ class Watcher:
     def _replies(self, question: Question) -> list[Any]:
         """What a group answers. Raises ConnectionLost, Elsewhere."""
         route = question.route
-        world = self._net.worlds[route.target.host]
+        world = self._net.worlds.get(route.target.host)
+        if world is None:
+            raise ConnectionLost("the machine is gone")
         client = self._clients.get(route)
         if client is None or client.world is not world:
             client = self._clients[route] = world.client()

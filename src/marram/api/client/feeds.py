@@ -55,7 +55,7 @@ from marram.foundation.protocol.replies import ErrorReply, Reply
 _DIGITS: Final = 12  # of a shard's id, in a position
 _FIRST: Final = FeedPosition(0, 0)
 _NO_SHARD: Final = "0" * _DIGITS  # the source of slots whose keys were lost
-_RESTLESS_S: Final = 3.0  # if a shard is unreachable for so long, check whether it was removed
+_RESTLESS_S: Final = 3.0  # if a shard is unreachable for so long, check that it still exists
 
 Places = Mapping[str, FeedPosition]
 """A place for each shard, by the start of its id. "" is the first shard while it was alone."""
@@ -267,7 +267,9 @@ class Feeds:
             self._wanted = {self._contact(route): None}  # it names this shard, if that still exists
         elif question.feed is not None and question.feed.is_copying:
             self._refresh()  # a copy can't be continued on another connection
-        elif question.feed and self._timeouts.now_ns() - since_ns > self._restless_ns:
+        elif self._timeouts.now_ns() - since_ns > self._restless_ns:
+            # The other shards name it again, unless it was removed, replaced or given up.
+            self._routes = {name: each for name, each in self._routes.items() if each is not route}
             self._refresh()
 
     def forget(self) -> None:
@@ -399,6 +401,10 @@ class Feeds:
             places = now
         feeds = [self._feed_at(name, place) for name, place in places.items()]
         self._feeds = {feed.name: feed for feed in feeds}
+        if any(feed.route is None for feed in feeds):  # a removed shard's "given" events never come
+            for name, status in statuses.items():
+                if status.origin is not None and name not in self._feeds:
+                    self._feeds[name] = Feed(name, self._routes[name], status.origin)
 
     def _feed_at(self, name: str, place: FeedPosition) -> Feed:
         """Return a feed that resumes from one place of a position. Raises LogGone."""
