@@ -22,6 +22,7 @@ OF_FAULTS = (
     43854,  # the test did not expect SIGTERM to abort a script
     43905,  # slots paused for a backlog of long values, and a rebalance planned during that move
     60517,  # a range deletion was acknowledged by a shard that had just given its slot away
+    63102,  # a watch missed a deletion while the slot moved
 )
 """Those that have found a fault."""
 

@@ -15,11 +15,11 @@ import marram
 from marram.api.client.calls import Slice, Slices
 from marram.api.client.leader import Member, SlotRange, Topology
 from marram.api.client.readers import RemoteTransactionReader
-from marram.api.client.shards import Merge, Part, Shards, cover_all_slots, slot_of_range
+from marram.api.client.shards import Merge, Part, Shards, cover_all_slots
 from marram.api.client.url import Target
 from marram.api.recipes.leases import Lease
 from marram.cli.cluster.status import ask
-from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots, slot_of
+from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots, slot_of, slot_of_range
 from tests.api.client.faces import Blocking, Face, LoopThread, awaited, url_of
 from tests.api.client.spread import (
     address_of,

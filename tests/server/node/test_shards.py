@@ -891,3 +891,21 @@ def test_flushall_during_a_move_deletes_the_keys_of_its_own_shard_alone(
     assert len(shard(net, "b").own) == 8192
     expected = [[], []] if at_source else [[b"b"], [b"moving"]]
     assert [a("KEYS", "*"), b("KEYS", "*")] == expected
+
+
+def test_no_range_deletion_takes_the_keys_of_slots_that_were_just_given_away(net: Net) -> None:
+    """No change feed would report that, because each covers only its shard's own slots."""
+    a, b = begin_slow_move(net)
+    while not shard(net, "a").moves.leaving:
+        net.advance(1)
+    a("SET", "{b}m", "v")
+
+    def delete_range(start: str, stop: str) -> Any:
+        return a("COMMITAT", a("SNAPSHOT", "OPEN")[0], "WRITES", 1, "DELRANGE", start, stop)
+
+    assert a.error("FLUSHALL").startswith("TRYAGAIN")
+    assert delete_range("a", "z").code == delete_range("{moving}a", "{moving}z").code == "TRYAGAIN"
+    delete_range("{b}a", "{b}z")
+    net.advance(5000)
+    assert [a("KEYS", "*"), b("KEYS", "*")] == [[b"b"], [b"moving"]]
+    assert a("FLUSHALL") == OK

@@ -34,7 +34,6 @@ from marram.api.client.shards import (
     Shards,
     owner_of,
     several_positions_error,
-    slot_of_range,
 )
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_readers import AsyncReader
@@ -42,7 +41,7 @@ from marram.api.handles.scans import AsyncChunks, Fetched, Scan
 from marram.api.handles.writes import Range, ReadsAndWrites
 from marram.errors import Conflict, ConnectionLost, ReadOnly, ServerError
 from marram.foundation.coding.position import PartPosition, Position
-from marram.foundation.coding.slots import ALL_SLOTS, slot_of
+from marram.foundation.coding.slots import ALL_SLOTS, slot_of, slot_of_range
 
 T = TypeVar("T")
 

@@ -31,6 +31,23 @@ def slot_of(key: bytes) -> int:
     return crc_hqx(key, 0) % SLOTS
 
 
+def slot_of_range(prefix: bytes, start: bytes | None, stop: bytes | None) -> int | None:
+    """Return the slot of all keys in a range, if they must share a {tag}; else None."""
+    shared = start or b""
+    if stop is None:
+        shared = b""
+    else:
+        same = 0
+        while same < min(len(shared), len(stop)) and shared[same] == stop[same]:
+            same += 1
+        shared = shared[:same]
+    for begin in (prefix, shared):
+        opening = begin.find(b"{") + 1
+        if opening and begin.find(b"}", opening) > opening:
+            return slot_of(begin)
+    return None
+
+
 class Slots:
     """A set of slots, as a bitmap in one integer. A set operation takes less than a microsecond.
 
