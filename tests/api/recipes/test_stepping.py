@@ -6,6 +6,7 @@ import asyncio
 import gc
 import pickle
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -265,6 +266,18 @@ def test_a_lock_that_no_variable_keeps_stays_held_until_its_handle_is_closed(tmp
         ((key, _),) = db.scan(b"marram-locks/{x}/")
         assert key in [kept.key for kept in leases._renewer.leases]
     assert key not in [kept.key for kept in leases._renewer.leases]
+
+
+def test_a_lock_expires_if_an_interrupt_skips_the_end_of_its_block(tmp_path, monkeypatch):
+    def interrupted(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(marram.Lock, "__exit__", interrupted)
+    with marram.open(tmp_path) as db:
+        with suppress(KeyboardInterrupt), db.lock("x", ttl=0.3):
+            pass
+        gc.collect()
+        assert db.lock("x").acquire(timeout=DEADLINE_S)
 
 
 def test_a_block_that_has_lost_its_lock_leaves_the_next_holder_of_the_object_alone(tmp_path):

@@ -3,8 +3,9 @@
 Each acquire() appends an entry to the lock's queue in the store, and waits until that is the first
 (commands/lock_steps.py). So threads or tasks that share one object take turns like any others.
 
-* An entry is renewed until it is released, its handle is closed, or its process ends. That holds
-  also if the object is garbage collected.
+* An entry is renewed until it is released, its handle is closed, or its process ends. After
+  acquire() that holds also if the object is garbage collected. A `with` block keeps the object
+  itself, so its entry ends with the object: an interrupt has then skipped the block's end.
 * A waiter that times out or is cancelled deletes its entry.
 
 No lock can promise that its holder still has it while it works: a process may be paused for longer
@@ -103,24 +104,11 @@ class AsyncLock:
 
         Raises InvalidArgument if this thread or task already holds the lock through this object.
         """
-        caller = self._caller()
-        if caller in self._held:
-            raise InvalidArgument(f"lock {self.name!r} is already held by this object")
         timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
-        time_left = countdown(self._timeout if timeout is NOT_GIVEN else timeout)
-        entry = _Entry(Lease(self._db, self._ttl_s))
-        try:
-            if await self._wait_for_turn(entry, time_left):
-                entry.lease.outlive_owner()
-                self._held[caller] = entry
-                return True
-        except BaseException as error:
-            self._held.pop(caller, None)
-            is_refused = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
-            await self._leave(entry, not is_refused)
-            raise
-        await self._leave(entry, False)
-        return False
+        entry = await self._acquire(self._timeout if timeout is NOT_GIVEN else timeout)
+        if entry is not None:
+            entry.lease.outlive_owner()
+        return entry is not None
 
     async def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
@@ -133,7 +121,7 @@ class AsyncLock:
         await self._release(self._held.pop(self._holder(), None))
 
     async def __aenter__(self) -> Self:
-        if not await self.acquire():
+        if await self._acquire(self._timeout) is None:
             raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
         self._entered[self._caller()] = posix_env().pid()
         return self
@@ -170,6 +158,25 @@ class AsyncLock:
         """Return the caller if it has acquired the lock, and otherwise the last one that has."""
         caller = self._caller()
         return caller if caller in self._held else next(reversed(list(self._held)), None)
+
+    async def _acquire(self, timeout: Duration | None) -> _Entry | None:
+        """Return the entry that holds the lock; None at the timeout."""
+        caller = self._caller()
+        if caller in self._held:
+            raise InvalidArgument(f"lock {self.name!r} is already held by this object")
+        time_left = countdown(timeout)
+        entry = _Entry(Lease(self._db, self._ttl_s))
+        try:
+            if await self._wait_for_turn(entry, time_left):
+                self._held[caller] = entry
+                return entry
+        except BaseException as error:
+            self._held.pop(caller, None)
+            is_refused = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
+            await self._leave(entry, not is_refused)
+            raise
+        await self._leave(entry, False)
+        return None
 
     async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
         """Join the queue, and wait until the entry is the first; False if the time is up before."""

@@ -7,7 +7,7 @@ long computation nor another silent server delays it. For an asynchronous handle
 which a blocked event loop delays; that is logged.
 
 * A lease ends when its owner, such as a job, is garbage collected: the renewer has no reference to
-  the owner. That of a held lock does not (outlive_owner()).
+  the owner. That of a lock's acquire() does not (outlive_owner()).
 * A `with` block ends only in the process that entered it. A child that is forked inside the block
   releases nothing.
 
