@@ -17,7 +17,7 @@ from marram.api.client.aio import async_handle
 from marram.api.client.aio_server import AsyncServerDB
 from marram.api.client.target import Target
 from marram.api.embedded.aio_db import AsyncDB, on_loop
-from marram.api.embedded.worker import Worker
+from marram.api.embedded.worker import Worker, run_in_thread
 from marram.api.handles.acks import Acks
 from marram.api.handles.aio_watch import AsyncSource
 from marram.api.recipes import leases
@@ -25,6 +25,7 @@ from marram.errors import Closed, Error
 from marram.foundation.arguments import Duration
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
+from marram.foundation.env import posix_env
 from marram.shared.aio_forwarding import AsyncForwarding
 from marram.shared.following import After, FollowingSource
 from marram.shared.handle import SharedDB
@@ -151,7 +152,7 @@ class AsyncSharedDB(AsyncForwarding):
         return self._client
 
     async def _call_owner(self) -> None:
-        await asyncio.to_thread(self._sharing.call_owner)
+        await run_in_thread(posix_env(), "marram-aside", self._sharing.call_owner)
 
 
 class _Source(FollowingSource[AsyncSource]):

@@ -22,8 +22,9 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
+from marram.api.embedded.aio_watch import AsyncLocalSource
 from marram.api.embedded.watch import AT_ONCE, LocalSource
+from marram.api.embedded.worker import Worker
 from marram.errors import Closed, Conflict, InvalidArgument, Moved, Reentered
 from marram.foundation.coding.event import Scope
 from marram.foundation.options import ENGINES
@@ -471,16 +472,18 @@ def test_a_sleeping_watch_wakes_up(open_db: Open, pool: ThreadPoolExecutor) -> N
 
 def test_a_sleeping_task_wakes_up(open_db: Open) -> None:
     async def watch() -> None:
+        worker = Worker(db.store.env, "marram-commit")
+        source = AsyncLocalSource(db.store, Scope(0, b""), None, worker, copies=False)
         waiting = asyncio.create_task(source.more(None))
         await asyncio.sleep(0)  # it runs until it waits
         await asyncio.to_thread(db.store.hand_over)
-        await asyncio.wait_for(waiting, PATIENCE_S)
+        with pytest.raises(Moved):
+            await asyncio.wait_for(waiting, PATIENCE_S)
+        worker.stop()
+        assert source.position == str(db.position)
 
     db = filled(open_db)
-    source = AsyncLocalSource(db.store, Scope(0, b""), None, LoopListener(), copies=False)
-    with pytest.raises(Moved):
-        asyncio.run(watch())
-    assert source.position == str(db.position)
+    asyncio.run(watch())
 
 
 def test_an_initial_copy_has_no_position_and_is_released(open_db: Open, path: pathlib.Path) -> None:

@@ -23,7 +23,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Self, TypeVar, overload
 
 from marram.api.aio_handle import AsyncHandle
-from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
+from marram.api.embedded.aio_watch import AsyncLocalSource
 from marram.api.embedded.db import BACKUP_ARGUMENTS, DB, open_db
 from marram.api.embedded.preloading import load_for_buckets, load_for_store
 from marram.api.embedded.snapshot import SnapshotReader
@@ -370,9 +370,7 @@ class AsyncDB(_AsyncWrapper, AsyncHandle):
         self, prefix: bytes, after: str | Position | None, *, copies: bool
     ) -> AsyncLocalSource:
         scope = Scope(self._blocking.number, prefix)
-        return AsyncLocalSource(
-            self._store, scope, parse_after(after), LoopListener(), copies=copies
-        )
+        return AsyncLocalSource(self._store, scope, parse_after(after), self._worker, copies=copies)
 
     async def _run(self, call: Call[T], /) -> T:
         return await (self._write if call.writes else self._read)(lambda: self._db._run(call))
@@ -476,8 +474,8 @@ class _LocalReader(_AsyncWrapper, AsyncReader):
             return
         if not isinstance(reader, ExclusiveReader):
             await self._write(reader.commit, done)
-        elif self._store.has_moved:
-            await asyncio.to_thread(reader.commit, done)  # it waits for the store's new owner
+        elif self._store.has_moved:  # it waits for the store's new owner
+            await run_in_thread(self._store.env, "marram-aside", partial(reader.commit, done))
         else:
             await self._read(reader.commit, done)
 

@@ -12,7 +12,9 @@ import asyncio
 from contextlib import suppress
 
 from marram.api.embedded.watch import AT_ONCE, LocalFeed
-from marram.foundation.coding.event import Event
+from marram.api.embedded.worker import Worker
+from marram.foundation.coding.event import Event, FeedPosition, Scope
+from marram.storage.store.store import Store
 
 
 class LoopListener:
@@ -34,7 +36,20 @@ class LoopListener:
 class AsyncLocalSource(LocalFeed[LoopListener]):
     """The source for a task."""
 
-    __slots__ = ()
+    __slots__ = ("_worker",)
+
+    def __init__(
+        self,
+        store: Store,
+        scope: Scope,
+        after: FeedPosition | None,
+        worker: Worker,
+        *,
+        copies: bool,
+    ) -> None:
+        """worker: the handle's, which deletes the expired keys (rule no-default-executor)."""
+        super().__init__(store, scope, after, LoopListener(), copies=copies)
+        self._worker = worker
 
     async def begin(self) -> None:
         """See AsyncSource in handles/aio_watch.py."""
@@ -47,7 +62,7 @@ class AsyncLocalSource(LocalFeed[LoopListener]):
         while self._is_open:
             self._listener.event.clear()
             if self._is_time_to_expire():
-                await asyncio.to_thread(self._expire)
+                await self._worker.run(self._expire)
             events, self._ready = self._ready or self._feed.read(AT_ONCE), []
             if events:
                 return events

@@ -7,6 +7,9 @@ sync.
 Cancelling a waiting task affects neither its batch nor the other tasks. After the log has failed,
 every task that waits, then or later, gets OutcomeUnknown.
 
+Rule no-default-executor: the reads, writes and waits of an open handle use no thread of asyncio's
+default executor. A program's own work may fill it, and leases would expire meanwhile.
+
 Threading: Worker.run() and LoopCommitter on the loop's thread; the jobs on the worker's.
 """
 
@@ -15,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from typing import TypeVar
@@ -89,10 +93,10 @@ def _work(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
 
 
 async def run_in_thread(env: Env, name: str, work: Callable[[], T]) -> T:
-    """Run one long piece of work on a thread of its own."""
+    """Run one long piece of work on a thread of its own, with the caller's context variables."""
     worker = Worker(env, name)
     try:
-        return await worker.run(work)
+        return await worker.run(partial(copy_context().run, work))
     finally:
         worker.stop()
 

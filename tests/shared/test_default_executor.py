@@ -1,0 +1,58 @@
+"""Leases and waits go on while a program's own work fills asyncio's default executor."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+
+import pytest
+
+import marram
+from tests.server.serving import DEADLINE_S
+
+
+@asynccontextmanager
+async def full_executor():
+    loop, may_end = asyncio.get_running_loop(), threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    busy = loop.run_in_executor(None, may_end.wait)
+    try:
+        async with asyncio.timeout(DEADLINE_S):
+            yield
+    finally:
+        may_end.set()
+        await busy
+
+
+@pytest.mark.parametrize("where", ["here", pytest.param("at the owner", marks=pytest.mark.slow)])
+def test_a_queue_needs_no_thread_of_the_default_executor(data, where):
+    async def main():
+        async with marram.open_async(data, shared=True, linger=0) as db, full_executor():
+            if where == "at the owner":
+                await db._call_owner()
+            jobs = db.queue("jobs")
+            await jobs.put(1)
+            await jobs.put(2, delay=0.2)
+            async with await jobs.take() as first, await jobs.take() as second:
+                return first.value, second.value
+
+    assert asyncio.run(main()) == (1, 2)
+
+
+def test_a_watch_that_finds_an_expired_key_does_not_hold_up_an_exclusive_transaction(tmp_path):
+    """Both need the handle's one thread."""
+
+    async def main():
+        async with marram.open_async(tmp_path) as db, full_executor():
+            await db.put(b"brief", b"", ttl=0.05)
+            async with (
+                db.watch(b"other", timeout=0.3) as watch,
+                db.transaction(exclusive=True) as t,
+            ):
+                assert [event async for event in watch] == []
+                t.put(b"k", b"v")
+            return await db.get(b"k")
+
+    assert asyncio.run(main()) == b"v"
