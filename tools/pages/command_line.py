@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import inspect
 from argparse import ArgumentParser
-from collections import Counter
-from collections.abc import Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from textwrap import dedent
 
 import click
@@ -16,10 +16,25 @@ from tools.pages.markdown import anchor, prose, table
 
 INTRODUCTION = """# The command line
 
-`marram COMMAND --help` prints the same texts. Defaults are in [brackets]. The exit code is 0 for
-success, 1 for a failure, 2 for bad usage, and 130 after Ctrl-C."""
+`marram COMMAND --help` prints a command's help. Defaults are in [brackets]. The exit code is 0
+for success, 1 for a failure, 2 for bad usage, and 130 after Ctrl-C."""
 
 SERVE = "See [the server](server.md), and [configuration](configuration.md) for its options."
+PROCEDURES = {
+    "marram cluster recover": "Follow the runbook for [a lost majority]"
+    "(runbooks.md#the-majority-is-lost) or [a lost shard](runbooks.md#a-shard-is-lost). "
+    "The directory begins a new epoch, and the writes that it lacks are lost.",
+    "marram cluster replace": "Follow [the runbook](runbooks.md#replace-a-node). "
+    "The shard has all its voters throughout.",
+    "marram promote": "Follow [the steps of a promotion](replication.md#promotion), because writes "
+    "that this replica lacks are lost. On a primary this command changes nothing, unless it was "
+    "deposed: then it accepts writes again.",
+}
+"""Commands whose help retells the steps of a guide. This text follows their summary instead."""
+
+NEEDS_SERVER = ("`--connect HOST:PORT`", "The server (or a `marram://` URL). Required.")
+"""The common option, as the commands have it that cannot work on a directory."""
+
 COMMON_FROM = 4
 """An option that so many commands have, with the same help, is described only once."""
 
@@ -34,15 +49,20 @@ def page() -> str:
     for row, count in uses.most_common():
         if count >= COMMON_FROM:
             common.setdefault(row[0], row)
-    summaries = [
-        [f"[{name.removeprefix('marram ')}](#{anchor(name)})", paragraphs(command)[0]]
-        for name, command in found.items()
-    ]
-    parts = [INTRODUCTION, table(["command", "what it does"], summaries)]
+    parts = [INTRODUCTION, index(found)]
     parts += ["## Common options", table(["option", "meaning"], sorted(common.values()))]
     for name, command in found.items():
-        parts += section(name, command, set(common.values()))
+        parts += section(name, command, {*common.values(), NEEDS_SERVER})
     return "\n\n".join(parts)
+
+
+def index(names: Iterable[str]) -> str:
+    """Return a list of links, with an item for each command that has subcommands."""
+    links = defaultdict(list)
+    for name in names:
+        group, _, last = name.rpartition(" ")
+        links[group].append(f"[{last}](#{anchor(name)})")
+    return "\n".join(f"* `{group}`: {' · '.join(each)}" for group, each in links.items())
 
 
 def commands(group: click.Group, path: str) -> Iterator[tuple[str, click.Command]]:
@@ -73,11 +93,19 @@ def section(name: str, command: click.Command, common: set[Row]) -> Iterator[str
     if arguments:
         context = click.Context(command)
         yield f"    {name} [OPTIONS] {' '.join(each.make_metavar(context) for each in arguments)}"
-    yield from paragraphs(command)
+    summary, *details = paragraphs(command)
+    yield summary
+    yield from [PROCEDURES[name]] if name in PROCEDURES else details
     if own := [row for row in rows(command) if row not in common]:
         yield table(["option", "meaning"], own)
-    if shared := [row[0].split()[0].strip("`") for row in rows(command) if row in common]:
-        yield f"[Common options](#common-options): {', '.join(f'`{each}`' for each in shared)}."
+    if shared := [mention(row) for row in rows(command) if row in common]:
+        yield f"[Common options](#common-options): {', '.join(shared)}."
+
+
+def mention(row: Row) -> str:
+    """Return how a command's section names a common option."""
+    flag = row[0].split()[0].strip("`")
+    return f"`{flag}` (required)" if row == NEEDS_SERVER else f"`{flag}`"
 
 
 def parser_section(parser: ArgumentParser) -> Iterator[str]:

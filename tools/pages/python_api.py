@@ -7,7 +7,6 @@ the same whether marram is compiled or not.
 from __future__ import annotations
 
 import ast
-import inspect
 import re
 from collections.abc import Iterator
 from functools import cache
@@ -17,7 +16,7 @@ from pkgutil import resolve_name
 from textwrap import dedent
 
 import marram
-from tools.pages.markdown import contents, prose, table
+from tools.pages.markdown import contents, prose
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -26,7 +25,19 @@ INTRODUCTION = """# Python reference
 [Keys and values](store.md) is the introduction. [Configuration](configuration.md) lists the
 options, and [Errors](errors.md) says what to do about each exception. Mappings, sequences and sets
 also have Python's usual operators, such as `in`, `len()` and indexing. `WriteBatch` is the
-`Batch` of a `DB`, and `RemoteTransaction` is another name of `Transaction`."""
+`Batch` of a `DB`, and `RemoteTransaction` is another name of `Transaction`. The argument
+`timeout_s` is the former name of `timeout`."""
+
+ERRORS = """[Errors](errors.md) explains each exception. All derive from `marram.Error`, and these
+have further base classes:"""
+
+PREFACES = {
+    "Collections": """The guide says [what is atomic](collections.md#atomicity). Where Python
+raises `KeyError` or `ValueError`, these raise the subclasses `NotFound` and `InvalidArgument`."""
+}
+
+FORMER_TIMEOUT = re.compile(r"\n\* `timeout_s`: .+")
+"""An item about the argument that the introduction explains."""
 
 COLLECTIONS = [f"api.handles.elements.{name}" for name in ("Hash", "List", "Set", "SortedSet")]
 SECTIONS = {
@@ -51,6 +62,7 @@ LIKE = {
     "AsyncHandle": "Handle",
     "AsyncDB": "DB",
     "AsyncRemoteDB": "RemoteDB",
+    "Transaction": "Snapshot",
     "AsyncTransaction": "Transaction",
     "AsyncTypedDB": "TypedDB",
     "AsyncQueue": "Queue",
@@ -59,6 +71,18 @@ LIKE = {
     "AsyncLock": "Lock",
 }
 """Classes of which only the differences from another class are described."""
+
+FAMILIAR = {
+    "TypedDB": (
+        "[Handle](#handle)",
+        "delete expire get increment items load persist pop popitem put_many setdefault ttl values",
+    ),
+    "Hash": ("a `dict`", "copy get items pop setdefault update values"),
+    "List": ("a `deque`", "append appendleft clear copy count extend extendleft index remove"),
+    "Set": ("a `set`", "clear copy isdisjoint remove"),
+    "SortedSet": ("a `dict`", "clear copy get items pop setdefault update values"),
+}
+"""Methods that need only a signature, because they work like those of a class that readers know."""
 
 INTERNAL = {
     "AsyncJob": "keep",
@@ -74,15 +98,11 @@ def page() -> str:
     index = [f"* {title}: {contents(map(short, names))}" for title, names in SECTIONS.items()]
     parts = [INTRODUCTION, "\n".join(index)]
     for title, names in SECTIONS.items():
-        parts.append(f"## {title}")
+        parts += [f"## {title}", PREFACES.get(title, "")]
         for name in names:
             parts += described(name)
-    rows = [
-        [f"`{cls.__name__}`", ", ".join(f"`{base.__name__}`" for base in cls.__bases__), about(cls)]
-        for cls in errors()
-    ]
-    parts += ["## Errors", table(["class", "derives from", "meaning"], rows)]
-    return "\n\n".join(filter(None, parts))
+    parts += ["## Errors", ERRORS, "\n".join(hierarchy())]
+    return FORMER_TIMEOUT.sub("", "\n\n".join(filter(None, parts)))
 
 
 def errors() -> list[type]:
@@ -91,9 +111,12 @@ def errors() -> list[type]:
     return [each for each in values if isinstance(each, type) and issubclass(each, Exception)]
 
 
-def about(cls: type) -> str:
-    """Return the docstring of a class as one line."""
-    return prose(inspect.getdoc(cls) or "")
+def hierarchy() -> Iterator[str]:
+    """Yield an item of a list for each exception that has another base class than Error."""
+    for cls in errors():
+        bases = [base.__name__ for base in cls.__bases__ if base not in (marram.Error, Exception)]
+        if bases:
+            yield f"* `{cls.__name__}`: {', '.join(f'`{base}`' for base in bases)}"
 
 
 def short(name: str) -> str:
@@ -110,22 +133,33 @@ def described(name: str) -> Iterator[str]:
         yield f"```python\n{signature(node, f'marram.{name}')}\n```"
         yield documented(node)
         return
-    yield documented(node)
+    known = introduction(LIKE[name]) if name in LIKE else []
+    yield from (paragraph for paragraph in introduction(name) if paragraph not in known)
     own = members(value)
     if name in LIKE:
         model = LIKE[name]
         others = members(getattr(marram, model))
         lacking = ", ".join(f"`{each}`" for each in sorted(others.keys() - own.keys()))
         awaited = " for asyncio" if name.startswith("Async") else ""
-        if not awaited:
+        if model == "Handle" and not awaited:
             del others["backup"]  # each kind of handle has its own arguments
         own = {key: member for key, member in own.items() if key not in others}
         yield (
             f"It has the methods of {contents([model])}{awaited}"
             f"{f', except {lacking}' if lacking else ''}.{' It also has:' if own else ''}"
         )
+    if short(name) in FAMILIAR:
+        model, methods = FAMILIAR[short(name)]
+        heads = "\n".join(own.pop(key)[0] for key in methods.split())
+        yield f"These methods work like those of {model}:\n\n```python\n{heads}\n```"
     for key, (head, text) in sorted(own.items()):
         yield f"#### {short(name)}.{key}\n\n```python\n{head}\n```\n\n{text}"
+
+
+def introduction(name: str) -> list[str]:
+    """Return the paragraphs of a class's docstring."""
+    cls = resolve_name(f"marram.{name}")
+    return documented(definition(cls.__module__, cls.__name__)).split("\n\n")
 
 
 @cache
