@@ -68,7 +68,14 @@ GROUPS = {
     "cluster": "Cluster",
     "marram": "marram's own",
 }
-DESCRIBED = ("connection", "server", "cluster", "marram")  # marram does these in its own way
+DESCRIBED = re.compile(  # fully supported, but the summary says what marram does in its own way
+    r"ASKING|BG\w+|CLIENT NO-EVICT|CLUSTER (COUNT-FAILURE-REPORTS|LINKS)|CONFIG SET"
+    r"|LASTSAVE|MEMORY (MALLOC-STATS|PURGE)|READONLY|SAVE|SHUTDOWN"
+    r"|SENTINEL (CKQUORUM|REPLICAS|SENTINELS|SLAVES)"
+)
+ONLY_NAMED = re.compile(  # their notes repeat what Redis does, or a row of deviations.md
+    r"P?EXPIRE(AT)?|OBJECT ENCODING|SCAN|SET"
+)
 
 
 def manual() -> list[str]:
@@ -91,7 +98,9 @@ def command_table(group: str) -> str:
     """A row for each command that needs a description, after a list of the others."""
     plain, rows = [], defaultdict(list)
     for name, command in commands_of(group):
-        if group not in DESCRIBED and command.support is Support.FULL and not command.note:
+        bare = name.strip("`")
+        differs = command.support is not Support.FULL or command.note or DESCRIBED.fullmatch(bare)
+        if not differs or ONLY_NAMED.fullmatch(bare):
             plain.append(name)
             continue
         support = "marram" if command.support is Support.OWN else command.support.value
