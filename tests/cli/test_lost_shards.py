@@ -386,6 +386,28 @@ def test_a_rebalance_fails_if_its_target_goes_down(
         rebalance.spread(server, status.ask_status(server), {id_of(first): 0})
 
 
+@pytest.mark.parametrize("why", ["cancelled", "replaced"])
+def test_a_rebalance_fails_if_its_slots_never_arrive(
+    monkeypatch: pytest.MonkeyPatch, cli: Cli, tmp_path: Path, why: str
+) -> None:
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "a"))
+        second = stack.enter_context(group(tmp_path / "b", first))
+        await_rest(first, second)
+
+        def drop_the_import(*_: object) -> None:
+            if why == "replaced":
+                second.stop()
+                cli.ok("cluster", "recover", "--dir", tmp_path / "b/data", "--yes")
+                await_rest(first, stack.enter_context(group(tmp_path / "b", first)))
+
+        monkeypatch.setattr(rebalance, "_PATIENCE_S", 0)
+        monkeypatch.setattr(rebalance, "ask", drop_the_import)
+        server = parse_address(address_of(first))
+        with pytest.raises(marram.Error, match=f"do not arrive: .* {why}"):
+            rebalance.spread(server, status.ask_status(server), {})
+
+
 def test_keys_do_not_move_away_from_their_users_and_functions(
     cli: Cli, shards: tuple[Running, Running]
 ) -> None:

@@ -8,7 +8,7 @@ Threading: the main thread.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Final
 
@@ -21,12 +21,13 @@ from marram.cli.cluster.status import (
     how_to_define,
     is_led,
     leaders,
+    slots_of,
     target_at,
 )
 from marram.cli.progress import Callback
 from marram.cluster.sharding.placement import Move, plan
 from marram.errors import Error, InvalidArgument
-from marram.foundation.coding.slots import SLOTS, Slots
+from marram.foundation.coding.slots import NO_SLOTS, SLOTS, Slots
 from marram.foundation.env import posix_env
 
 _PATIENCE_S: Final = 10.0  # how long to wait for a stalled migration to resume
@@ -59,7 +60,7 @@ def status_at_rest(server: Target, found: Json, on_progress: Callback | None) ->
 
     A plan starts from the slots' owners, which those moves would still change. Raises as spread().
     """
-    targets = {shard["id"] for shard in found["groups"] if "arriving" in shard}
+    targets = {shard["id"]: NO_SLOTS for shard in found["groups"] if "arriving" in shard}
     _await_arrivals(server, found, targets, sum(map(_count_arriving, found["groups"])), on_progress)
     return ask_status(server, compares=False)
 
@@ -117,23 +118,26 @@ def spread(
     """Ask each shard to take the slots that it lacks, and wait until they have all migrated.
 
     found: the result of ask_status(server).
-    Raises InvalidArgument, ConnectionLost; Error if a migration stalls.
+    Raises InvalidArgument, ConnectionLost; Error if a migration stalls or is cancelled.
     """
     moves = moves_of(found, weights)
     addresses = {group["id"]: leaders(group) for group in found["groups"]}
     check_movable(found, moves)
+    targets = {}
     for target in {move.target for move in moves}:
         wanted = Slots.read(",".join(str(move.slot) for move in moves if move.target == target))
         at = target_at(server, addresses[target.hex()][0])
         ask(at, b"CLUSTER", b"TAKE", str(wanted).encode())
-    _await_arrivals(server, found, {move.target.hex() for move in moves}, len(moves), on_progress)
+        targets[target.hex()] = wanted
+    _await_arrivals(server, found, targets, len(moves), on_progress)
 
 
 def _await_arrivals(
-    server: Target, found: Json, targets: set[str], total: int, on_progress: Callback | None
+    server: Target, found: Json, targets: dict[str, Slots], total: int, on_progress: Callback | None
 ) -> None:
-    """Wait until the shards with the ids `targets` import no slots. Raises Error if that stalls.
+    """Wait until some shards import no slots. Raises Error if that stalls, or ends too early.
 
+    targets: by the id of each, the slots that it must have then.
     total: how many slots they are importing.
     """
     all_leaders = [at for shard in found["groups"] for at in leaders(shard)]
@@ -144,6 +148,8 @@ def _await_arrivals(
         shards = [shard for shard in now["groups"] if shard["id"] in targets]
         left = sum(map(_count_arriving, shards))
         troubles = [_no_leader(shard) for shard in shards if not is_led(shard)]
+        # A node's view may lag, so missing slots get the same patience as other troubles.
+        troubles += _abandoned(shards, targets)
         if on_progress is not None and not troubles:
             on_progress(total - left, total)
         troubles += [each["trouble"] for each in shards if {"arriving", "trouble"} <= each.keys()]
@@ -154,6 +160,21 @@ def _await_arrivals(
         elif env.monotonic_ns() - well_ns > _PATIENCE_S * 1e9:
             raise Error(f"the slots do not arrive: {troubles[0]}; see `marram cluster status`")
         env.wait(_POLL_S)
+
+
+def _abandoned(shards: list[Json], targets: dict[str, Slots]) -> Iterator[str]:
+    """Why planned slots are neither at their target nor on their way."""
+    listed = {shard["id"]: shard for shard in shards}
+    for target, planned in targets.items():
+        shard = listed.get(target)
+        if shard is None:
+            if planned:
+                yield f"shard {target[:8]} was replaced or removed meanwhile"
+        elif "arriving" not in shard and (missing := planned - slots_of(shard)):
+            yield (
+                f"shard {target[:8]} lacks {len(missing)} of them, and their move was cancelled "
+                "or undone"
+            )
 
 
 def _count_arriving(shard: Json) -> int:
