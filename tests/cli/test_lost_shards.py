@@ -311,6 +311,28 @@ def test_a_stranger_at_a_shards_address_does_not_pass_for_it(
                     db.get(LOW)
 
 
+@pytest.mark.parametrize("how", ["replaced", "removed"])
+def test_status_reports_the_end_of_a_shard_before_it_knows_of_it(
+    monkeypatch: pytest.MonkeyPatch, cli: Cli, tmp_path: Path, how: str
+) -> None:
+    with ExitStack() as stack:
+        first = stack.enter_context(group(tmp_path / "a"))
+        with group(tmp_path / "b", first) as old:
+            await_rest(first, old)
+            copy, name = copy_of(old, tmp_path / "new/data"), id_of(old)[:8]
+        if how == "removed":
+            cli.ok("cluster", "remove", "--connect", address_of(first), name)
+        else:
+            cli.ok("cluster", "recover", "--dir", copy, "--yes")
+            await_rest(first, stack.enter_context(group(copy.parent, first)))
+        monkeypatch.setattr("marram.server.shard.shard.Shard._gossip", lambda *_: None)
+        with group(tmp_path / "b", first) as old:
+            await_groups(old, 2)
+            done = cli("cluster", "status", "--connect", address_of(old))
+            assert f"shard {name} was {how}" in done.text
+            assert done.code == 1
+
+
 def test_slots_with_two_owners_do_not_make_up_for_slots_with_none() -> None:
     found = status._of_slots([{"slots": [[0, 8191]]}, {"slots": [[0, 8191]]}])
     assert [each["reason"] for each in found] == ["slots_unserved", "slots_served_twice"]

@@ -18,8 +18,7 @@ from typing import TYPE_CHECKING, Final
 from marram.api.client import tcp
 from marram.api.client.target import address_of
 from marram.api.client.url import Target
-from marram.cli.cluster.status import Json, leaders, slots_of, status_of, target_at
-from marram.cluster.sharding import slot_map
+from marram.cli.cluster.status import Json, leaders, map_in, slots_of, status_of, target_at
 from marram.errors import Error, InvalidArgument
 from marram.server.replication.address import read_addresses
 
@@ -94,7 +93,7 @@ def _check_same_history(login: Target, nodes: list[str], found: Survivor, heir: 
     """
     own_ids = (*found.roster.before, found.roster.shard_id)
     for _, report in _reports(login, nodes):
-        known = _map_in(report)
+        known = map_in(report)
         if heir not in map(known.heirs.get, own_ids):
             continue
         if undone := found.known.unknown_to(known, known.heirs | dict.fromkeys(own_ids, heir)):
@@ -115,7 +114,7 @@ def _check_has_place(report: Json, ids: set[str]) -> None:
 
     Recovered, it would serve nothing. The only shard of a cluster would serve beside its heir.
     """
-    known = _map_in(report)
+    known = map_in(report)
     for shard_id in map(bytes.fromhex, sorted(ids)):
         name, heir = shard_id.hex()[:8], known.heirs.get(shard_id, shard_id)
         if heir in known.groups and known.groups[heir].is_removed:
@@ -128,12 +127,6 @@ def _check_has_place(report: Json, ids: set[str]) -> None:
                 "its place. New nodes join that one with an empty directory. Only if it was "
                 f"recovered from this shard, and is lost too, add --replaces {heir.hex()}"
             )
-
-
-def _map_in(report: Json) -> slot_map.SlotMap:
-    """A node's slot map. It is empty for a node of release 0.4, which does not report one."""
-    text = report.get("slot_map")
-    return slot_map.decode(text.encode()) if text else slot_map.SlotMap()
 
 
 def _leads(report: Json, shard_id: str) -> bool:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from marram.api.client.connection import Connection
 from marram.api.client.url import Target, parse_address
+from marram.cluster.sharding import slot_map
 from marram.errors import ConnectionLost, Error, InvalidArgument, ProtocolError
 from marram.foundation.coding.slots import SLOTS, Slots, union
 from marram.foundation.protocol.replies import ErrorReply, Reply, Verbatim, wire_to_text
@@ -80,6 +81,12 @@ def slots_of(shard: Json) -> Slots:
     return Slots.of(*(range(first, last + 1) for first, last in shard["slots"]))
 
 
+def map_in(report: Json) -> slot_map.SlotMap:
+    """A node's slot map. It is empty for a node of release 0.4, which does not report one."""
+    text = report.get("slot_map")
+    return slot_map.decode(text.encode()) if text else slot_map.SlotMap()
+
+
 def ask_status(server: Target, *, compares: bool = True) -> Json:
     """Return CLUSTER STATUS of the whole cluster, with the oldest problem first.
 
@@ -91,7 +98,7 @@ def ask_status(server: Target, *, compares: bool = True) -> Json:
     """
     first = _ask_any(server)
     first.pop("slot_map", None)  # an internal format
-    shards, problems = [], []
+    shards, problems, reports = [], [], []
     for number, shard in enumerate(first["groups"]):
         try:
             report = first
@@ -109,6 +116,9 @@ def ask_status(server: Target, *, compares: bool = True) -> Json:
         entry, found = _by_leader(server, report)
         shards.append(entry)
         problems += found
+        if not any(each["reason"] == "shard_ended" for each in found):
+            reports.append(report)
+    problems += _of_ended(reports)
     if first["groups"][0]["members"]:
         problems += _of_slots(shards)
     unchecked = ""
@@ -164,6 +174,21 @@ def _with_silent(shard: Json, ids: set[str]) -> Json:
     """A shard's entry, in which the nodes with these ids count as not connected."""
     nodes = [n | {"connected": False} if n["node"] in ids else n for n in shard["members"]]
     return shard | {"members": nodes}
+
+
+def _of_ended(reports: list[Json]) -> Iterator[Json]:
+    """The problems of shards that still run, although another one has recorded their end."""
+    ends: dict[str, str] = {}
+    distinct = {report.get("slot_map"): report for report in reports}  # most maps are equal
+    for known in map(map_in, distinct.values()):
+        ends |= {old.hex(): "removed" for old, info in known.groups.items() if info.is_removed}
+        for old, heir in known.heirs.items():
+            ends[old.hex()] = f"replaced by shard {heir.hex()[:8]}"
+    for shard_id in (report["groups"][0]["id"] for report in reports):
+        if shard_id in ends:
+            text = f"shard {shard_id[:8]} was {ends[shard_id]}, but still runs"
+            advice = "Stop its nodes: the cluster does not get the writes that they acknowledge"
+            yield problem("shard_ended", text, advice)
 
 
 def _of_slots(shards: list[Json]) -> Iterator[Json]:
