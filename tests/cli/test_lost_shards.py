@@ -121,6 +121,22 @@ def test_a_backup_is_refused_while_its_shard_runs_on_other_nodes(
         assert f"its node at {address_of(new)} answers" in refusal
 
 
+def test_recover_says_if_it_could_not_check_that_a_backups_shard_is_lost(
+    cli: Cli, tmp_path: Path, shards: tuple[Running, Running]
+) -> None:
+    first, second = shards
+    recover = "cluster", "recover", "--dir", copy_of(second, tmp_path / "backup")
+    warning = b"nothing could be checked"
+    second.stop()
+    assert warning not in cli(*recover).err
+    first.stop()
+    with group(tmp_path / "stranger") as stranger:
+        for more in ([], ["--json"], ["--connect", address_of(stranger)], ["--yes"]):
+            done = cli(*recover, *more)
+            assert done.code == 0
+            assert warning in done.err and b"--connect" in done.err
+
+
 def test_the_node_that_connect_names_is_asked_although_it_announces_another_address(
     cli: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -146,7 +162,7 @@ def test_a_backup_with_moves_that_a_recovery_has_undone_takes_no_live_slots(
     for node in shards:
         node.stop()
     for directory in old:
-        cli.ok("cluster", "recover", "--dir", directory, "--yes")
+        assert cli("cluster", "recover", "--dir", directory, "--yes").code == 0
     with group(tmp_path / "a") as first:
         with group(tmp_path / "b", first) as second:
             await_rest(first, second)

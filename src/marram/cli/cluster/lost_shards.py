@@ -28,10 +28,11 @@ if TYPE_CHECKING:
 _CONNECT_S: Final = 3.0
 
 
-def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[bytes]) -> None:
+def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[bytes]) -> bool:
     """Raise InvalidArgument if recovering `found` would replace a running shard, or take its slots.
 
     peers: HOST:PORT of running nodes. replaces: more ids that it would replace.
+    Returns False for a backup whose shard no reachable node knows: it may run at other addresses.
     """
     if peers and not any(_reports(login, peers)):
         raise InvalidArgument(
@@ -43,9 +44,10 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
     nodes = _addresses(roster.addresses.values())
     if not found.is_backup and not replaces:
         _check_leaderless(login, roster.shard_id.hex(), [*peers, *nodes])
-        return
+        return True
     # The shard may have other nodes by now, which the other shards know.
     others = _addresses(at for info in found.known.present.values() for _, at in info.members)
+    shards = []
     for _, report in _reports(login, [*peers, *others]):
         _check_has_place(report, ids)
         shards = [shard for shard in report["groups"] if shard["id"] in ids]
@@ -55,6 +57,7 @@ def check_lost(login: Target, peers: list[str], found: Survivor, replaces: list[
     _check_down(login, ids, [*peers, *nodes])
     for heir in replaces:
         _check_same_history(login, [*peers, *others], found, heir)
+    return bool(shards or replaces)
 
 
 def heir_of(server: Target, found: Json, lost: Json) -> Json:
