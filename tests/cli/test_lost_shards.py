@@ -278,6 +278,18 @@ def test_a_shard_is_not_given_up_while_another_one_is_down(
     assert "has no leader that answers" in done.error
 
 
+def test_ids_may_be_padded_as_the_redis_commands_give_them(cli: Cli, tmp_path: Path) -> None:
+    with group(tmp_path / "a") as first, group(tmp_path / "b", first) as second:
+        await_rest(first, second)
+        at = "--connect", address_of(first)
+        shard, node = (ask(second, "CLUSTER", word).decode() for word in ("MYSHARDID", "MYID"))
+        assert "nothing to move" in cli.ok("cluster", "rebalance", *at, "--weight", f"{shard}=0")
+        cli.ok("cluster", "handover", *at, node)
+        copy = copy_of(first, tmp_path / "backup")
+        assert "ran beside" in cli("cluster", "recover", "--dir", copy, "--replaces", shard).error
+        cli.ok("cluster", "remove", *at, shard)
+
+
 def test_a_shard_is_not_removed_while_it_keeps_keys_for_another() -> None:
     drained = {"id": "ab" * 16, "slots": []}
     check_drained({"details": []}, drained)
