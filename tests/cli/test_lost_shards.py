@@ -218,6 +218,11 @@ def test_a_shard_that_was_removed_is_not_recovered(
     assert why in cli("cluster", "recover", "--dir", copy, "--yes").error
 
 
+def test_recover_advises_to_restore_a_folder_of_backups(cli: Cli, tmp_path: Path) -> None:
+    (tmp_path / "backups/monday").mkdir(parents=True)
+    assert "`marram restore" in cli("cluster", "recover", "--dir", tmp_path / "backups").error
+
+
 def test_a_recovery_is_refused_if_the_node_to_ask_does_not_answer(cli: Cli, tmp_path: Path) -> None:
     with group(tmp_path) as node:
         at = "--connect", address_of(node)
