@@ -179,6 +179,42 @@ def test_a_backup_with_moves_that_a_recovery_has_undone_takes_no_live_slots(
                 assert db.get_many([LOW, HIGH]) == [b"v", b"live"]
 
 
+def test_a_superseded_backup_names_its_heir_once_it_is_given_a_peer(
+    cli: Cli, tmp_path: Path
+) -> None:
+    """The other shard ignores it, and it has no address of that one."""
+
+    def recover(name: str, *more: str) -> None:
+        assert (
+            cli("cluster", "recover", "--yes", "--dir", tmp_path / name / "data", *more).code == 0
+        )
+
+    with two_groups(tmp_path) as (first, second):
+        ask(second, "SET", LOW.decode(), "v")
+        copy_of(second, tmp_path / "old/data")
+        second.stop()
+        recover("two")
+        with group(tmp_path / "two", first) as heir, group(tmp_path / "three", first) as third:
+            await_rest(first, heir, third)
+            take(third, range(8192, 16384))
+            await_rest(first, heir, third)
+            cli.ok("cluster", "remove", "--connect", address_of(third), id_of(first))
+            await_rest(heir, third)
+            lost = id_of(heir)
+    recover("old")
+    recover("three")
+    with group(tmp_path / "old") as old, group(tmp_path / "three", old) as third:
+        until(lambda: all("catching_up" in reasons(cli, n) for n in (old, third)), "both to wait")
+        old.stop()
+        with group(tmp_path / "old", third) as again:
+            show = "cluster", "status", "--connect", address_of(again)
+            until(lambda: f"--replaces {lost}" in cli(*show).text, "the heir's name")
+        recover("old", "--replaces", lost, "--connect", address_of(third))
+        with group(tmp_path / "old", third) as again:
+            await_rest(again, third)
+            assert ask(again, "GET", LOW.decode()) == b"v"
+
+
 def test_a_survivor_is_not_recovered_while_its_shard_has_a_leader(cli: Cli, tmp_path: Path) -> None:
     with ExitStack() as stack:
         first = stack.enter_context(group(tmp_path / "a"))
