@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -56,3 +58,11 @@ def test_a_watch_that_finds_an_expired_key_does_not_hold_up_an_exclusive_transac
             return await db.get(b"k")
 
     assert asyncio.run(main()) == b"v"
+
+
+@pytest.mark.slow
+def test_the_client_can_first_be_imported_in_an_exit_handler():
+    code = "import atexit; atexit.register(__import__, 'marram.api.client.aio_connection')"
+    assert (
+        subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stderr == b""
+    )

@@ -103,8 +103,7 @@ class LocalFeed(Generic[B]):
         """Delete the keys that are due, and wait until that is committed."""
         store = self._store
         with suppress(StoreFull):  # they are deleted and reported later
-            with store.lock:  # an exclusive transaction is not waited for: it may need this thread
-                count = 0 if store.writer.is_locked else store.expire_due(_DUE_KEYS)
+            count = store.expire_due(_DUE_KEYS)
             if count:
                 store.wait(store.last)
             if count >= _DUE_KEYS:

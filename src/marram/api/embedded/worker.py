@@ -8,7 +8,8 @@ Cancelling a waiting task affects neither its batch nor the other tasks. After t
 every task that waits, then or later, gets OutcomeUnknown.
 
 Rule no-default-executor: the reads, writes and waits of an open handle use no thread of asyncio's
-default executor. A program's own work may fill it, and leases would expire meanwhile.
+default executor. A program's own work may fill it, and leases would expire meanwhile. The one
+exception is asyncio's own lookup of a server's host name, for a new connection.
 
 Threading: Worker.run() and LoopCommitter on the loop's thread; the jobs on the worker's.
 """
