@@ -909,3 +909,15 @@ def test_no_range_deletion_takes_the_keys_of_slots_that_were_just_given_away(net
     net.advance(5000)
     assert [a("KEYS", "*"), b("KEYS", "*")] == [[b"b"], [b"moving"]]
     assert a("FLUSHALL") == OK
+
+
+def test_a_range_deletion_at_a_shard_without_slots_has_no_event(net: Net) -> None:
+    """The event would name no slots, which means all of them."""
+    a, b = begin(net, "ab").values()
+    watcher = Watcher(net, "a")
+    watcher.read()
+    a("SET", "k", "v")
+    b("COMMITAT", b("SNAPSHOT", "OPEN")[0], "WRITES", 1, "DELRANGE", "a", "z")
+    net.settle()
+    watcher.read()
+    assert [event.kind for event in watcher.events] == ["put"]

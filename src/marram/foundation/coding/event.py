@@ -225,9 +225,10 @@ def events_of(
             continue
         elif kind == DELETE_RANGE:
             key, value = prefix_range(prefix, key, value)
-            if value is not None and value <= key:
-                continue
-            event = Event("delete_range", key, value, 0, "", _within(changes))
+            within = _within(changes)
+            if within == b"" or (value is not None and value <= key):
+                continue  # the shard has no slots, or the range is outside the prefix
+            event = Event("delete_range", key, value, 0, "", (within or b"").decode())
         elif not key.startswith(prefix) or (slots is not None and not slots[slot_of(key)]):
             continue
         else:
@@ -261,9 +262,9 @@ def _move_of(key: bytes, value: bytes) -> Event:
     return Event(key.decode(), group, position[0] if position else None, 0, "", "")
 
 
-def _within(changes: Sequence[Change]) -> str:
-    """The slots that a batch's range deletions apply to, as text; "" for all."""
+def _within(changes: Sequence[Change]) -> bytes | None:
+    """The slots that a batch's range deletions apply to, as text; None for all."""
     found = (
         value for _, where, key, value, *_ in changes if where == OWN_KEYSPACE and key == WITHIN_KEY
     )
-    return (next(found, None) or b"").decode()
+    return next(found, None)
