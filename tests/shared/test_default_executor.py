@@ -62,7 +62,7 @@ def test_a_watch_that_finds_an_expired_key_does_not_hold_up_an_exclusive_transac
 
 @pytest.mark.slow
 def test_the_client_can_first_be_imported_in_an_exit_handler():
-    code = "import atexit; atexit.register(__import__, 'marram.api.client.aio_connection')"
+    code = "import atexit, threading; atexit.register(__import__, 'marram.api.client.aio')"
     assert (
         subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stderr == b""
     )
