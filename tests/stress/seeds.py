@@ -23,6 +23,7 @@ OF_FAULTS = (
     43905,  # slots paused for a backlog of long values, and a rebalance planned during that move
     60517,  # a range deletion was acknowledged by a shard that had just given its slot away
     63102,  # a watch missed a deletion while the slot moved
+    80232,  # a follower that stopped could not upload the committed part of a frame
 )
 """Those that have found a fault."""
 

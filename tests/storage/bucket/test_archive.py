@@ -612,6 +612,26 @@ def test_a_node_that_does_not_lead_adds_to_the_log_without_replacing_the_leader(
     assert world.restored() == leader.state and len(world.archive.series()[0]) == 1
 
 
+@pytest.mark.parametrize("leads", [False, True])
+def test_the_committed_part_of_a_frame_is_uploaded_and_no_more(world: World, leads: bool) -> None:
+    """A follower that lags writes several of its leader's frames as one."""
+    writer = world.open()
+    writer.upload()
+    store, keys = writer.store, (b"a", b"b", b"c")
+    store.group_commit.set_bound(0)
+    for key in keys:
+        store.write(Batch(None, [put(0, key, b"v")]))
+    store.wait_durable(store.last)
+    for committed in (1, 2, 3):
+        store.group_commit.set_bound(committed)
+        if leads:
+            writer.upload()
+        else:
+            writer.uploader.complete_for_leader(may_upload=True)
+        assert world.restored() == dict.fromkeys(keys[:committed], b"v")
+    assert len(world.archive.series()[0]) == 1
+
+
 # -- faults ----------------------------------------------------------------------------------------
 
 

@@ -32,6 +32,7 @@ from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, LogGone, ReadOnly
+from marram.foundation.coding.checksum import crc32
 from marram.foundation.coding.position import Position
 from marram.foundation.env.layout import VERSION
 from marram.foundation.env.paths import is_url
@@ -50,6 +51,8 @@ from marram.storage.bucket.segment import TOKEN_BYTES, End, Packer
 from marram.storage.bucket.upkeep import Upkeep
 from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
+from marram.storage.log.reader import end_of
+from marram.storage.log.tail import Frame
 from marram.storage.store.history.history import Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS, is_series
@@ -160,7 +163,7 @@ class Uploader:
                 _logger.warning("the backup's log has a gap; a new copy follows: %s", error)
                 self._continues = False
                 continue
-            if not packer.size_bytes and not is_idle:  # the next frame is only partly committed
+            if not packer.size_bytes and not is_idle:  # the log cannot be read that far yet
                 return
             is_last = packer.end.mark.sequence >= committed
             if self._append(packer, time_ms if is_last else 0):
@@ -362,6 +365,10 @@ class Uploader:
         with closing(self._store.history.tail(packer.end.mark.sequence, merges=True)) as tail:
             while packer.size_bytes < SEGMENT_BYTES and (frames := tail.read(_READ_BYTES, last)):
                 packer.add(frames)
+            if packer.size_bytes < SEGMENT_BYTES and tail.position < last:
+                # It is within a frame: a follower may write several of its leader's frames as one.
+                for frame in tail.read(1):
+                    packer.add([_cut(frame, last, packer.end.mark.chain)])
 
     def _append(self, packer: Packer, time_ms: int) -> bool:
         """Create a segment that ends at this time or later; return whether it is the newest one."""
@@ -436,6 +443,13 @@ class Uploader:
     def _note_copy(self, copy: Copy, contents: Contents) -> None:
         self._copy, self._copy_bytes, self._log_bytes = copy, contents.size_bytes, 0
         self._tables = {(file.name, file.stamp): file for file in contents.files if file.stamp}
+
+
+def _cut(frame: Frame, last: int, chain: int) -> Frame:
+    """Return a frame's batches up to `last`. chain: the history checksum before the frame."""
+    count = min(frame.count, last - frame.first_sequence + 1)
+    payload = frame.payload[: end_of(frame.payload, count)]
+    return frame._replace(count=count, payload=payload, chain=crc32(payload, chain))
 
 
 def upload_once(
