@@ -619,6 +619,7 @@ def test_the_committed_part_of_a_frame_is_uploaded_and_no_more(world: World, lea
     writer.upload()
     store, keys = writer.store, (b"a", b"b", b"c")
     store.group_commit.set_bound(0)
+    world.env.advance(1000)
     for key in keys:
         store.write(Batch(None, [put(0, key, b"v")]))
     store.wait_durable(store.last)
@@ -628,6 +629,8 @@ def test_the_committed_part_of_a_frame_is_uploaded_and_no_more(world: World, lea
             writer.upload()
         else:
             writer.uploader.complete_for_leader(may_upload=True)
+            # The leader may have acknowledged the rest by the frame's time.
+            assert (writer.uploader.end.time_ms == store.now_ms()) == (committed == 3)
         assert world.restored() == dict.fromkeys(keys[:committed], b"v")
     assert len(world.archive.series()[0]) == 1
 

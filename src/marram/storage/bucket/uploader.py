@@ -163,7 +163,7 @@ class Uploader:
                 _logger.warning("the backup's log has a gap; a new copy follows: %s", error)
                 self._continues = False
                 continue
-            if not packer.size_bytes and not is_idle:  # the log cannot be read that far yet
+            if not packer.size_bytes and not is_idle:  # the log was rolled back meanwhile
                 return
             is_last = packer.end.mark.sequence >= committed
             if self._append(packer, time_ms if is_last else 0):
@@ -367,8 +367,10 @@ class Uploader:
                 packer.add(frames)
             if packer.size_bytes < SEGMENT_BYTES and tail.position < last:
                 # It is within a frame: a follower may write several of its leader's frames as one.
-                for frame in tail.read(1):
-                    packer.add([_cut(frame, last, packer.end.mark.chain)])
+                # The segment does not reach that frame's time, which is its last batch's.
+                before = packer.end
+                packer.add([_cut(frame, last, before.mark.chain) for frame in tail.read(1)])
+                packer.end = packer.end._replace(time_ms=before.time_ms)
 
     def _append(self, packer: Packer, time_ms: int) -> bool:
         """Create a segment that ends at this time or later; return whether it is the newest one."""
