@@ -409,6 +409,7 @@ def test_a_shard_that_was_removed_serves_nothing_and_deletes_nothing(
 
 OF_FAULTS = (
     1070,  # the story drained a shard into a recovered one that had not caught up
+    9914,  # the last shard's map gave all slots to a removed one, which cannot be given up
 )
 
 
