@@ -369,29 +369,28 @@ def test_a_failed_sync_is_raised_and_not_repeated(
 
 
 def test_descriptors_close_on_exec_and_with_their_object(tmp_path: Path) -> None:
-    before = open_descriptors()
     file = ENV.open(f"{tmp_path}/f", write=True, create=True)
-    (fd,) = open_descriptors() - before
+    (fd,) = descriptors_in(tmp_path)
     assert not os.get_inheritable(fd)
     del file
-    assert open_descriptors() == before
+    assert not descriptors_in(tmp_path)
 
 
 def test_a_refused_open_or_lock_leaves_no_descriptor(tmp_path: Path) -> None:
     lock = ENV.lock(f"{tmp_path}/LOCK")
-    before = open_descriptors()
+    before = descriptors_in(tmp_path)
     with pytest.raises(BlockingIOError):
         ENV.lock(f"{tmp_path}/LOCK")
     with pytest.raises(IsADirectoryError):
         ENV.open(str(tmp_path))
     ENV.sync_dir(str(tmp_path))
-    assert open_descriptors() == before
+    assert descriptors_in(tmp_path) == before
     lock.release()
 
 
-def open_descriptors() -> set[int]:
-    gc.collect()  # what an earlier test left in a cycle would be closed, and its number used again
-    return set(open_files())
+def descriptors_in(directory: Path) -> set[int]:
+    """Those of a directory and its files. What an earlier test left may close others any time."""
+    return {fd for fd, path in open_files().items() if Path(path).is_relative_to(directory)}
 
 
 # -- files, links, modes -------------------------------------------------------------------------
@@ -598,9 +597,8 @@ signal.pause()
 
 def test_release_frees_the_lock_under_a_copied_descriptor(tmp_path: Path) -> None:
     """As between fork and exec in another thread, when a child still has every descriptor."""
-    before = open_descriptors()
     lock = ENV.lock(f"{tmp_path}/LOCK")
-    copies = [os.dup(fd) for fd in open_descriptors() - before]
+    copies = [os.dup(fd) for fd in descriptors_in(tmp_path)]
     assert len(copies) == 2  # the directory's and the file's
     lock.release()
     again = ENV.lock(f"{tmp_path}/LOCK")
@@ -842,7 +840,7 @@ def test_a_child_runs_the_same_marram(
 
 
 def test_p3_a_killed_child_leaves_no_zombie_and_wakes_its_waiters(helper: Child) -> None:
-    before, pipes = open_descriptors(), {helper._sending.fileno(), helper._receiving.fileno()}
+    before, pipes = set(open_files()), {helper._sending.fileno(), helper._receiving.fileno()}
     raised: list[type[BaseException]] = []
 
     def work() -> None:
@@ -857,7 +855,7 @@ def test_p3_a_killed_child_leaves_no_zombie_and_wakes_its_waiters(helper: Child)
     thread.join(10)
     assert len(raised) == 1
     assert not state_of(helper.pid)
-    assert open_descriptors() <= before - pipes
+    assert set(open_files()) <= before - pipes
     helper.kill()
     for call in (lambda: helper.send(b"x"), lambda: helper.receive(1)):
         with pytest.raises(OSError):
