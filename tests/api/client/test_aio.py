@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client.aio_connection import Stream
 from marram.foundation.protocol.resp_client import encode_command
 from tests.api.client.faces import url_of
 from tests.api.client.test_sync import GREETING
@@ -53,6 +54,30 @@ def test_a_call_that_is_connecting_during_close_raises_closed(tmp_path):
         await asyncio.sleep(0)
         await db.close()
         with pytest.raises(marram.Closed):
+            await call
+
+    with serving(tmp_path) as running:
+        run(lambda: main(running))
+
+
+@pytest.mark.parametrize("error", [marram.Closed, marram.ConnectionLost, PermissionError])
+def test_close_does_not_raise_the_error_of_a_connect_that_has_just_failed(
+    tmp_path, monkeypatch, error
+):
+    async def main(running: Running) -> None:
+        failed = asyncio.Event()
+
+        async def connect(*_):
+            failed.set()  # its waiter runs before the callbacks of this task
+            raise error("refused")
+
+        db = await marram.connect_async(url_of(running))
+        monkeypatch.setattr(Stream, "connect", connect)
+        db._home._stream.close()
+        call = asyncio.ensure_future(db.get(b"k"))
+        await failed.wait()
+        await db.close()
+        with pytest.raises(marram.Closed, match="the connection was closed"):
             await call
 
     with serving(tmp_path) as running:

@@ -238,12 +238,14 @@ class SharedConnection:
         connecting = self._connecting
         if connecting is not None:
             connecting.cancel()
-            with suppress(asyncio.CancelledError, ConnectionLost):
-                await connecting
-        for stream in (self._stream, *self._more, *self._locking, *self._retired, *self._dedicated):
-            if stream is not None:
-                stream.close()
-                await stream.wait_closed()
+        held = (self._stream, *self._more, *self._locking, *self._retired, *self._dedicated)
+        streams = [stream for stream in held if stream is not None]
+        for stream in streams:
+            stream.close()  # before any wait, which may be cancelled
+        if connecting is not None:
+            await asyncio.wait([connecting])  # if it has failed already, that is no error of ours
+        for stream in streams:
+            await stream.wait_closed()
 
     # -- private -----------------------------------------------------------------------------------
 
