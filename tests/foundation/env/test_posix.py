@@ -379,6 +379,7 @@ def test_descriptors_close_on_exec_and_with_their_object(tmp_path: Path) -> None
 def test_a_refused_open_or_lock_leaves_no_descriptor(tmp_path: Path) -> None:
     lock = ENV.lock(f"{tmp_path}/LOCK")
     before = descriptors_in(tmp_path)
+    assert len(before) == 2  # the directory's and the file's
     with pytest.raises(BlockingIOError):
         ENV.lock(f"{tmp_path}/LOCK")
     with pytest.raises(IsADirectoryError):
