@@ -16,6 +16,7 @@ from marram.compiled import state
 from marram.errors import InvalidArgument, OutcomeUnknown, Reentered, StoreFailed, StoreFull
 from marram.foundation.coding.batch import Batch, delete_range, put, put_of
 from marram.foundation.coding.checksum import crc32
+from marram.foundation.env import uninterrupted
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.log.figures import Figures
 from marram.storage.log.format import LOG
@@ -646,26 +647,35 @@ def test_all_waiters_are_woken_when_the_main_thread_wants_the_log() -> None:
     assert wants_the_log.gate.sleep(0), "it was woken"
 
 
-def test_the_main_thread_gets_the_log_from_busy_writers() -> None:
-    writer = make_writer()
-    is_over = threading.Event()
+def test_a_shielded_call_gets_the_log_before_a_busy_writers_next_group() -> None:
+    """The main thread itself is only woken, and the writer may be back first every time."""
+    env = MemoryEnv()
+    writer = make_writer(env)
+    group_commit, sync = writer.group_commit, HeldSync(env)
 
     def work() -> None:
-        while not is_over.is_set():
-            writer.group_commit.wait(write(writer, b"k"))
+        for _ in range(100):
+            group_commit.wait(write(writer, b"k"))
 
-    threads = [threading.Thread(target=work) for _ in range(6)]
-    for thread in threads:
-        thread.start()
-    try:
-        for _ in range(5):
-            writer.group_commit.take_log()
-            writer.group_commit.give_log()
-    finally:
-        is_over.set()
-        for thread in threads:
-            thread.join(10)
-    assert writer.positions.committed == writer.positions.last
+    def release_once_asleep() -> None:
+        while worker.is_alive() and not group_commit.wait_queue.waiters:
+            os.sched_yield()
+        sync.release.set()
+
+    def committed_with_the_log() -> int:
+        group_commit.take_log()
+        committed = writer.positions.committed
+        group_commit.give_log()
+        return committed
+
+    worker, releaser = threading.Thread(target=work), threading.Thread(target=release_once_asleep)
+    worker.start()
+    releaser.start()
+    assert sync.entered.wait(10)
+    assert uninterrupted.run(committed_with_the_log) == 1
+    worker.join(10)
+    releaser.join(10)
+    assert writer.positions.committed == 100
 
 
 def test_the_commit_delay_waits_for_the_writers_of_the_last_group() -> None:

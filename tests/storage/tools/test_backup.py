@@ -446,8 +446,9 @@ def test_under_load_a_restore_has_all_writes_acknowledged_before_its_time(
         for writer in writers:
             writer.start()
         series = BackupSeries(db._store, root, DAY_MS)
-        begun_ms = series.run().stop_ms
-        while series.run().stop_ms < begun_ms + 500:
+        # Not on the main thread, where a checkpoint is not handed the log by busy writers.
+        begun_ms = env.uninterrupted(series.run).stop_ms
+        while env.uninterrupted(series.run).stop_ms < begun_ms + 500:
             pass
         is_over.set()
         for writer in writers:
