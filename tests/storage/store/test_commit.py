@@ -647,8 +647,31 @@ def test_all_waiters_are_woken_when_the_main_thread_wants_the_log() -> None:
     assert wants_the_log.gate.sleep(0), "it was woken"
 
 
+def test_the_main_thread_gets_the_log_from_busy_writers() -> None:
+    """This holds on a simulated disk. On a real one, the caller has to be shielded."""
+    writer = make_writer()
+    is_over = threading.Event()
+
+    def work() -> None:
+        while not is_over.is_set():
+            writer.group_commit.wait(write(writer, b"k"))
+
+    threads = [threading.Thread(target=work) for _ in range(6)]
+    for thread in threads:
+        thread.start()
+    try:
+        for _ in range(5):
+            writer.group_commit.take_log()
+            writer.group_commit.give_log()
+    finally:
+        is_over.set()
+        for thread in threads:
+            thread.join(10)
+    assert writer.positions.committed == writer.positions.last
+
+
 def test_a_shielded_call_gets_the_log_before_a_busy_writers_next_group() -> None:
-    """The main thread itself is only woken, and the writer may be back first every time."""
+    """Its helper thread is handed the log, so the writer cannot take it first."""
     env = MemoryEnv()
     writer = make_writer(env)
     group_commit, sync = writer.group_commit, HeldSync(env)

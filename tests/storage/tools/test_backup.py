@@ -446,7 +446,7 @@ def test_under_load_a_restore_has_all_writes_acknowledged_before_its_time(
         for writer in writers:
             writer.start()
         series = BackupSeries(db._store, root, DAY_MS)
-        # Not on the main thread, where a checkpoint is not handed the log by busy writers.
+        # Shielded, because busy writers can starve a checkpoint on the main thread.
         begun_ms = env.uninterrupted(series.run).stop_ms
         while env.uninterrupted(series.run).stop_ms < begun_ms + 500:
             pass
