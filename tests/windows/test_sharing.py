@@ -6,11 +6,13 @@ import asyncio
 import ctypes
 import os
 import re
+import select
 import shutil
 import socket
 import subprocess
 import sys
 import threading
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -27,6 +29,7 @@ from marram.foundation.protocol.resp import encode
 from marram.server.app import Server
 from marram.server.listeners.loopback import STRANGERS_MAX
 from marram.shared.owner import LOG_MAX
+from marram.shared.sharing import Sharing
 from tests.api.client.faces import LoopThread, visit
 from tests.server.serving import DEADLINE_S, config_for
 from tests.shared.test_moves import program
@@ -34,6 +37,8 @@ from tests.shared.test_processes import kill, owner_of, until
 from tests.system import is_alive
 
 SOCKET = "owner.sock"
+IS_WINE = hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
+RESET_S = 2.0  # for the system to end a killed process's connections
 
 
 def test_the_first_example_of_the_readme_prints_what_it_says(tmp_path):
@@ -255,7 +260,38 @@ def test_p1_p5_a_killed_process_loses_no_acknowledged_write_and_frees_its_store(
         assert int(db[b"n"]) - acknowledged in (0, 1)
 
 
-def test_p1_a_killed_owner_is_replaced_and_has_lost_no_acknowledged_write(data):
+@pytest.fixture
+def connections(monkeypatch):
+    """The sockets that this process's shared handles have connected, oldest first."""
+    made, connect = [], Sharing.connect
+
+    def recording(sharing):
+        made.append(sock := connect(sharing))
+        return sock
+
+    monkeypatch.setattr(Sharing, "connect", recording)
+    return made
+
+
+def wait_until_dropped(sock):
+    """Return when a busy client has closed this connection to an owner that was killed.
+
+    If a process is killed during a call on sockets, Wine 8 may keep them open for ever. This ends
+    such a connection, as Windows would have. One that has ended is left for the client to notice.
+    """
+    overdue = time.monotonic() + RESET_S
+
+    def is_dropped():
+        with suppress(OSError, ValueError):  # the client has closed it meanwhile
+            if IS_WINE and time.monotonic() > overdue and not select.select([sock], [], [], 0)[0]:
+                sock.shutdown(socket.SHUT_RDWR)  # which does not wake a recv() that waits
+                ctypes.WinDLL("kernel32").CancelIoEx(ctypes.c_void_p(sock.fileno()), None)
+        return sock.fileno() == -1
+
+    until(is_dropped)
+
+
+def test_p1_a_killed_owner_is_replaced_and_has_lost_no_acknowledged_write(data, connections):
     counts, ends = [], threading.Event()
 
     def count():
@@ -271,7 +307,9 @@ def test_p1_a_killed_owner_is_replaced_and_has_lost_no_acknowledged_write(data):
         (thread := threading.Thread(target=count)).start()
         try:
             go_on()
+            in_use = connections[-1]
             kill(owner_of(data))
+            wait_until_dropped(in_use)
             go_on()
         finally:
             ends.set()
