@@ -304,16 +304,18 @@ def test_p1_a_killed_owner_is_replaced_and_has_lost_no_acknowledged_write(data, 
         until(lambda: len(counts) > seen + 10)
 
     with marram.open(data, shared=True) as db, visit(data):
-        (thread := threading.Thread(target=count)).start()
+        (thread := threading.Thread(target=count, daemon=True)).start()
         try:
             go_on()
             in_use = connections[-1]
+            assert in_use.fileno() != -1
             kill(owner_of(data))
             wait_until_dropped(in_use)
             go_on()
         finally:
             ends.set()
-            thread.join()
+            thread.join(DEADLINE_S)
+    assert not thread.is_alive()
     assert counts == sorted(set(counts))
 
 
