@@ -150,7 +150,12 @@ class Settings:
         self.reset("tag_index", 0)
 
     def close(self) -> None:
-        """Make all writes durable, and release the directory. The next call opens it again."""
+        """Release the directory once no call or transaction uses it. The next call reopens it.
+
+        Closing syncs the store, unless another handle or a background owner keeps that open; a
+        failure is only logged. It never syncs the files of large values. For writes that must
+        survive a power cut, open the cache with durability="sync".
+        """
         self._rows.close()
 
     def __enter__(self) -> Self:
