@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from typing import Protocol
 
 from benchmarks.kit.rounds import Failed, check
-from benchmarks.kit.stores import Pair
+from marram.lab.bench.comparisons.stores import Pair
 from marram.lab.bench.programs import HOST
 
 _REPLY_S = 30

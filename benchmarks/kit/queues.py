@@ -25,8 +25,8 @@ from typing import Protocol, TypeAlias
 
 import marram
 from benchmarks.kit.children import in_child
+from benchmarks.kit.contenders import wait_for_owner
 from benchmarks.kit.rounds import Failed
-from benchmarks.kit.stores import wait_for_owner
 from marram.lab.bench.comparisons.peers import Redis
 
 Value: TypeAlias = dict[str, object]

@@ -18,6 +18,7 @@ from pathlib import Path
 from benchmarks.kit.rounds import Failed, Run
 from marram import compiled
 from marram.lab.bench.comparisons.resources import on_disk
+from marram.lab.bench.comparisons.results import write_result
 from marram.lab.bench.machine import commit, hardware
 
 PUBLISHED = Path(__file__).parents[1] / "results"
@@ -62,7 +63,7 @@ def result_of(run: Run, seconds: float) -> Result:
 def keep(result: Result, folder: Path, part: str) -> None:
     """Write a part's result, in place of the one before."""
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / f"{part}.json").write_text(json.dumps(asdict(result), indent=1) + "\n")
+    write_result(asdict(result), str(folder / f"{part}.json"))
 
 
 def kept(folder: Path) -> dict[str, Result]:

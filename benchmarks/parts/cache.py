@@ -16,9 +16,9 @@ from random import Random
 
 import marram
 from benchmarks.kit.children import Meet, in_child, interpreted, together
+from benchmarks.kit.contenders import wait_for_owner
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Figures, Run, check, timed
-from benchmarks.kit.stores import wait_for_owner
 
 _TEXT = """\
 `marram.diskcache.Cache` and diskcache's own run with their default settings, under which neither

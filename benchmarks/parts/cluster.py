@@ -11,10 +11,10 @@ from math import inf
 from random import Random
 
 from benchmarks.kit.clusters import etcd_cluster, etcd_version, marram_cluster
+from benchmarks.kit.contenders import row_of
 from benchmarks.kit.load import EtcdClient, RespClient, requests_a_second
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Figures, Run
-from benchmarks.kit.stores import row_of
 
 _TEXT = """\
 Three nodes of each run with their default settings: a write is on a majority's disks before its

@@ -13,9 +13,10 @@ from itertools import count, starmap
 from random import Random
 
 from benchmarks.kit.children import in_child, interpreted
+from benchmarks.kit.contenders import key_of, opened, row_of, versions
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Figures, Run, check, rate_for, timed
-from benchmarks.kit.stores import Settings, Store, key_of, opened, row_of, versions
+from marram.lab.bench.comparisons.stores import Settings, Store
 
 _TEXT = """\
 A program writes 200,000 rows of 16 + 100 bytes in random order, and reads them at once, without
@@ -66,7 +67,7 @@ def _write_and_read(store: Store, total: int, ranges: int) -> Figures:
     gc.freeze()  # or a collection of these lists would count as the store's time
 
     put_s, _ = timed(lambda: deque(starmap(store.put, written), maxlen=0))
-    scan_s, scanned = timed(store.scan)
+    scan_s, scanned = timed(lambda: sum(1 for _ in store.rows()))
     range_s, ranged = timed(lambda: sum(len(store.rows_from(key, _RANGE)) for key in starts))
     get_s, values = timed(lambda: list(map(store.get, keys)))
 

@@ -14,10 +14,11 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.kit.children import Killed, MemoryGroup, in_child, memory_group
+from benchmarks.kit.contenders import fill, key_of, opened, row_of, versions
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Failed, Figures, Run, check, rate_for
-from benchmarks.kit.stores import MIB, Settings, fill, key_of, opened, row_of, versions
 from marram.lab.bench.comparisons.resources import drop_page_cache, wait_until_settled
+from marram.lab.bench.comparisons.stores import MIB, Settings
 
 _TEXT = """\
 Each store holds 2 million rows of 16 + 500 bytes, which is 1.03 GB, loaded in key order. A

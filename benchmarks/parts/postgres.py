@@ -17,9 +17,9 @@ from typing import TypeAlias
 
 import marram
 from benchmarks.kit.children import Meet, in_child, summed
+from benchmarks.kit.contenders import key_of, row_of
 from benchmarks.kit.report import Part, Row, Table
 from benchmarks.kit.rounds import Figures, Run, check, rate_for
-from benchmarks.kit.stores import key_of, row_of
 from tests.api.client.postgres_server import Postgres, postgres
 
 _TEXT = """\

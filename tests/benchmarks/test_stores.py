@@ -16,10 +16,9 @@ from marram.lab.bench.comparisons.compare_embedded import (
     compare,
     run,
 )
-from marram.lab.bench.comparisons.stores import MIB, OTHERS, Dict, make_stores
+from marram.lab.bench.comparisons.stores import KINDS, Settings, installed_kinds
 
 TINY = Plan(keys=200, rounds=2, reads=150, cold_reads=20, seeks=5, sync_puts=16)
-NAMES = ["marram-memory", "marram-lsm", *(kind.name for kind in OTHERS)]
 
 
 @pytest.fixture(autouse=True)
@@ -29,15 +28,14 @@ def hasty(monkeypatch):
     monkeypatch.setattr("gc.collect", lambda: 0)
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", KINDS)
 def test_a_store_answers_right_in_every_phase(tmp_path: Path, name):
-    installed = {store.name for store in make_stores(64 * MIB, [])[0]}
-    if name not in installed:
+    store = KINDS[name]
+    if not store.is_installed():
         pytest.skip(f"{name} is not installed")
-    (store,), _ = make_stores(64 * MIB, [name])
     found = run(store, Work(TINY), str(tmp_path), print)
     expected = set(PHASES)
-    if not store.persistent:
+    if not store.is_persistent:
         expected -= {"settle", "size", "open", "readcold", "sync1", "sync16"}
     if not store.seeks:
         expected -= {"seek100", "seekwrite"}
@@ -48,17 +46,17 @@ def test_a_store_answers_right_in_every_phase(tmp_path: Path, name):
 
 @pytest.mark.parametrize(
     ("method", "answer"),
-    [("get_all", lambda self, keys: [b"wrong" for _ in keys]), ("rows", lambda self: iter(()))],
+    [("get", lambda key: b"wrong"), ("rows", lambda: iter(()))],
 )
-def test_a_store_that_answers_wrong_is_no_result(tmp_path, monkeypatch, method, answer):
-    monkeypatch.setattr(Dict, method, answer)
+def test_a_store_that_answers_wrong_is_no_result(tmp_path, method, answer):
+    wrong = KINDS["dict"].open("", Settings())._replace(**{method: answer})
     with pytest.raises(WrongAnswer, match="dict: "):
-        run(Dict(64 * MIB), Work(TINY), str(tmp_path), print)
+        run(KINDS["dict"]._replace(open=lambda *_: wrong), Work(TINY), str(tmp_path), print)
 
 
 def test_rounds_alternate_and_ratios_are_theirs(tmp_path):
     said: list[str] = []
-    chosen, _ = make_stores(64 * MIB, ["marram-memory", "sqlite3", "dict"])
+    chosen, _ = installed_kinds(["marram-memory", "sqlite3", "dict"])
     plan = Plan(
         keys=200, rounds=2, directory=str(tmp_path), reads=50, cold_reads=5, seeks=2, sync_puts=16
     )
@@ -79,18 +77,18 @@ def test_a_package_that_is_missing_is_left_out_with_a_note(monkeypatch):
     def missing(name: str) -> None:
         raise ImportError(name)
 
-    monkeypatch.setattr(stores.importlib, "import_module", missing)
-    made, notes = make_stores(64 * MIB, [])
+    monkeypatch.setattr(stores, "import_module", missing)
+    made, notes = installed_kinds([])
     assert [store.name for store in made] == ["marram-memory", "marram-lsm", "sqlite3", "dict"]
     assert notes[0] == "left out: rocksdict is not installed (pip install rocksdict)"
     assert len(notes) == 4
     with pytest.raises(InvalidArgument, match="lmdb is not installed"):
-        make_stores(64 * MIB, ["lmdb"])
+        installed_kinds(["lmdb"])
 
 
 def test_an_unknown_store_is_refused():
     with pytest.raises(InvalidArgument, match="there is no store 'oracle'"):
-        make_stores(64 * MIB, ["oracle"])
+        installed_kinds(["oracle"])
 
 
 @pytest.mark.parametrize("values", [{"keys": 99}, {"rounds": 0}, {"sync_puts": 15}, {"reads": 0}])

@@ -4,7 +4,7 @@
     compare_servers.py       marram against redis-server and valkey-server
     peers.py                 starts those servers, and runs redis-benchmark
     compare_embedded.py      marram's engines against other embedded stores
-    stores.py                one interface for those stores
+    stores.py                one interface for those stores, also for the published benchmarks
     measure_replication.py   the cost of replicas and ack levels; lag, failover, catch-up
     replica_set.py           starts a primary and its replicas
     lag.py                   samples replication lag

@@ -177,10 +177,10 @@ def embedded(
     that are not installed are skipped. Every result of a read is verified.
     """
     from marram.lab.bench.comparisons import compare_embedded
-    from marram.lab.bench.comparisons.stores import MIB, make_stores
+    from marram.lab.bench.comparisons.stores import MIB, installed_kinds
 
     try:
-        stores, notes = make_stores(memory_mb * MIB, [name for name in engines.split(",") if name])
+        stores, notes = installed_kinds([name for name in engines.split(",") if name])
         plan = compare_embedded.Plan(
             keys, rounds, memory_mb * MIB, directory, thread_time=thread_time
         )

@@ -30,7 +30,7 @@ from typing import Any, Final, TypeVar
 
 from marram.errors import Error, InvalidArgument
 from marram.lab.bench.comparisons.resources import disk_bytes, drop_page_cache, wait_until_settled
-from marram.lab.bench.comparisons.stores import MIB, Pair, Store
+from marram.lab.bench.comparisons.stores import MIB, Kind, Pair, Settings, Store
 from marram.lab.bench.machine import hardware
 from marram.lab.bench.results import envelope, spread
 
@@ -111,7 +111,7 @@ class Plan:
         )
 
 
-def compare(plan: Plan, stores: Sequence[Store], command: str, note: Note) -> dict[str, Any]:
+def compare(plan: Plan, stores: Sequence[Kind], command: str, note: Note) -> dict[str, Any]:
     """Run the comparison and return its result. Raises WrongAnswer."""
     with tempfile.TemporaryDirectory(prefix="marram-bench-", dir=plan.directory) as parent:
         about = {
@@ -164,7 +164,7 @@ def ratios(rounds: Sequence[Round], ours: str, theirs: str, phase: str) -> list[
     return [our / max(their, 1e-9) for our, their in pairs if our is not None and their is not None]
 
 
-def _rounds(plan: Plan, stores: Sequence[Store], parent: str, note: Note) -> list[Round]:
+def _rounds(plan: Plan, stores: Sequence[Kind], parent: str, note: Note) -> list[Round]:
     """Run the stores in turn, each in a directory that is removed afterwards."""
     work, done = Work(plan), []
     for number in range(plan.rounds):
@@ -189,6 +189,7 @@ class Work:
 
     def __init__(self, plan: Plan) -> None:
         self.count = keys = plan.keys
+        self.settings = Settings(memory_bytes=plan.memory_bytes)
         self.clock = time.thread_time if plan.thread_time else time.perf_counter
         self._pool = Random(1).randbytes(MIB)
         self.fill_order = self._shuffled(2)
@@ -255,30 +256,30 @@ def same(answer: object, expected: object, what: str) -> None:
         raise WrongAnswer(what)
 
 
-def run(store: Store, work: Work, directory: str, note: Note) -> dict[str, float]:
+def run(kind: Kind, work: Work, directory: str, note: Note) -> dict[str, float]:
     """One store through all phases in an empty directory: {phase: figure}."""
     found: dict[str, float] = {}
-    store.open(directory, synced=False)
+    store = kind.open(directory, work.settings)
     for phase, order in (("fillrandom", work.fill_order), ("overwrite", work.overwrite_order)):
         pairs = work.pairs(order, 0 if phase == "fillrandom" else 1)
         took, _ = timed(store.put_all, pairs, clock=work.clock)
         del pairs
         found[phase] = work.count / took
-    if store.seeks:
+    if kind.seeks:
         with frozen():
-            found["seekwrite"] = len(work.seeks) / seek_and_write(store, work)
-    if store.persistent:
+            found["seekwrite"] = len(work.seeks) / seek_and_write(kind, store, work)
+    if kind.is_persistent:
         found["settle"] = wait_until_settled(directory)
-    read(store, work, found)
+    read(kind, store, work, found)
     store.close()
-    if store.persistent:
+    if kind.is_persistent:
         found["size"] = disk_bytes(directory) / 1e6
-        reopen(store, work, directory, found, note)
-        sync(store, work, directory, found)
+        reopen(kind, work, directory, found, note)
+        sync(kind, work, directory, found)
     return found
 
 
-def seek_and_write(store: Store, work: Work) -> float:
+def seek_and_write(kind: Kind, store: Store, work: Work) -> float:
     """Alternate puts with range reads of SEEK_ROWS rows; return the seconds spent reading."""
     total, order = 0.0, iter(work.overwrite_order)
     for number in work.seeks:
@@ -287,27 +288,27 @@ def seek_and_write(store: Store, work: Work) -> float:
         started = work.clock()
         rows = store.rows_from(key, SEEK_ROWS)
         total += work.clock() - started
-        same(rows, work.pairs(range(number, number + SEEK_ROWS), 1), f"{store.name}: seekwrite")
+        same(rows, work.pairs(range(number, number + SEEK_ROWS), 1), f"{kind.name}: seekwrite")
     return total
 
 
-def read(store: Store, work: Work, found: dict[str, float]) -> None:
+def read(kind: Kind, store: Store, work: Work, found: dict[str, float]) -> None:
     """The phases that only read, with whatever is cached by then."""
     keys = [work.key(number) for number in work.reads]
     expected = [work.value(number, 1) for number in work.reads]
-    same(store.get_all(keys), expected, f"{store.name}: readrandom, before the clock")
+    same(store.get_all(keys), expected, f"{kind.name}: readrandom, before the clock")
     took, values = timed(store.get_all, keys, clock=work.clock)
     found["readrandom"] = len(keys) / took
-    same(values, expected, f"{store.name}: readrandom")
+    same(values, expected, f"{kind.name}: readrandom")
 
     keys = [work.missing(number) for number in work.reads]
     took, values = timed(store.get_all, keys, clock=work.clock)
     found["readmissing"] = len(keys) / took
-    same(values, [None] * len(keys), f"{store.name}: readmissing")
+    same(values, [None] * len(keys), f"{kind.name}: readmissing")
 
-    found["readseq"] = work.count / check_all(store, work, frozenset())
+    found["readseq"] = work.count / check_all(kind, store, work, frozenset())
 
-    if store.seeks:
+    if kind.seeks:
         keys = [work.key(number) for number in work.seeks]
         took, rows = timed(
             lambda: [store.rows_from(key, SEEK_ROWS) for key in keys], clock=work.clock
@@ -315,10 +316,10 @@ def read(store: Store, work: Work, found: dict[str, float]) -> None:
         found["seek100"] = len(keys) / took
         for number, some in zip(work.seeks, rows, strict=True):
             pairs = work.pairs(range(number, number + SEEK_ROWS), 1)
-            same(some, pairs, f"{store.name}: seek100")
+            same(some, pairs, f"{kind.name}: seek100")
 
 
-def check_all(store: Store, work: Work, newer: frozenset[int]) -> float:
+def check_all(kind: Kind, store: Store, work: Work, newer: frozenset[int]) -> float:
     """Read and verify all rows; return the seconds spent reading. newer: rows of generation 2."""
     rows, total, count = store.rows(), 0.0, 0
     with frozen():
@@ -329,32 +330,32 @@ def check_all(store: Store, work: Work, newer: frozenset[int]) -> float:
             if not some:
                 break
             numbers = range(count, count + len(some))
-            if not store.ordered:
+            if not kind.is_ordered:
                 numbers = [int(key) // 2 for key, _ in some]  # type: ignore[assignment]
             expected = [(work.key(n), work.value(n, 2 if n in newer else 1)) for n in numbers]
-            same(some, expected, f"{store.name}: readseq")
+            same(some, expected, f"{kind.name}: readseq")
             count += len(some)
-    same(count, work.count, f"{store.name}: rows in all")
+    same(count, work.count, f"{kind.name}: rows in all")
     return total
 
 
-def reopen(store: Store, work: Work, directory: str, found: dict[str, float], note: Note) -> None:
+def reopen(kind: Kind, work: Work, directory: str, found: dict[str, float], note: Note) -> None:
     """Measure opening and reading with a cold page cache."""
     share = drop_page_cache(directory)
     if share > COLD_SHARE_MAX:
-        note(f"{store.name}: {share:.0%} of the pages stayed in memory: no cold run")
-    found["open"], _ = timed(store.open, directory, False)
+        note(f"{kind.name}: {share:.0%} of the pages stayed in memory: no cold run")
+    found["open"], store = timed(kind.open, directory, work.settings)
     keys = [work.key(number) for number in work.cold_reads]
     took, values = timed(store.get_all, keys, clock=work.clock)
     found["readcold"] = len(keys) / took
     expected = [work.value(number, 1) for number in work.cold_reads]
-    same(values, expected, f"{store.name}: readcold")
+    same(values, expected, f"{kind.name}: readcold")
     store.close()
 
 
-def sync(store: Store, work: Work, directory: str, found: dict[str, float]) -> None:
+def sync(kind: Kind, work: Work, directory: str, found: dict[str, float]) -> None:
     """Durable puts, by one thread and by THREADS; then everything is read once more."""
-    store.open(directory, synced=True)
+    store = kind.open(directory, work.settings._replace(is_synced=True))
     pairs = work.pairs(work.sync_puts, 2)
     for key, value in pairs[:_WARM_PUTS]:
         store.put(key, value)
@@ -365,8 +366,8 @@ def sync(store: Store, work: Work, directory: str, found: dict[str, float]) -> N
     took, _ = timed(in_threads, [lambda share=share: put_each(store, share) for share in shares])
     found["sync16"] = len(pairs) / took
     store.close()
-    store.open(directory, synced=False)
-    check_all(store, work, frozenset(work.sync_puts))
+    store = kind.open(directory, work.settings)
+    check_all(kind, store, work, frozenset(work.sync_puts))
     store.close()
 
 

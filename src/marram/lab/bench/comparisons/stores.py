@@ -1,21 +1,24 @@
-"""One interface for the embedded stores that are compared, each used as its Python users would.
+"""marram and the embedded stores that it is compared with, behind one interface.
 
-Every store is opened with the same durability and the same memory budget (the table is in
-docs/benchmarks.md). make_stores() finds out which of them are installed.
+Each store is used as its Python users would, with the same durability and the same memory budget
+(the table is in docs/benchmarks.md). Where a library has a method that fits, the interface holds
+that method itself, so that no wrapper is measured. `marram bench embedded` uses these stores, and
+so do the published benchmarks.
 
+Not here: the workloads (compare_embedded.py).
 Threading: put() from any thread; everything else from one.
 """
 
 from __future__ import annotations
 
-import importlib
-import os
 import sqlite3
 import threading
-from collections.abc import Iterable, Iterator, Sequence
-from importlib import metadata
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from importlib import import_module, metadata
 from itertools import islice
-from typing import Any, TypeVar
+from operator import setitem
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 import marram
 from marram.errors import InvalidArgument
@@ -23,360 +26,352 @@ from marram.foundation.options import ENGINES
 from marram.lab.bench.machine import marram_version
 
 T = TypeVar("T")
-Pair = tuple[bytes, bytes]
+Pair: TypeAlias = tuple[bytes, bytes]
 
-TRANSACTION = 1000
-"""Operations per transaction in lmdb, sqlite and diskcache, in the phases without syncs."""
-MIB = 1024 * 1024
+TRANSACTION: Final = 1000
+"""The calls in one transaction of put_all() and get_all(), in lmdb, sqlite and diskcache."""
+MIB: Final = 1 << 20
 _MEMTABLE_BYTES_MAX = 64 * MIB
 _MAP_BYTES = 64 << 30
 _SQLITE_PAGE_BYTES = 4096
 _SQLITE_OFF, _SQLITE_FULL = 0, 2
+_SQLITE_BUSY_S = 60
 
 
-class Store:
-    """The interface of a compared store. Methods take whole lists, to keep call overhead low."""
+class Settings(NamedTuple):
+    """What all stores of a comparison have in common.
 
-    name = ""
-    package = ""
-    """What to install for it; "" where it comes with Python."""
-    persistent = True
-    ordered = True
-    """Whether rows() come in key order."""
-    seeks = True
-    """Whether rows_from() is there."""
-    note = "single puts"
+    is_synced: a put is on disk when it returns. Otherwise it survives the end of its process.
+    is_shared: several processes open the store.
+    memory_bytes: for memtables and caches. It starts as marram's default for the lsm engine.
+    fits_in_memory: whether the page cache can hold the files.
+    """
 
-    def __init__(self, memory_bytes: int) -> None:
-        """Take the settings; open() does the rest. Raises ImportError where it is not there."""
-        self.memory_bytes = memory_bytes
-        self.memtable_bytes = min(memory_bytes // 8, _MEMTABLE_BYTES_MAX)
-        self.cache_bytes = memory_bytes - 2 * self.memtable_bytes
-        self.db: Any = None
+    is_synced: bool = False
+    is_shared: bool = False
+    memory_bytes: int = 512 * MIB
+    fits_in_memory: bool = True
 
-    def version(self) -> str:
-        """The package's version, and the underlying library's if it is known."""
-        return metadata.version(self.name)
+    @property
+    def memtable_bytes(self) -> int:
+        """The size that marram's lsm engine chooses, for the other LSM trees."""
+        return min(self.memory_bytes // 8, _MEMTABLE_BYTES_MAX)
 
-    def open(self, directory: str, synced: bool) -> None:
-        """Open, or make, the store in `directory`; synced: put() returns once it is on disk."""
-        raise TypeError(directory, synced)
-
-    def put_all(self, pairs: Iterable[Pair]) -> None:
-        """Put all pairs without syncing, as the store's users normally would."""
-        put = self.db.put
-        for key, value in pairs:
-            put(key, value)
-
-    def put(self, key: bytes, value: bytes) -> None:
-        """Put one and return once it is on disk; from any thread."""
-        self.db.put(key, value)
-
-    def get_all(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        """The values, None for a missing one."""
-        get = self.db.get
-        return [get(key) for key in keys]
-
-    def rows(self) -> Iterator[Pair]:
-        """All, in key order."""
-        raise TypeError
-
-    def rows_from(self, key: bytes, count: int) -> list[Pair]:
-        """The first `count` at or after `key`."""
-        raise TypeError(key, count)
-
-    def close(self) -> None:
-        """Close it; open() may follow."""
-        self.db.close()
-        self.db = None
+    @property
+    def cache_bytes(self) -> int:
+        """What two memtables leave for a block cache."""
+        return self.memory_bytes - 2 * self.memtable_bytes
 
 
-class Marram(Store):
-    """One of marram's engines."""
+class Store(NamedTuple):
+    """An open store.
 
-    def __init__(self, memory_bytes: int, engine: str) -> None:
-        super().__init__(memory_bytes)
-        self.engine = engine
-        self.name = f"marram-{engine}"
+    put(), get(): a call that stands alone, so lmdb and sqlite use a transaction for each.
+    put_many(): one batch or transaction.
+    rows(): all rows, in key order if the kind is ordered.
+    rows_from(key, count): the first rows at or after a key, if the kind seeks.
+    get_many(): one transaction of reads. Only stores whose users group their calls have it.
+    """
 
-    def version(self) -> str:
-        return marram_version()
-
-    def open(self, directory: str, synced: bool) -> None:
-        options: dict[str, Any] = {}
-        if self.engine != "memory":
-            options["memory_limit"] = self.memory_bytes
-        durability = "sync" if synced else "none"
-        self.db = marram.open(directory, engine=self.engine, durability=durability, **options)
-
-    def rows(self) -> Iterator[Pair]:
-        return self.db.scan()  # type: ignore[no-any-return]
-
-    def rows_from(self, key: bytes, count: int) -> list[Pair]:
-        return list(self.db.scan(start=key, limit=count))
-
-
-class Rocks(Store):
-    """RocksDB by rocksdict."""
-
-    name = package = "rocksdict"
-
-    def __init__(self, memory_bytes: int) -> None:
-        super().__init__(memory_bytes)
-        self.module = importlib.import_module("rocksdict")
-
-    def open(self, directory: str, synced: bool) -> None:
-        module = self.module
-        blocks = module.BlockBasedOptions()
-        blocks.set_block_cache(module.Cache(self.cache_bytes))
-        blocks.set_bloom_filter(10, False)
-        options = module.Options(raw_mode=True)
-        options.create_if_missing(True)
-        options.set_block_based_table_factory(blocks)
-        options.set_write_buffer_size(self.memtable_bytes)
-        options.set_compression_type(module.DBCompressionType.none())
-        self.db = module.Rdict(directory, options)
-        if synced:
-            write = module.WriteOptions()
-            write.sync = True
-            self.db.set_write_options(write)
-
-    def rows(self) -> Iterator[Pair]:
-        return self.db.items()  # type: ignore[no-any-return]
-
-    def rows_from(self, key: bytes, count: int) -> list[Pair]:
-        return list(islice(self.db.items(from_key=key), count))
-
-
-class Level(Store):
-    """LevelDB by plyvel."""
-
-    name = package = "plyvel"
-
-    def __init__(self, memory_bytes: int) -> None:
-        super().__init__(memory_bytes)
-        self.module = importlib.import_module("plyvel")
-
-    def open(self, directory: str, synced: bool) -> None:
-        del synced  # asked for with each put
-        self.db = self.module.DB(
-            directory,
-            create_if_missing=True,
-            write_buffer_size=self.memtable_bytes,
-            lru_cache_size=self.cache_bytes,
-            bloom_filter_bits=10,
-            compression=None,
-        )
-
-    def put(self, key: bytes, value: bytes) -> None:
-        self.db.put(key, value, sync=True)
-
-    def rows(self) -> Iterator[Pair]:
-        rows: Iterator[Pair] = iter(self.db)
-        return rows
-
-    def rows_from(self, key: bytes, count: int) -> list[Pair]:
-        with self.db.iterator(start=key) as rows:
-            return list(islice(rows, count))
-
-
-class Lmdb(Store):
-    """LMDB by lmdb."""
-
-    name = package = "lmdb"
-    note = f"puts and gets in transactions of {TRANSACTION}, but sync1 and sync16"
-
-    def __init__(self, memory_bytes: int) -> None:
-        super().__init__(memory_bytes)
-        self.module = importlib.import_module("lmdb")
-
-    def version(self) -> str:
-        return f"{super().version()} (LMDB {'.'.join(map(str, self.module.version()))})"
-
-    def open(self, directory: str, synced: bool) -> None:
-        self.db = self.module.open(directory, map_size=_MAP_BYTES, sync=synced, metasync=synced)
+    put: Callable[[bytes, bytes], object]
+    get: Callable[[bytes], bytes | None]
+    put_many: Callable[[list[Pair]], object]
+    rows: Callable[[], Iterator[Pair]]
+    rows_from: Callable[[bytes, int], list[Pair]]
+    close: Callable[[], object]
+    get_many: Callable[[list[bytes]], list[bytes | None]] | None = None
 
     def put_all(self, pairs: Iterable[Pair]) -> None:
-        for some in transactions(pairs):
-            with self.db.begin(write=True) as writing:
-                put = writing.put
-                for key, value in some:
-                    put(key, value)
-
-    def put(self, key: bytes, value: bytes) -> None:
-        with self.db.begin(write=True) as writing:
-            writing.put(key, value)
+        """Put many rows as the store's users would: in transactions, or one by one."""
+        if self.get_many:
+            for some in _transactions(pairs):
+                self.put_many(some)
+        else:
+            put = self.put
+            for key, value in pairs:
+                put(key, value)
 
     def get_all(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        """Read many values in the same way. A missing one is None."""
+        if not self.get_many:
+            get = self.get
+            return [get(key) for key in keys]
         values: list[bytes | None] = []
-        for some in transactions(keys):
-            with self.db.begin() as reading:
-                get = reading.get
-                values += [get(key) for key in some]
+        for some in _transactions(keys):
+            values += self.get_many(some)
         return values
 
-    def rows(self) -> Iterator[Pair]:
-        with self.db.begin() as reading, reading.cursor() as cursor:
-            yield from cursor
 
-    def rows_from(self, key: bytes, count: int) -> list[Pair]:
-        with self.db.begin() as reading, reading.cursor() as cursor:
-            return list(islice(cursor, count)) if cursor.set_range(key) else []
+class Kind(NamedTuple):
+    """A store that can be compared.
 
+    open(directory, settings) opens or creates it.
+    version() is the package's, and the underlying library's if that is known.
+    is_package: whether it has to be installed, under its name.
+    """
 
-class Sqlite(Store):
-    """sqlite, a table of two columns by key; one connection, which threads take in turn."""
+    name: str
+    open: Callable[[str, Settings], Store]
+    version: Callable[[], str]
+    note: str = "single puts"
+    is_package: bool = False
+    is_persistent: bool = True
+    is_ordered: bool = True
+    seeks: bool = True
 
-    name = "sqlite3"
-    note = Lmdb.note
-
-    def __init__(self, memory_bytes: int) -> None:
-        super().__init__(memory_bytes)
-        self.lock = threading.Lock()
-
-    def version(self) -> str:
-        return sqlite3.sqlite_version
-
-    def open(self, directory: str, synced: bool) -> None:
-        path = os.path.join(directory, "rows.sqlite")
-        self.db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-        self.db.execute(f"PRAGMA cache_size = -{self.memory_bytes // 1024}")
-        self.db.execute("PRAGMA journal_mode = WAL")
-        self.db.execute(f"PRAGMA synchronous = {'FULL' if synced else 'OFF'}")
-        self.db.execute(
-            "CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID"
-        )
-
-    def put_all(self, pairs: Iterable[Pair]) -> None:
-        execute = self.db.execute
-        for some in transactions(pairs):
-            execute("BEGIN")
-            for pair in some:
-                execute("REPLACE INTO rows VALUES (?, ?)", pair)
-            execute("COMMIT")
-
-    def put(self, key: bytes, value: bytes) -> None:
-        with self.lock:
-            self.db.execute("REPLACE INTO rows VALUES (?, ?)", (key, value))
-
-    def get_all(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        execute, values = self.db.execute, []
-        for some in transactions(keys):
-            execute("BEGIN")
-            for key in some:
-                row = execute("SELECT value FROM rows WHERE key = ?", (key,)).fetchone()
-                values.append(None if row is None else row[0])
-            execute("COMMIT")
-        return values
-
-    def rows(self) -> Iterator[Pair]:
-        return self.db.execute("SELECT key, value FROM rows ORDER BY key")  # type: ignore[no-any-return]
-
-    def rows_from(self, key: bytes, count: int) -> list[Pair]:
-        query = "SELECT key, value FROM rows WHERE key >= ? ORDER BY key LIMIT ?"
-        return self.db.execute(query, (key, count)).fetchall()  # type: ignore[no-any-return]
+    def is_installed(self) -> bool:
+        """Whether its library can be imported."""
+        try:
+            return not self.is_package or bool(import_module(self.name))
+        except ImportError:
+            return False
 
 
-class Diskcache(Store):
-    """diskcache: sqlite below, a file for each large value; nothing is evicted here."""
-
-    name = package = "diskcache"
-    seeks = False
-    note = Lmdb.note
-
-    def __init__(self, memory_bytes: int) -> None:
-        super().__init__(memory_bytes)
-        self.module = importlib.import_module("diskcache")
-
-    def open(self, directory: str, synced: bool) -> None:
-        self.db = self.module.Cache(
-            directory,
-            eviction_policy="none",
-            size_limit=1 << 50,
-            cull_limit=0,
-            sqlite_cache_size=self.memory_bytes // _SQLITE_PAGE_BYTES,
-            sqlite_synchronous=_SQLITE_FULL if synced else _SQLITE_OFF,
-        )
-
-    def put_all(self, pairs: Iterable[Pair]) -> None:
-        put = self.db.set
-        for some in transactions(pairs):
-            with self.db.transact():
-                for key, value in some:
-                    put(key, value)
-
-    def put(self, key: bytes, value: bytes) -> None:
-        self.db.set(key, value, retry=True)
-
-    def get_all(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        get, values = self.db.get, []
-        for some in transactions(keys):
-            with self.db.transact():
-                values += [get(key) for key in some]
-        return values
-
-    def rows(self) -> Iterator[Pair]:
-        get = self.db.get
-        return ((key, get(key)) for key in self.db.iterkeys())
-
-
-class Dict(Store):
-    """A plain dict, as a baseline."""
-
-    name = "dict"
-    persistent = False
-    ordered = False
-    seeks = False
-    note = "reference: in memory only"
-
-    def version(self) -> str:
-        return ""
-
-    def open(self, directory: str, synced: bool) -> None:
-        del directory, synced
-        self.db = {}
-
-    def put_all(self, pairs: Iterable[Pair]) -> None:
-        db = self.db
-        for key, value in pairs:
-            db[key] = value
-
-    def rows(self) -> Iterator[Pair]:
-        rows: Iterator[Pair] = iter(self.db.items())
-        return rows
-
-    def close(self) -> None:
-        self.db = None
-
-
-def transactions(work: Iterable[T]) -> Iterator[list[T]]:
-    """`work` in lists of TRANSACTION."""
-    rest = iter(work)
-    while some := list(islice(rest, TRANSACTION)):
-        yield some
-
-
-OTHERS: tuple[type[Store], ...] = (Rocks, Level, Lmdb, Sqlite, Diskcache, Dict)
-
-
-def make_stores(memory_bytes: int, wanted: Sequence[str]) -> tuple[list[Store], list[str]]:
+def installed_kinds(wanted: Sequence[str]) -> tuple[list[Kind], list[str]]:
     """Those that are installed, marram's engines first, and a note for each that is not.
 
     wanted: the names of the stores; empty for all. Raises InvalidArgument if one of them is unknown
     or not installed.
     """
-    names = [*(f"marram-{engine}" for engine in ENGINES), *(kind.name for kind in OTHERS)]
     for name in wanted:
-        if name not in names:
-            raise InvalidArgument(f"there is no store {name!r}; there are {', '.join(names)}")
-    made: list[Store] = [Marram(memory_bytes, engine) for engine in ENGINES]
-    notes = []
-    for kind in OTHERS:
-        try:
-            made.append(kind(memory_bytes))
-        except ImportError:
-            how = f"{kind.name} is not installed (pip install {kind.package})"
-            if kind.name in wanted:
-                raise InvalidArgument(how) from None
+        if name not in KINDS:
+            raise InvalidArgument(f"there is no store {name!r}; there are {', '.join(KINDS)}")
+    found, notes = [], []
+    for name, kind in KINDS.items():
+        how = f"{name} is not installed (pip install {name})"
+        if wanted and name not in wanted:
+            continue
+        if kind.is_installed():
+            found.append(kind)
+        elif wanted:
+            raise InvalidArgument(how)
+        else:
             notes.append(f"left out: {how}")
-    return [store for store in made if not wanted or store.name in wanted], notes
+    return found, notes
+
+
+def _transactions(work: Iterable[T]) -> Iterator[list[T]]:
+    rest = iter(work)
+    while some := list(islice(rest, TRANSACTION)):
+        yield some
+
+
+def _cannot_seek(key: bytes, count: int) -> list[Pair]:
+    raise TypeError(f"this store cannot read {count} rows from {key!r}")
+
+
+# -- the stores ------------------------------------------------------------------------------------
+
+
+def _marram(directory: str, settings: Settings, *, engine: str) -> Store:
+    durability = "sync" if settings.is_synced else "none"
+    limit = settings.memory_bytes if engine == "lsm" else 0
+    db = (
+        marram.open(directory, shared=True, linger=0.1, engine=engine, durability=durability)
+        if settings.is_shared
+        else marram.open(directory, engine=engine, durability=durability, memory_limit=limit)
+    )
+
+    def rows_from(key: bytes, count: int) -> list[Pair]:
+        return list(db.scan(start=key, limit=count))
+
+    return Store(db.put, db.get, db.put_many, db.scan, rows_from, db.close)
+
+
+def _rocksdb(directory: str, settings: Settings) -> Store:
+    rocks = import_module("rocksdict")
+    tables = rocks.BlockBasedOptions()
+    tables.set_bloom_filter(10, False)
+    tables.set_block_cache(rocks.Cache(settings.cache_bytes))
+    options, writes = rocks.Options(raw_mode=True), rocks.WriteOptions()
+    options.set_block_based_table_factory(tables)
+    options.set_compression_type(rocks.DBCompressionType.none())
+    options.set_write_buffer_size(settings.memtable_bytes)
+    writes.sync = settings.is_synced
+    db = rocks.Rdict(directory, options)
+    db.set_write_options(writes)
+
+    def put_many(rows: list[Pair]) -> None:
+        batch = rocks.WriteBatch(raw_mode=True)
+        for row in rows:
+            batch.put(*row)
+        db.write(batch)
+
+    def rows_from(key: bytes, count: int) -> list[Pair]:
+        rows: Iterator[Pair] = db.items(from_key=key)
+        return list(islice(rows, count))
+
+    return Store(db.put, db.get, put_many, db.items, rows_from, db.close)
+
+
+def _leveldb(directory: str, settings: Settings) -> Store:
+    db = import_module("plyvel").DB(
+        directory,
+        create_if_missing=True,
+        compression=None,
+        bloom_filter_bits=10,
+        write_buffer_size=settings.memtable_bytes,
+        lru_cache_size=settings.cache_bytes,
+    )
+
+    def put_many(rows: list[Pair]) -> None:
+        with db.write_batch() as batch:
+            for row in rows:
+                batch.put(*row)
+
+    def rows_from(key: bytes, count: int) -> list[Pair]:
+        with db.iterator(start=key) as rows:
+            return list(islice(rows, count))
+
+    put = partial(db.put, sync=True) if settings.is_synced else db.put
+    return Store(put, db.get, put_many, db.iterator, rows_from, db.close)
+
+
+def lmdb(directory: str, settings: Settings, *, writemap: bool = False) -> Store:
+    """Open LMDB. With a writemap it writes through its mapping, which is faster and less safe."""
+    env = import_module("lmdb").open(
+        directory,
+        map_size=_MAP_BYTES,
+        sync=settings.is_synced,
+        writemap=writemap,
+        readahead=settings.fits_in_memory,
+        max_spare_txns=1,
+    )
+    begin = env.begin
+
+    def put(key: bytes, value: bytes) -> None:
+        with begin(write=True) as writing:
+            writing.put(key, value)
+
+    def get(key: bytes) -> bytes | None:
+        value: bytes | None = begin().get(key)  # without `with`, the transaction is used again
+        return value
+
+    def put_many(rows: list[Pair]) -> None:
+        with begin(write=True) as writing:
+            put = writing.put
+            for key, value in rows:
+                put(key, value)
+
+    def get_many(keys: list[bytes]) -> list[bytes | None]:
+        with begin() as reading:
+            get = reading.get
+            return [get(key) for key in keys]
+
+    def rows() -> Iterator[Pair]:
+        cursor: Iterable[Pair] = begin().cursor()
+        return iter(cursor)  # the transaction ends with it
+
+    def rows_from(key: bytes, count: int) -> list[Pair]:
+        with begin() as reading:
+            cursor = reading.cursor()
+            return list(islice(cursor, count)) if cursor.set_range(key) else []
+
+    return Store(put, get, put_many, rows, rows_from, env.close, get_many)
+
+
+def _lmdb_version() -> str:
+    library = ".".join(map(str, import_module("lmdb").version()))
+    return f"{metadata.version('lmdb')} (LMDB {library})"
+
+
+def _sqlite(directory: str, settings: Settings) -> Store:
+    """A table of two columns, and one connection, on which threads take turns."""
+    db = sqlite3.connect(
+        f"{directory}/rows.sqlite", _SQLITE_BUSY_S, isolation_level=None, check_same_thread=False
+    )
+    db.executescript(
+        f"""PRAGMA journal_mode = WAL;
+        PRAGMA synchronous = {_SQLITE_FULL if settings.is_synced else _SQLITE_OFF};
+        PRAGMA cache_size = -{settings.memory_bytes // 1024};
+        CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID"""
+    )
+    execute, lock, replace = db.execute, threading.Lock(), "REPLACE INTO rows VALUES (?, ?)"
+
+    def put(key: bytes, value: bytes) -> None:
+        with lock:
+            execute(replace, (key, value))
+
+    def get(key: bytes) -> bytes | None:
+        row = execute("SELECT value FROM rows WHERE key = ?", (key,)).fetchone()
+        return row[0] if row else None
+
+    def put_many(rows: list[Pair]) -> None:
+        execute("BEGIN")
+        for row in rows:
+            execute(replace, row)
+        execute("COMMIT")
+
+    def get_many(keys: list[bytes]) -> list[bytes | None]:
+        execute("BEGIN")
+        values = list(map(get, keys))
+        execute("COMMIT")
+        return values
+
+    def rows_from(key: bytes, count: int) -> list[Pair]:
+        query = "SELECT key, value FROM rows WHERE key >= ? ORDER BY key LIMIT ?"
+        return execute(query, (key, count)).fetchall()
+
+    rows = partial(execute, "SELECT key, value FROM rows ORDER BY key")
+    return Store(put, get, put_many, rows, rows_from, db.close, get_many)
+
+
+def _diskcache(directory: str, settings: Settings) -> Store:
+    """sqlite below, and a file for each large value. Nothing is evicted."""
+    cache = import_module("diskcache").Cache(
+        directory,
+        eviction_policy="none",
+        size_limit=1 << 50,
+        cull_limit=0,
+        sqlite_cache_size=settings.memory_bytes // _SQLITE_PAGE_BYTES,
+        sqlite_synchronous=_SQLITE_FULL if settings.is_synced else _SQLITE_OFF,
+    )
+    put, get = cache.set, cache.get
+
+    def put_many(rows: list[Pair]) -> None:
+        with cache.transact():
+            for key, value in rows:
+                put(key, value)
+
+    def get_many(keys: list[bytes]) -> list[bytes | None]:
+        with cache.transact():
+            return [get(key) for key in keys]
+
+    def rows() -> Iterator[Pair]:
+        return ((key, get(key)) for key in cache.iterkeys())
+
+    return Store(partial(put, retry=True), get, put_many, rows, _cannot_seek, cache.close, get_many)
+
+
+def _dict(_directory: str, _settings: Settings) -> Store:
+    db: dict[bytes, bytes] = {}
+    put = partial(setitem, db)
+    return Store(put, db.get, db.update, lambda: iter(db.items()), _cannot_seek, db.clear)
+
+
+_GROUPED = f"puts and gets in transactions of {TRANSACTION}, but sync1 and sync16"
+_ALL = (
+    *(Kind(f"marram-{name}", partial(_marram, engine=name), marram_version) for name in ENGINES),
+    Kind("rocksdict", _rocksdb, partial(metadata.version, "rocksdict"), is_package=True),
+    Kind("plyvel", _leveldb, partial(metadata.version, "plyvel"), is_package=True),
+    Kind("lmdb", lmdb, _lmdb_version, _GROUPED, is_package=True),
+    Kind("sqlite3", _sqlite, lambda: sqlite3.sqlite_version, _GROUPED),
+    Kind(
+        "diskcache",
+        _diskcache,
+        partial(metadata.version, "diskcache"),
+        _GROUPED,
+        is_package=True,
+        seeks=False,
+    ),
+    Kind(
+        "dict",
+        _dict,
+        lambda: "",
+        "reference: in memory only",
+        is_persistent=False,
+        is_ordered=False,
+        seeks=False,
+    ),
+)
+KINDS: Final = {kind.name: kind for kind in _ALL}
