@@ -88,6 +88,17 @@ def fill_recipes(db: Any) -> None:
         pass
 
 
+def fill_plans(db: Any) -> None:
+    """What is promised since 0.5: a unique job, an urgent one, and a schedule."""
+    jobs = db.queue("planned")
+    jobs.put("once", unique="u")
+    jobs.put("urgent", ahead=1e6)
+    reports = db.queue("reports")
+    worker = marram.Worker({reports: print})
+    worker.schedule(reports, "rare", "stock", every=FAR)
+    worker.run(until_empty=True)
+
+
 def fill_server(address: tuple[str, int]) -> None:
     """What servers add since 0.2."""
     import redis
@@ -132,6 +143,8 @@ def make(root: Path, engine: str) -> None:
             fill_collections(db)
         if marram.__version__ >= "0.4":
             fill_recipes(db)
+        if marram.__version__ >= "0.5":
+            fill_plans(db)
     if hasattr(marram.DB, "queue"):
         served(home, fill_server)
     with marram.open(str(home), **OPTIONS) as db:

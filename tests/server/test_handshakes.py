@@ -203,10 +203,20 @@ def test_members_of_an_earlier_release_and_of_today_meet(tmp_path: Path, release
                 Peer(link, knows).read(Op.REPLICATE)
 
 
+def owner_of_slot_0(slot_map: bytes) -> bytes:
+    known = json.loads(slot_map)
+    return str(known["groups"][known["slots"][0][3]][0]).encode()
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_shard_of_an_earlier_release_takes_slots_of_todays(tmp_path: Path, release: str) -> None:
     frames = next(c for c in recorded(release, "members") if any(b"GIVE" in f for _, f in c))
     asked = [message_in(frame) for _, frame in frames if frame[4] == _REQUEST]
+    responses = [message_in(frame) for _, frame in frames if frame[4] == _RESPONSE]
+    refused = {each.number for each in responses if each.reply.startswith(b"-")}
+    recorded_giver = owner_of_slot_0(*ReplyParser().feed(responses[0].reply))
+    # A new shard asks again until the giver has heard of it.
+    last = next(n for n, a in enumerate(asked) if b"GIVE" in a.command and a.number not in refused)
     answers = []
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
@@ -220,15 +230,21 @@ def test_a_shard_of_an_earlier_release_takes_slots_of_todays(tmp_path: Path, rel
         hello, challenge, (_, introduction), reception = frames[:4]
         for _ in peer.play([hello, challenge, (">", moved_to(introduction, port)), reception], ">"):
             pass
-        for request in asked[: 1 + next(n for n, a in enumerate(asked) if b"GIVE" in a.command)]:
+        for request in asked[: last + 1]:
             (words,) = RequestParser(authenticated=True).feed(request.command)
+            if answers:  # its gossip repeats what the giver has told it
+                words = [w.replace(recorded_giver, owner_of_slot_0(answers[0])) for w in words]
             command = wire(
                 *[re.sub(rb"127[0-9.]+:[0-9]+", b"127.0.0.1:%d" % port, w) for w in words]
             )
             sock.sendall(encode_message(Request(request.number, command)))
             (reply,) = ReplyParser().feed(message_in(peer.read(_RESPONSE)).reply)
             answers.append(reply)
-    known, _, changes, given = answers
+    known = answers[0]
+    changes = next(
+        reply for a, reply in zip(asked, answers, strict=False) if b"CHANGES" in a.command
+    )
+    given = answers[last]
     assert json.loads(known)["groups"]
     assert len(changes) == 2
     assert json.loads(given[1])["slots"][0][:2] == [0, 99]

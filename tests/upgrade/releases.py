@@ -17,7 +17,7 @@ import pytest
 
 from marram.compiled import state
 
-LAST: Final = "83440bf9"
+LAST: Final = "599207ce"
 """The newest release."""
 
 _ROOT: Final = Path(__file__).parents[2]

@@ -201,6 +201,17 @@ def test_a_released_store_has_its_failed_jobs_and_its_tokens(engine: str) -> Non
 
 
 @for_each(["memory", "lsm"])
+def test_a_released_store_has_its_unique_and_urgent_jobs(engine: str) -> None:
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        marram.open(unpacked("0.5.0", engine, scratch)) as db,
+    ):
+        jobs = db.queue("planned")
+        jobs.put("again", unique="u")
+        assert [entry.value for entry in jobs.entries()] == ["urgent", "once"]
+
+
+@for_each(["memory", "lsm"])
 def test_a_released_store_has_what_libraries_and_servers_kept(engine: str) -> None:
     """Of 0.2: jobs, typed views, memoized results; groups of streams, functions, users."""
     with tempfile.TemporaryDirectory() as scratch:
