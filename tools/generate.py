@@ -26,8 +26,8 @@ TWINS = (
     "api/handles/aio_element_methods.py",
     "api/handles/aio_operations.py",
     "api/handles/aio_readers.py",
-    "api/recipes/aio_typed_methods.py",
-    "api/recipes/aio_typed_scans.py",
+    "api/typed/aio_methods.py",
+    "api/typed/aio_scans.py",
     "shared/aio_forwarding.py",
 )
 

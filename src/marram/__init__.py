@@ -24,7 +24,7 @@ The parts of the package, from top to bottom. A part imports only parts below it
     diskcache/    the classes of the package diskcache, on a shared directory
     foreign/      the handle on etcd and PostgreSQL, which connect() finds by its URL scheme
     shared/       open(), and the background process that owns a shared store
-    api/          the Python handles: embedded, client, and recipes such as locks and queues
+    api/          the Python handles, and on them typed views, memoization, queues and locks
     server/       the server, with its listeners for Redis's protocol, HTTP and gRPC
     commands/     what Redis's commands do to keys, without I/O
     cluster/      the state machines of elections, replication and sharding, without I/O
@@ -35,11 +35,11 @@ The parts of the package, from top to bottom. A part imports only parts below it
     compiled.py   which modules Cython compiles, and whether they run compiled
     _library.c    the shared library that they are linked into
     version.py    the version number
+    former_names.py  the names under which earlier releases pickled classes
 """
 
 from __future__ import annotations
 
-import sys as _sys
 from typing import TYPE_CHECKING, Any
 
 from marram import compiled as _compiled  # noqa: F401 - first: it chooses compiled or interpreted
@@ -84,6 +84,8 @@ if TYPE_CHECKING:
     from marram.api.client.aio_remote import AsyncRemoteDB as AsyncRemoteDB
     from marram.api.client.remote import RemoteDB as RemoteDB
     from marram.api.client.sync import connect as connect
+    from marram.api.codecs.plain import PlainCodec as PlainCodec
+    from marram.api.codecs.values import Codec as Codec
     from marram.api.embedded.aio_db import AsyncDB as AsyncDB
     from marram.api.embedded.db import DB as DB
     from marram.api.embedded.transaction import WriteBatch as WriteBatch
@@ -95,20 +97,18 @@ if TYPE_CHECKING:
     from marram.api.handles.readers import Snapshot as Snapshot
     from marram.api.handles.readers import Transaction as RemoteTransaction
     from marram.api.handles.readers import Transaction as Transaction
-    from marram.api.recipes.aio_jobs import AsyncJob as AsyncJob
-    from marram.api.recipes.aio_lock import AsyncLock as AsyncLock
-    from marram.api.recipes.aio_queue import AsyncQueue as AsyncQueue
-    from marram.api.recipes.aio_typed import AsyncTypedDB as AsyncTypedDB
-    from marram.api.recipes.codecs import Codec as Codec
-    from marram.api.recipes.entries import Undecodable as Undecodable
-    from marram.api.recipes.lock import Lock as Lock
-    from marram.api.recipes.plain import PlainCodec as PlainCodec
-    from marram.api.recipes.queue import Job as Job
-    from marram.api.recipes.queue import Queue as Queue
-    from marram.api.recipes.typed import TypedDB as TypedDB
-    from marram.api.recipes.typed_base import TypedEvent as TypedEvent
-    from marram.api.workers.aio_worker import AsyncWorker as AsyncWorker
-    from marram.api.workers.worker import Worker as Worker
+    from marram.api.locks.aio_lock import AsyncLock as AsyncLock
+    from marram.api.locks.lock import Lock as Lock
+    from marram.api.queues.aio_jobs import AsyncJob as AsyncJob
+    from marram.api.queues.aio_queue import AsyncQueue as AsyncQueue
+    from marram.api.queues.entries import Undecodable as Undecodable
+    from marram.api.queues.queue import Job as Job
+    from marram.api.queues.queue import Queue as Queue
+    from marram.api.queues.workers.aio_worker import AsyncWorker as AsyncWorker
+    from marram.api.queues.workers.worker import Worker as Worker
+    from marram.api.typed.aio_view import AsyncTypedDB as AsyncTypedDB
+    from marram.api.typed.coding import TypedEvent as TypedEvent
+    from marram.api.typed.view import TypedDB as TypedDB
     from marram.foundation.coding.entry import WrongType as WrongType
     from marram.foundation.coding.event import Event as Event
     from marram.foundation.coding.position import Position as Position
@@ -135,20 +135,20 @@ _LAZY = {
     "AsyncTransaction": ("marram.api.handles.aio_readers", "AsyncTransaction"),
     "Outcome": ("marram.api.handles.conditional", "Outcome"),
     "Options": ("marram.foundation.options", "Options"),
-    "Codec": ("marram.api.recipes.codecs", "Codec"),
-    "PlainCodec": ("marram.api.recipes.plain", "PlainCodec"),
-    "Queue": ("marram.api.recipes.queue", "Queue"),
-    "AsyncQueue": ("marram.api.recipes.aio_queue", "AsyncQueue"),
-    "Job": ("marram.api.recipes.queue", "Job"),
-    "AsyncJob": ("marram.api.recipes.aio_jobs", "AsyncJob"),
-    "Undecodable": ("marram.api.recipes.entries", "Undecodable"),
-    "Worker": ("marram.api.workers.worker", "Worker"),
-    "AsyncWorker": ("marram.api.workers.aio_worker", "AsyncWorker"),
-    "Lock": ("marram.api.recipes.lock", "Lock"),
-    "AsyncLock": ("marram.api.recipes.aio_lock", "AsyncLock"),
-    "TypedDB": ("marram.api.recipes.typed", "TypedDB"),
-    "AsyncTypedDB": ("marram.api.recipes.aio_typed", "AsyncTypedDB"),
-    "TypedEvent": ("marram.api.recipes.typed_base", "TypedEvent"),
+    "Codec": ("marram.api.codecs.values", "Codec"),
+    "PlainCodec": ("marram.api.codecs.plain", "PlainCodec"),
+    "Queue": ("marram.api.queues.queue", "Queue"),
+    "AsyncQueue": ("marram.api.queues.aio_queue", "AsyncQueue"),
+    "Job": ("marram.api.queues.queue", "Job"),
+    "AsyncJob": ("marram.api.queues.aio_jobs", "AsyncJob"),
+    "Undecodable": ("marram.api.queues.entries", "Undecodable"),
+    "Worker": ("marram.api.queues.workers.worker", "Worker"),
+    "AsyncWorker": ("marram.api.queues.workers.aio_worker", "AsyncWorker"),
+    "Lock": ("marram.api.locks.lock", "Lock"),
+    "AsyncLock": ("marram.api.locks.aio_lock", "AsyncLock"),
+    "TypedDB": ("marram.api.typed.view", "TypedDB"),
+    "AsyncTypedDB": ("marram.api.typed.aio_view", "AsyncTypedDB"),
+    "TypedEvent": ("marram.api.typed.coding", "TypedEvent"),
     "Position": ("marram.foundation.coding.position", "Position"),
     "WrongType": ("marram.foundation.coding.entry", "WrongType"),
     "Event": ("marram.foundation.coding.event", "Event"),
@@ -234,10 +234,6 @@ __all__ = [
     "redis_async",
     "redis_url",
 ]
-
-# Pickles of 0.2 name these modules for Position, Event, Options and Acks.
-for _name in "coding", "coding.event", "coding.position", "options", "client", "client.levels":
-    _sys.modules[f"marram.{_name}"] = _sys.modules[__name__]
 
 
 if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any name

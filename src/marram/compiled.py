@@ -32,6 +32,8 @@ from importlib.machinery import ExtensionFileLoader, ModuleSpec, SourceFileLoade
 from types import ModuleType
 from typing import Final
 
+from marram.former_names import alias_spec
+
 MODULES: Final = (
     "marram.api.client.conditional",
     "marram.api.client.connection",
@@ -39,6 +41,8 @@ MODULES: Final = (
     "marram.api.client.near_cache",
     "marram.api.client.pool",
     "marram.api.client.step_calls",
+    "marram.api.codecs.columns",
+    "marram.api.codecs.plain_bytes",
     "marram.api.embedded.conditional",
     "marram.api.embedded.db",
     "marram.api.embedded.key_methods",
@@ -51,8 +55,6 @@ MODULES: Final = (
     "marram.api.handles.operators",
     "marram.api.handles.pending",
     "marram.api.handles.writes",
-    "marram.api.recipes.columns",
-    "marram.api.recipes.plain_bytes",
     "marram.commands.conditional",
     "marram.commands.counters",
     "marram.commands.elements",
@@ -239,7 +241,7 @@ class _Finder:
             spec = ModuleSpec(name, SourceFileLoader(name, package), origin=package)
             spec.submodule_search_locations = [stem]
         else:
-            return None  # there is no such module, or marram is in an archive
+            return alias_spec(name)  # None if there is no such module, or marram is in an archive
         spec.has_location = True
         return spec
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from marram.api.recipes.memo_identity import _seen
+from marram.api.memo.identity import _seen
 from marram.api.recipes.warning import warn_once
 
 

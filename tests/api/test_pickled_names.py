@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
+import os
 import pickle
+import subprocess
+import sys
+import typing
 
 import marram
 from marram.shared.backups import BackupRefused
@@ -30,3 +35,27 @@ def test_the_classes_that_pickles_of_0_4_name_are_found():
             assert (
                 pickle.loads(f"cmarram.api.recipes.{module}\n{name}\n.".encode()).__name__ == name
             )
+
+
+def test_every_former_name_imports_the_present_module_in_a_new_process():
+    program = """if True:
+        from importlib import import_module
+        from marram.former_names import MOVED
+        for former, present in MOVED.items():
+            module = import_module(former)
+            assert module is import_module(present) and module.__spec__.name == present, former
+    """
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_public_classes_that_have_moved_report_the_module_of_0_5():
+    features = tuple(f"marram.api.{name}." for name in ("codecs", "locks", "queues", "typed"))
+    public = [getattr(marram, name) for name in marram.__all__]
+
+    assert not [each for each in public if getattr(each, "__module__", "").startswith(features)]
+    assert marram.Queue.__module__ == "marram.api.recipes.queue"
+
+
+def test_the_source_and_the_types_of_a_moved_class_are_found():
+    assert inspect.getsourcefile(marram.Queue).endswith(os.path.join("queues", "queue.py"))
+    assert typing.get_type_hints(marram.TypedEvent)["raw"] is marram.Event

@@ -12,7 +12,7 @@ import pytest
 
 import marram
 from marram.api.client.url import parse_address
-from marram.api.recipes.lock_keys import FLOOR, counter_of
+from marram.api.locks.keys import FLOOR, counter_of
 from marram.cli.cluster import lost_shards, rebalance, status
 from marram.cli.cluster.lost_shards import check_drained
 from marram.foundation.coding.slots import slot_of

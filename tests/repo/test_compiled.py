@@ -19,7 +19,7 @@ from marram import compiled
 
 # Types, and what goes with them, that are inlined into leaves: its module serves the others.
 INLINED = {
-    "marram.api.recipes.objects",
+    "marram.api.codecs.objects",
     "marram.foundation.coding.folding",
     "marram.foundation.coding.raw",
 }

@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.recipes import aio_lock as locks
-from marram.api.recipes import lock_keys, stepping
+from marram.api.locks import aio_lock as locks
+from marram.api.locks import keys as lock_keys
+from marram.api.locks.keys import FLOOR, KEPT_NAMES, LOCKS, counter_of, sweep
+from marram.api.recipes import stepping
 from marram.api.recipes.coroutines import finished
-from marram.api.recipes.lock_keys import FLOOR, KEPT_NAMES, LOCKS, counter_of, sweep
 from marram.foundation.env import posix_env
 from tests.api.client.faces import APART, FACES, FOREIGN, opened
 from tests.wear.measures import on_both_engines, rounds

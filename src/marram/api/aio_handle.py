@@ -21,11 +21,11 @@ from marram.errors import InvalidType
 from marram.foundation.arguments import A_VIEW, Duration, check_key
 
 if TYPE_CHECKING:
-    from marram.api.recipes.aio_lock import AsyncLock
-    from marram.api.recipes.aio_queue import AsyncQueue
-    from marram.api.recipes.aio_typed import AsyncTypedDB
-    from marram.api.recipes.codecs import Codec
-    from marram.api.recipes.memo import Memoize
+    from marram.api.codecs.values import Codec
+    from marram.api.locks.aio_lock import AsyncLock
+    from marram.api.memo.memoize import Memoize
+    from marram.api.queues.aio_queue import AsyncQueue
+    from marram.api.typed.aio_view import AsyncTypedDB
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -84,7 +84,7 @@ class AsyncHandle(AsyncRetrying):
         lock.token is a fencing token: it grows with every holder, so the protected resource can
         refuse a smaller token than it has already seen.
         """
-        from marram.api.recipes.aio_lock import AsyncLock
+        from marram.api.locks.aio_lock import AsyncLock
 
         return AsyncLock(self, name, ttl, timeout_of(wait, timeout))
 
@@ -152,8 +152,8 @@ class AsyncHandle(AsyncRetrying):
         renewed after that, and a Worker fails the attempt.
         backoff: the seconds before a job's first retry. They double with each further one.
         """
-        from marram.api.recipes.aio_queue import AsyncQueue
-        from marram.api.recipes.codecs import value_codec
+        from marram.api.codecs.values import value_codec
+        from marram.api.queues.aio_queue import AsyncQueue
 
         return AsyncQueue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
 
@@ -196,7 +196,7 @@ class AsyncHandle(AsyncRetrying):
         value: a codec to use in place of the return annotation.
         hold: the seconds after which another caller takes over from one that died while computing.
         """
-        from marram.api.recipes.memo import Memoize
+        from marram.api.memo.memoize import Memoize
 
         return Memoize(self, ttl, ignore, name, version, value, hold, key)
 
@@ -231,7 +231,7 @@ class AsyncHandle(AsyncRetrying):
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         A write that would lose data, such as a masked secret, raises InvalidType.
         """
-        from marram.api.recipes.aio_typed import AsyncTypedDB
-        from marram.api.recipes.typed_base import codecs_of
+        from marram.api.typed.aio_view import AsyncTypedDB
+        from marram.api.typed.coding import codecs_of
 
         return AsyncTypedDB(self, *codecs_of(key, value, prefix))

@@ -22,11 +22,11 @@ from marram.errors import InvalidType
 from marram.foundation.arguments import A_VIEW, Duration, check_key
 
 if TYPE_CHECKING:
-    from marram.api.recipes.codecs import Codec
-    from marram.api.recipes.lock import Lock
-    from marram.api.recipes.memo import Memoize
-    from marram.api.recipes.queue import Queue
-    from marram.api.recipes.typed import TypedDB
+    from marram.api.codecs.values import Codec
+    from marram.api.locks.lock import Lock
+    from marram.api.memo.memoize import Memoize
+    from marram.api.queues.queue import Queue
+    from marram.api.typed.view import TypedDB
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -85,7 +85,7 @@ class Handle(Retrying):
         lock.token is a fencing token: it grows with every holder, so the protected resource can
         refuse a smaller token than it has already seen.
         """
-        from marram.api.recipes.lock import Lock
+        from marram.api.locks.lock import Lock
 
         return Lock(self, name, ttl, timeout_of(wait, timeout))
 
@@ -153,8 +153,8 @@ class Handle(Retrying):
         renewed after that, and a Worker fails the attempt.
         backoff: the seconds before a job's first retry. They double with each further one.
         """
-        from marram.api.recipes.codecs import value_codec
-        from marram.api.recipes.queue import Queue
+        from marram.api.codecs.values import value_codec
+        from marram.api.queues.queue import Queue
 
         return Queue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
 
@@ -197,7 +197,7 @@ class Handle(Retrying):
         value: a codec to use in place of the return annotation.
         hold: the seconds after which another caller takes over from one that died while computing.
         """
-        from marram.api.recipes.memo import Memoize
+        from marram.api.memo.memoize import Memoize
 
         return Memoize(self, ttl, ignore, name, version, value, hold, key)
 
@@ -232,7 +232,7 @@ class Handle(Retrying):
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         A write that would lose data, such as a masked secret, raises InvalidType.
         """
-        from marram.api.recipes.typed import TypedDB
-        from marram.api.recipes.typed_base import codecs_of
+        from marram.api.typed.coding import codecs_of
+        from marram.api.typed.view import TypedDB
 
         return TypedDB(self, *codecs_of(key, value, prefix))

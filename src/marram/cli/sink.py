@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from marram.api.codecs.columns import column_of
 from marram.api.handles.loading import survey
-from marram.api.recipes.columns import column_of
 from marram.foundation.coding.batch import PUT, Batch, Change, puts_of
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import TYPE_STRING

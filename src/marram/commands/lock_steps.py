@@ -7,7 +7,7 @@ others waits only for the one before it, so a release wakes one waiter.
 Tokens only grow. The next one is the last one plus one, or the time in milliseconds if that is
 higher. So they keep growing if the counter is lost, to clear() or with a server.
 
-Not here: what a step is (steps.py), and deleting unused counters (api/recipes/lock_keys.py).
+Not here: what a step is (steps.py), and deleting unused counters (api/locks/keys.py).
 Threading: pure functions.
 """
 

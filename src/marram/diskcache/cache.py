@@ -19,7 +19,7 @@ import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from marram.api.recipes.plain import NotAllowed
+from marram.api.codecs.plain import NotAllowed
 from marram.diskcache.culling import EVICTED, EXPIRED
 from marram.diskcache.ends import Order, Queue
 from marram.diskcache.items import (

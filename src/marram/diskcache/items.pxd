@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.api.recipes.plain_bytes cimport pack, unpack
+from marram.api.codecs.plain_bytes cimport pack, unpack
 
 cdef bytes _NUMBER, _TEXT, _BYTES, _ENCODED, _OTHER, _INT64
 cdef dict _SHORT_MODES

@@ -23,7 +23,7 @@ import math
 import struct
 from typing import Any, Final, NoReturn
 
-from marram.api.recipes.plain_bytes import pack, unpack
+from marram.api.codecs.plain_bytes import pack, unpack
 from marram.diskcache.names import MODE_RAW, MODE_SIGNED, now
 from marram.errors import InvalidType
 

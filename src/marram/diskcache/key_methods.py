@@ -14,7 +14,7 @@ import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from marram.api.recipes.plain import NotAllowed
+from marram.api.codecs.plain import NotAllowed
 from marram.diskcache.disk import Disk, is_inside
 from marram.diskcache.items import (
     USES,

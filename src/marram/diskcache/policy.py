@@ -1,6 +1,6 @@
 """What a cache may store and load: plain data, the classes that the program names, and pickles.
 
-    Policy()                     plain data only (api/recipes/plain.py)
+    Policy()                     plain data only (api/codecs/plain.py)
     Policy(types=[Answer])       and these dataclasses, enums or models
     Policy(pickle_key=secret)    and pickles that were signed with this key
     Policy(allow_pickle=True)    and any pickle, as diskcache does
@@ -25,9 +25,9 @@ from functools import reduce
 from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final, NoReturn
 
-from marram.api.recipes.codec import Codec
-from marram.api.recipes.plain import NotAllowed, NotPlain, PlainCodec
-from marram.api.recipes.plain_classes import can_be_named, name_of
+from marram.api.codecs.codec import Codec
+from marram.api.codecs.plain import NotAllowed, NotPlain, PlainCodec
+from marram.api.codecs.plain_classes import can_be_named, name_of
 from marram.diskcache.names import MODE_PICKLE, MODE_PLAIN, MODE_SIGNED
 from marram.errors import InvalidArgument, InvalidType
 

@@ -9,7 +9,7 @@ from functools import wraps
 import pytest
 
 import marram
-from marram.api.recipes import memo_claims
+from marram.api.memo import claims as memo_claims
 from marram.api.recipes.coroutines import done
 from tests.api.client.faces import APART, FACES, Blocking, opened
 

@@ -19,8 +19,8 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.memo.claims import _claim
 from marram.api.recipes.coroutines import done
-from marram.api.recipes.memo_claims import _claim
 from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, opened
 from tests.server.serving import DEADLINE_S
 
@@ -553,7 +553,7 @@ def test_who_is_cancelled_while_a_thread_claims_leaves_that_to_the_others(tmp_pa
             return 2 * number
 
         with monkeypatch.context() as patched:
-            patched.setattr("marram.api.recipes.memo_claims._claim", slow)
+            patched.setattr("marram.api.memo.claims._claim", slow)
             caller = asyncio.create_task(doubled(1))
             await asyncio.to_thread(claims.wait, DEADLINE_S)
             caller.cancel()

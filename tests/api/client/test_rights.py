@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import marram
-from marram.api.recipes import aio_lock
+from marram.api.locks import aio_lock
 from tests.api.client.faces import documented_rules, url_of_user
 from tests.server.serving import serving
 

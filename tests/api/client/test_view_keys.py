@@ -10,9 +10,9 @@ import pytest
 
 import marram
 from marram.api.client import calls
-from marram.api.recipes import typed_base
-from marram.api.recipes.lock_keys import LOCKS
-from marram.api.recipes.memo_keys import MEMO
+from marram.api.locks.keys import LOCKS
+from marram.api.memo.keys import MEMO
+from marram.api.typed import coding
 from marram.foundation.coding.queue_keys import QUEUES
 from tests.api.client.faces import APART, FACES, Blocking, opened
 from tests.server.serving import DEADLINE_S
@@ -48,7 +48,7 @@ def view(db, prefix="", value="json"):
 
 
 def test_views_know_the_prefixes_of_all_recipes():
-    assert (LOCKS.encode(), MEMO.encode(), QUEUES) == typed_base.OWN_PREFIXES
+    assert (LOCKS.encode(), MEMO.encode(), QUEUES) == coding.OWN_PREFIXES
 
 
 def test_a_view_does_not_list_or_count_marrams_keys(db):
@@ -96,8 +96,8 @@ def test_a_view_whose_prefix_asks_for_marrams_keys_has_them(db):
 
 @pytest.mark.parametrize("gaps_max", [100, -1], ids=["by ranges", "by keys"])
 def test_clear_leaves_marrams_keys(one_shard, gaps_max, monkeypatch):
-    for module in ("typed_methods", "aio_typed_methods"):
-        monkeypatch.setattr(f"marram.api.recipes.{module}.GAPS_MAX", gaps_max)
+    for module in ("methods", "aio_methods"):
+        monkeypatch.setattr(f"marram.api.typed.{module}.GAPS_MAX", gaps_max)
     view(one_shard).delete_range("marram-memo/a", "marram-queues/z")
     assert one_shard.count() == len(OWN) + len(USERS) - 1
     view(one_shard).clear()

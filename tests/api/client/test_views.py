@@ -18,8 +18,8 @@ import pytest
 import marram
 from marram.api.client import calls
 from marram.api.handles.hiding import FORMER_NAMES
-from marram.api.recipes import typed_base
-from marram.api.recipes.sampling import Reservoir
+from marram.api.typed import coding
+from marram.api.typed.sampling import Reservoir
 from marram.commands.call import Call
 from tests.api.client.faces import (
     APART,
@@ -192,9 +192,9 @@ def test_a_view_neither_lists_nor_clears_collections(store, db, monkeypatch):
     db.sorted_set(b"{v}/d").put(b"m", 1)
     db.hash(b"other").put(b"f", b"v")
     collections = [b"{v}/", b"{v}/b", b"{v}/d"]
-    for gaps_max in (typed_base.GAPS_MAX, 2):
-        for module in ("typed_methods", "aio_typed_methods"):
-            monkeypatch.setattr(f"marram.api.recipes.{module}.GAPS_MAX", gaps_max)
+    for gaps_max in (coding.GAPS_MAX, 2):
+        for module in ("methods", "aio_methods"):
+            monkeypatch.setattr(f"marram.api.typed.{module}.GAPS_MAX", gaps_max)
         names.put_many({"a": 1, "b\0": 2, "c": 3, "e": 4})
         assert (names.count(), len(list(names.scan()))) == (4, 4)
         assert db.keys_of("string", stop=b"{v}/c") == [b"{v}/a", b"{v}/b\0"]

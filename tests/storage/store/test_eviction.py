@@ -10,7 +10,7 @@ import pytest
 
 import marram
 from marram.api.embedded.db import DB
-from marram.api.recipes.lock_keys import LOCKS
+from marram.api.locks.keys import LOCKS
 from marram.errors import Conflict, StoreFull
 from marram.foundation.coding.batch import put_of
 from marram.foundation.coding.queue_keys import QUEUES

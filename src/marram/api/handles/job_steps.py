@@ -1,4 +1,4 @@
-"""JobSteps: what a back end may offer a queue (recipes/aio_queue.py) in place of transactions.
+"""JobSteps: what a back end may offer a queue (queues/aio_queue.py) in place of transactions.
 
 Threading: as the handle.
 """

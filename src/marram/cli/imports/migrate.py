@@ -25,7 +25,7 @@ from typing import Any
 
 import click
 
-from marram.api.recipes.codecs import CODECS, Codec, to_json, value_codec
+from marram.api.codecs.values import CODECS, Codec, to_json, value_codec
 from marram.cli import progress
 from marram.cli.imports.old_stores import MISSING, Item, Pickled, kind_of, read
 from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text

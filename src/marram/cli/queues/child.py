@@ -19,9 +19,9 @@ from importlib import import_module
 from inspect import isawaitable, signature
 from typing import NoReturn
 
-from marram.api.workers.aio_worker import AsyncWorker
-from marram.api.workers.plan import Plan
-from marram.api.workers.worker import Worker
+from marram.api.queues.workers.aio_worker import AsyncWorker
+from marram.api.queues.workers.plan import Plan
+from marram.api.queues.workers.worker import Worker
 from marram.cli.queues.supervisor import UNTIL_EMPTY, Report
 from marram.errors import Error, WorkerStuck
 from marram.foundation.env import posix_env

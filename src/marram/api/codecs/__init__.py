@@ -1,0 +1,14 @@
+"""Codecs: how typed views, queues and memoize() convert Python's values to bytes and back.
+
+codec.py          Codec, the type of them all
+values.py         the codec for a format or a type
+checks.py         refuses an encoding that has lost data
+shapes.py         converts dataclasses to and from JSON
+arrays.py         the encoding of numpy arrays
+plain.py          the format "plain": Python's data, exactly, without pickle
+plain_bytes.py    its bytes; compiled
+plain_classes.py  the classes that a program adds to it
+keys.py           order-preserving encodings of keys
+columns.py        the inner loops of scans; compiled
+objects.py        what those take from Python's C API
+"""

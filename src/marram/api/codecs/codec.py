@@ -1,0 +1,27 @@
+"""Codec: a pair of functions that convert a value to bytes and back.
+
+Not here: the built-in codecs. values.py imports plain.py, and both need this class.
+Threading: frozen values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)  # no slots: CPython 3.11 fails on Codec[int](...) of a generic class then
+class Codec(Generic[T]):
+    """A pair of functions that convert a value to bytes and back.
+
+    To reject their input, they raise ValueError, TypeError or ArithmeticError.
+    """
+
+    encode: Callable[[T], bytes]
+    decode: Callable[[bytes], T]
+
+
+Codec.__module__ = "marram.api.recipes.codecs"  # the former name of values.py (former_names.py)

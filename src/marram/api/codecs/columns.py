@@ -1,0 +1,154 @@
+"""The inner loops of typed scans, which decode a chunk of rows one column at a time.
+
+A layout has a byte for each field of a key: TEXT, BYTES, INT, or the size of a big-endian unsigned
+number. keys.py describes the encodings, and says which types such numbers stand for.
+
+HOT: benchmarks/typed_views.py.
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from datetime import UTC, date, datetime
+from typing import Any
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # else they are inlined
+    from marram.api.codecs.objects import fill, new_datetime
+
+TEXT = 255
+BYTES = 254
+INT = 253
+
+END = b"\0\x01"
+"""What follows a str or bytes item of a tuple, unless it is the last item."""
+ESCAPED = b"\0\xff"
+"""What a zero byte in such an item becomes."""
+
+_TEXT, _BYTES, _INT = TEXT, BYTES, INT  # C constants when compiled
+
+_DAY_US = 24 * 3600 * 10**6
+# The stored times of the first microsecond of the year 1, and of the year 10000.
+_FIRST_TIME = 2**63 - (date(1970, 1, 1) - date.min).days * _DAY_US
+_STOP_TIME = _FIRST_TIME + date.max.toordinal() * _DAY_US
+
+
+def column_of(rows: list[Any], place: int) -> list[Any]:
+    """Return row[place] of each row."""
+    return [row[place] for row in rows]
+
+
+def if_all(kind: type, column: list[Any]) -> list[Any] | None:
+    """Return the column if all its values have exactly this type."""
+    for value in column:
+        if type(value) is not kind:
+            return None
+    return column
+
+
+def datetimes(times: list[int], rests: list[int]) -> list[datetime]:
+    """Return the datetime keys that have these two fields. Raises ValueError."""
+    found = []
+    ordinal = 0  # of the previous key's day; sorted keys often share it
+    for at in range(len(times)):
+        time, rest = times[at], rests[at]
+        if rest > 1:
+            raise ValueError("the key has nanoseconds, which a datetime would lose")
+        if not _FIRST_TIME <= time < _STOP_TIME:
+            raise ValueError("the key is outside the years 1 to 9999")
+        time -= _FIRST_TIME
+        if ordinal != time // _DAY_US + 1:
+            ordinal = time // _DAY_US + 1
+            today = date.fromordinal(ordinal)
+            year, month, day = today.year, today.month, today.day
+        second, zone = time % _DAY_US // 1_000_000, UTC if rest else None
+        found.append(new_datetime(year, month, day, second, time % 1_000_000, zone))
+    return found
+
+
+def are_alike(column: list[bytes], header: bytes, size: int) -> bool:
+    """Return whether all values begin with `header`, and have `size` bytes."""
+    for data in column:  # noqa: SIM110 - HOT
+        if len(data) != size or not data.startswith(header):
+            return False
+    return True
+
+
+def arrays_of(
+    column: list[bytes], start: int, empty: Callable[..., Any], shape: Any, dtype: Any
+) -> Iterator[Any]:
+    """Yield an array with the bytes of each value from `start` on. empty: numpy.empty().
+
+    One at a time: numpy then reuses the memory of the previous one, if the caller is done with it.
+    """
+    for data in column:
+        array = empty(shape, dtype)
+        fill(array, data, start)
+        yield array
+
+
+def read_fields(keys: list[bytes], start: int, layout: bytes) -> list[list[Any]]:
+    r"""Return a list for each field, with its value in each key. Raises ValueError.
+
+    start: the length of the view's prefix.
+
+    >>> read_fields([b"p/ada\0\x01\x81\x05", b"p/bob\0\x01\x80"], 2, bytes([TEXT, INT]))
+    [['ada', 'bob'], [5, 0]]
+    """
+    columns: list[list[Any]] = [[] for _ in range(len(layout))]
+    last, kinds = len(layout) - 1, layout
+    for key in keys:
+        at, where = min(start, len(key)), key  # compiled, `kinds` and `where` are pointers
+        for place in range(last + 1):
+            kind, column = kinds[place], columns[place]
+            if kind < _BYTES:
+                at = _read_number(key, at, kind, column)
+            elif place < last:
+                at = _read_item(key, at, kind, column)
+            else:
+                end = len(key)
+                column.append(where[at:end].decode("utf-8") if kind == _TEXT else where[at:end])
+                at = end
+        if at != len(key):
+            raise ValueError("the key has trailing bytes")
+    return columns
+
+
+def _read_item(key: bytes, at: int, kind: int, column: list[Any]) -> int:
+    """Append the str or bytes at offset `at` to the column; return the offset after its END."""
+    end = at if cython.compiled else key.index(0, at)  # compiled, the loop is faster than a call
+    where, size = key, len(key)
+    while end < size and where[end]:
+        end += 1
+    if end + 1 < size and where[end + 1] == 1:
+        column.append(where[at:end].decode("utf-8") if kind == _TEXT else where[at:end])
+    else:
+        end = key.index(END, at)
+        item = key[at:end].replace(ESCAPED, b"\0")
+        column.append(item.decode() if kind == _TEXT else item)
+    return end + 2
+
+
+def _read_number(key: bytes, at: int, kind: int, column: list[Any]) -> int:
+    """Append the number at offset `at` to the column; return the offset after it."""
+    size, where = kind, key
+    if kind == _INT and at < len(key):
+        size = where[at] - 0x80  # negative for a negative number
+        at += 1
+    end = at + max(size, -size)
+    if end > len(key):
+        raise ValueError("the key is cut short")
+    if cython.compiled and 0 <= size <= 8:
+        small = 0
+        for offset in range(at, end):
+            small = small << 8 | where[offset]
+        column.append(small)
+    else:
+        number = int.from_bytes(key[at:end])
+        column.append(number if size >= 0 else number - int.from_bytes(b"\xff" * -size))
+    return end

@@ -1,0 +1,306 @@
+"""The codec "plain": Python's data in a compact binary form, which comes back exactly.
+
+    None bool int float complex str bytes bytearray range Decimal Fraction UUID
+    tuple list dict set frozenset OrderedDict Counter deque
+    date time datetime timedelta timezone ZoneInfo, paths, numpy's arrays and scalars
+    the classes that the program names (plain_classes.py)
+
+A subclass is another type, and is refused rather than returned as its base class. An object that
+occurs twice comes back as two equal objects.
+
+Stored bytes can only select a row of _RECORDS, a class that the program has named, or its fallback.
+No name in them is ever imported, and a record's fields are checked before its type is called.
+
+Not here: the bytes (plain_bytes.py, docs/formats/plain.md).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from functools import cache
+from importlib import import_module
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from marram.api.codecs.codec import Codec
+from marram.api.codecs.plain_bytes import PastLimit, pack, unpack
+from marram.api.codecs.plain_classes import (
+    Named,
+    can_be_named,
+    classes_of,
+    name_of,
+    redefinition_of,
+)
+from marram.errors import Error, InvalidArgument, InvalidType
+from marram.former_names import former_module
+
+if TYPE_CHECKING:
+    from marram.api.codecs.arrays import Arrays
+
+MAX_BYTES: Final = 1 << 30
+
+_FALLBACK: Final = 0xA0
+_NAMED: Final = 0xA1
+_ZONE_KEY: Final = re.compile(r"[\w+-]{1,32}(/[\w+-]{1,32}){0,3}", re.ASCII)
+
+
+@former_module
+class NotPlain(InvalidType):
+    """A value has a part that the codec does not store. `kind` is the class of that part."""
+
+    def __init__(self, message: str, kind: type = object) -> None:
+        super().__init__(message)
+        self.kind = kind
+
+
+@former_module
+class NotAllowed(ValueError):
+    """The bytes are intact, but need a class or a fallback that this codec was not given."""
+
+
+@former_module
+class PlainCodec(Codec[Any]):
+    """The codec "plain", with more classes: `db.typed(str, marram.PlainCodec([User]))`.
+
+    types: dataclasses, enums, named tuples, and classes of pydantic or msgspec. Such classes in
+        the annotations of their fields are included. If a module defines one again, as a
+        notebook's cell does, the new class takes its place.
+    fallback: the codec for any other part of a value, such as Codec(pickle.dumps, pickle.loads).
+        It gets the whole value if that contains itself, or is too deep or too large.
+    max_bytes: the largest encoded value.
+
+    encode() raises a TypeError for what it cannot store, and decode() a ValueError for bytes that
+    are damaged, or need a class or a fallback that this codec lacks.
+    """
+
+    def __init__(
+        self,
+        types: Iterable[type] = (),
+        fallback: Codec[Any] | None = None,
+        *,
+        max_bytes: int = MAX_BYTES,
+    ) -> None:
+        if not isinstance(fallback, Codec | None):
+            raise InvalidType(f"fallback must be a marram.Codec, not {type(fallback).__name__}")
+        if type(max_bytes) is not int or not 0 < max_bytes < 1 << 63:
+            raise InvalidArgument(f"max_bytes must be a positive integer, not {max_bytes!r}")
+        self._classes: dict[type, Named] = {}  # with their earlier definitions
+        self._by_name: dict[str, Named] = {}
+        self._allow(types)
+        self._fallback = fallback
+        self._max_bytes = max_bytes
+        super().__init__(self._encode, self._decode)
+
+    def __repr__(self) -> str:
+        return f"<marram.PlainCodec types={list(self._by_name)} fallback={self._fallback}>"
+
+    def __reduce__(self) -> Any:
+        types = [self._newest(name).kind for name in list(self._by_name)]
+        return _unpickled, (types, self._fallback, self._max_bytes)
+
+    def _allow(self, types: Iterable[type]) -> None:
+        classes = classes_of(types)
+        self._classes.update(classes)
+        self._by_name.update({named.name: named for named in classes.values()})
+
+    def _newest(self, name: str) -> Named:
+        """Return the class of this name, which the program may have defined again."""
+        kind = redefinition_of(self._by_name[name])
+        if kind is not None:
+            self._allow([kind])
+        return self._by_name[name]
+
+    def _encode(self, value: Any) -> bytes:
+        try:
+            return pack(value, self._split, self._max_bytes)
+        except PastLimit as error:
+            if self._fallback is None:
+                raise NotPlain(f"the value cannot be stored: {error}", type(value)) from None
+        record = _FALLBACK, (self._fallback.encode(value),)
+        return pack(..., lambda _: record, self._max_bytes)
+
+    def _decode(self, data: bytes) -> Any:
+        data = data if type(data) is bytes else bytes(memoryview(data))
+        try:
+            return unpack(data, self._join)
+        except Error:
+            raise
+        # SystemError: numpy's, for a string with a number that is not a code point.
+        except (TypeError, LookupError, ArithmeticError, SystemError) as error:
+            raise ValueError(f"the value is damaged: {error}") from error
+
+    def _split(self, value: Any) -> tuple[int, tuple[Any, ...]]:
+        kind = type(value)
+        named = self._classes.get(kind)
+        if named is not None:
+            return _NAMED, (named.name, named.state_of(value))
+        record, why = _record_of(kind), ""
+        if record is not None:
+            try:
+                return record.tag, record.fields_of(value)
+            except ValueError as error:
+                why = f" ({error})"
+        name = name_of(kind)
+        if name in self._by_name and self._newest(name).kind is kind:
+            return self._split(value)
+        if self._fallback is not None:
+            return _FALLBACK, (self._fallback.encode(value),)
+        how = f"types=[{kind.__name__}]" if can_be_named(kind) else "a fallback, such as pickle"
+        message = f"{name} is not plain data{why}: give marram.PlainCodec {how}"
+        raise NotPlain(message, kind)
+
+    def _join(self, tag: int, fields: tuple[Any, ...]) -> Any:
+        record = _BY_TAG.get(tag)
+        if record is not None:
+            _check(fields, record.field_types)
+            return record.make(_class_of(record.name), *fields)
+        if tag == _NAMED:
+            _check(fields, (str, object))
+            if fields[0] not in self._by_name:
+                raise NotAllowed(f"the value has a {fields[0]!r:.200}: name that class in types=")
+            return self._newest(fields[0]).make(fields[1])
+        if tag != _FALLBACK:
+            raise ValueError(f"the value has the unknown tag {tag:#x}")
+        _check(fields, (bytes,))
+        if self._fallback is None:
+            raise NotAllowed("the value was written by a fallback, such as pickle: give the same")
+        return self._fallback.decode(fields[0])
+
+
+@former_module
+def _unpickled(types: list[type], fallback: Codec[Any] | None, max_bytes: int) -> PlainCodec:
+    return PlainCodec(types, fallback, max_bytes=max_bytes)
+
+
+def _check(fields: tuple[Any, ...], types: tuple[Any, ...]) -> None:
+    """Refuse fields of other types. Fraction("1e999999999"), for one, would take hours."""
+    if len(fields) != len(types) or not all(map(isinstance, fields, types)):
+        raise ValueError("the value is damaged: a record has the wrong fields")
+
+
+class _Record(NamedTuple):
+    """How a type of the standard library or of numpy is stored.
+
+    name: its module is imported only when a value has this type.
+    fields_of: raises ValueError for an object that cannot be stored.
+    make: gets the class and the fields.
+    """
+
+    tag: int
+    name: str
+    field_types: tuple[Any, ...]
+    fields_of: Callable[[Any], tuple[Any, ...]]
+    make: Callable[..., Any] = lambda kind, *fields: kind(*fields)
+
+
+@cache
+def _class_of(name: str) -> Any:
+    module, _, attribute = name.partition(".")
+    try:
+        return getattr(import_module(module), attribute)
+    except ModuleNotFoundError:
+        raise NotAllowed(f"the value has a {name}: pip install {module}") from None
+
+
+def _record_of(kind: type) -> _Record | None:
+    """Return the record for exactly this type, if there is one."""
+    record = _by_class.get(kind)
+    if record is None:
+        package = str(kind.__module__).partition(".")[0]
+        record = _BY_NAME.get(f"{package}.{kind.__name__}")
+        if package == "numpy" and issubclass(kind, _class_of("numpy.generic")):
+            record = _BY_NAME["numpy.generic"]
+        elif record is None or _class_of(record.name) is not kind:
+            return None
+        _by_class[kind] = record
+    return record
+
+
+def _text(value: Any) -> tuple[str]:
+    return (str(value),)
+
+
+def _path(kind: type, text: str) -> object:
+    """A path that another system has stored can only be a pure one here."""
+    is_native = kind is type(_class_of("pathlib.Path")())
+    return (kind if is_native else _class_of(f"pathlib.Pure{kind.__name__}"))(text)
+
+
+def _with_fold(kind: Any, *fields: Any) -> Any:
+    return kind(*fields[:-1], fold=fields[-1])
+
+
+def _zone_key(key: str | None) -> str:
+    if not _ZONE_KEY.fullmatch(key or ""):
+        raise ValueError(f"{key!r:.60} is not the name of a time zone")
+    return str(key)
+
+
+def _zone(kind: Any, key: str) -> Any:
+    try:
+        return kind(_zone_key(key))
+    except (OSError, KeyError):
+        raise ValueError(f"this system has no time zone {key!r}: pip install tzdata") from None
+
+
+@cache
+def _arrays() -> Arrays:
+    from marram.api.codecs.arrays import Arrays  # with numpy, which it needs
+
+    return Arrays()
+
+
+def _timezone(kind: Any, offset: Any, name: str | None) -> Any:
+    return kind(offset) if name is None else kind(offset, name)
+
+
+_DAY: Final = ("year", "month", "day")
+_CLOCK: Final = ("hour", "minute", "second", "microsecond", "tzinfo", "fold")
+_CLOCK_TYPES: Final = (int, int, int, int, object, int)
+_RECORDS: Final = (
+    _Record(0xA2, "builtins.complex", (float, float), attrgetter("real", "imag")),
+    _Record(0xA3, "builtins.range", (int,) * 3, attrgetter("start", "stop", "step")),
+    _Record(0xA4, "decimal.Decimal", (str,), _text),
+    _Record(0xA5, "fractions.Fraction", (int, int), attrgetter("numerator", "denominator")),
+    _Record(0xA6, "uuid.UUID", (bytes,), lambda v: (v.bytes,), lambda kind, b: kind(bytes=b)),
+    _Record(0xA7, "datetime.date", (int,) * 3, attrgetter(*_DAY)),
+    _Record(0xA8, "datetime.time", _CLOCK_TYPES, attrgetter(*_CLOCK), _with_fold),
+    _Record(
+        0xA9, "datetime.datetime", (int,) * 3 + _CLOCK_TYPES, attrgetter(*_DAY, *_CLOCK), _with_fold
+    ),
+    _Record(0xAA, "datetime.timedelta", (int,) * 3, attrgetter("days", "seconds", "microseconds")),
+    _Record(
+        0xAB,
+        "datetime.timezone",
+        (object, str | None),
+        lambda v: (*v.__getinitargs__(), None)[:2],
+        _timezone,
+    ),
+    _Record(0xAC, "zoneinfo.ZoneInfo", (str,), lambda v: (_zone_key(v.key),), _zone),
+    _Record(0xAD, "pathlib.PosixPath", (str,), _text, _path),
+    _Record(0xAE, "pathlib.PurePosixPath", (str,), _text),
+    _Record(0xAF, "pathlib.PureWindowsPath", (str,), _text),
+    _Record(0xB0, "collections.OrderedDict", (dict,), lambda v: (dict(v),)),
+    _Record(0xB1, "collections.Counter", (dict,), lambda v: (dict(v),)),
+    _Record(0xB2, "collections.deque", (list, int | None), lambda v: (list(v), v.maxlen)),
+    _Record(
+        0xB3,
+        "numpy.ndarray",
+        (bytes,),
+        lambda v: (_arrays().encode(v),),
+        lambda _, data: _arrays().decode(data),
+    ),
+    _Record(
+        0xB4,
+        "numpy.generic",
+        (bytes,),
+        lambda v: (_arrays().encode(v.__array__()),),
+        lambda _, data: _arrays().decode(data).reshape(())[()],
+    ),
+    _Record(0xB5, "pathlib.WindowsPath", (str,), _text, _path),
+)
+_BY_TAG: Final = {record.tag: record for record in _RECORDS}
+_BY_NAME: Final = {record.name: record for record in _RECORDS}
+_by_class: Final[dict[type, _Record]] = {}  # the records that were used so far

@@ -1,0 +1,246 @@
+"""Codecs: how typed views, queues and memoize() convert values to bytes and back.
+
+    "bytes" "str"           unchanged; text in UTF-8
+    "json"                  any JSON value; decoded by json.loads(), so a tuple comes back as a list
+    "msgpack"               the same plus bytes, and more compact; needs the package msgspec
+    "plain", PlainCodec     Python's data, exactly: tuples, sets, dates, arrays and more (plain.py)
+    "numpy", NDArray[...]   dtype, shape and the raw elements (arrays.py); needs the package numpy
+    a pydantic class        JSON, validated by pydantic; also list[...] of one, and similar types
+    a msgspec class         JSON, validated by msgspec
+    any other type          JSON through shapes.py: dataclasses, numbers, lists, dicts, X | None
+    Codec(encode, decode)   the user's own pair of functions
+
+Encoding refuses a value that would lose data (checks.py).
+Decoding returns a value of the codec's type or raises, so a view never returns another type. No
+built-in codec can run code from the data, which is why pickle is not offered.
+
+Threading: pure functions; codecs hold no state.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from importlib import import_module
+from typing import Any, Final, NamedTuple, TypeVar, get_args
+
+from marram.api.codecs.arrays import Arrays, is_array
+from marram.api.codecs.checks import check_json, check_keys, check_model, check_msgpack
+from marram.api.codecs.codec import Codec as Codec  # noqa: PLC0414 - re-exported
+from marram.errors import Error, InvalidType, Unsupported
+from marram.former_names import former_module
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.native.json_text import loads_many
+
+T = TypeVar("T")
+
+REFUSALS: Final = (ValueError, TypeError, LookupError, ArithmeticError, RecursionError)
+"""What a decoder raises for bytes that are not of its type."""
+
+
+@dataclass(frozen=True)
+class KindCodec(Codec[T]):
+    """The codec for a name or a type. It is pickled as that name or type.
+
+    decode_many: decode() for one or more values at once, which is faster. It refuses them when it
+    is called, not while its result is read.
+    """
+
+    kind: Any
+    decode_many: Callable[[list[bytes]], Iterable[T]]
+
+    def __reduce__(self) -> Any:
+        return value_codec, (self.kind,)
+
+
+def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
+    """Encode a value. what: its role ("key", "job"), for the error. Raises InvalidType."""
+    try:
+        return codec.encode(value)
+    except Error:
+        raise
+    except RecursionError:
+        raise InvalidType(f"the {what} {_too_deep()}") from None
+    except (ValueError, TypeError, ArithmeticError) as error:
+        raise InvalidType(f"the {what} {value!r:.60} does not fit this view: {error}") from error
+
+
+def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
+    """Decode a value. key: where it is stored, for the error. Raises WrongType."""
+    try:
+        return codec.decode(data)
+    except RecursionError:
+        raise WrongType(f"the value of {key!r} {_too_deep()}") from None
+    except REFUSALS as error:
+        raise WrongType(f"{key!r} does not fit this view: {error}") from error
+
+
+def _too_deep() -> str:
+    return f"is nested too deeply for Python's recursion limit, {sys.getrecursionlimit()}"
+
+
+def decoded_many(codec: Codec[T], column: list[bytes]) -> Iterable[T]:
+    """Decode one or more values. After one of REFUSALS, decoded() tells which value is wrong."""
+    if isinstance(codec, KindCodec):
+        return codec.decode_many(column)
+    return list(map(codec.decode, column))
+
+
+def to_json(value: Any) -> bytes:
+    """Return compact JSON in UTF-8. Raises TypeError, or ValueError, for example for NaN."""
+    text = _dumps(value)
+    check_json(text)
+    return text.encode()
+
+
+_PYDANTIC: Final = (2, 11)
+_dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+
+
+@former_module
+def value_codec(kind: Any) -> Codec[Any]:
+    """Return the codec for a name or a type.
+
+    Raises InvalidType if there is none, and Unsupported if a package is missing or too old.
+    """
+    if isinstance(kind, Codec):
+        return kind
+    encode, decode, decode_many = _functions_of(kind)
+    decode_many = decode_many or (lambda column: list(map(decode, column)))
+    return KindCodec(encode, decode, kind, decode_many)
+
+
+class _Functions(NamedTuple):
+    """The functions of a KindCodec. decode_many: None if it has no faster way than decode()."""
+
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+    decode_many: Callable[[list[bytes]], Iterable[Any]] | None = None
+
+
+def _functions_of(kind: Any) -> _Functions:
+    if isinstance(kind, str):
+        if kind not in CODECS:
+            raise InvalidType(f"{kind!r} is not a codec; choose from {', '.join(sorted(CODECS))}")
+        return CODECS[kind]()
+    if kind in (bytes, str):
+        return CODECS[kind.__name__]()
+    if kind is Any:
+        return _json()
+    if is_array(kind):
+        return _numpy(kind)
+    if _has_attribute(kind, "__pydantic_core_schema__"):
+        return _pydantic(kind)
+    if _has_attribute(kind, "__struct_config__"):
+        return _msgspec(kind)
+    from marram.api.codecs.shapes import shape_of
+
+    shape = shape_of(kind)
+    return _Functions(
+        lambda value: to_json(shape.write(value)),
+        lambda data: shape.read(json.loads(data)),
+        shape.load_all,
+    )
+
+
+def _has_attribute(kind: Any, mark: str) -> bool:
+    """Return whether a type, or one of its type arguments, has the attribute `mark`."""
+    return hasattr(kind, mark) or any(_has_attribute(part, mark) for part in get_args(kind))
+
+
+def _only(kind: type, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """Wrap an encoder so that it accepts only instances of `kind`."""
+
+    def checked(value: Any) -> bytes:
+        if not isinstance(value, kind):
+            raise InvalidType(f"the value is of type {type(value).__name__}, not {kind.__name__}")
+        return encode(value)
+
+    return checked
+
+
+def _bytes() -> _Functions:
+    return _Functions(_only(bytes, bytes), bytes, list)
+
+
+def _str() -> _Functions:
+    return _Functions(_only(str, str.encode), bytes.decode)
+
+
+def _json() -> _Functions:
+    return _Functions(to_json, json.loads, loads_many)
+
+
+def _msgpack() -> _Functions:
+    try:
+        msgpack = import_module("msgspec").msgpack
+    except ModuleNotFoundError as error:
+        raise Unsupported('the codec "msgpack" needs msgspec: pip install msgspec') from error
+
+    def encode(value: Any) -> bytes:
+        data: bytes = msgpack.encode(value)
+        check_msgpack(data, msgpack.encode, msgpack.decode)
+        return data
+
+    return _Functions(encode, msgpack.decode)
+
+
+def _pydantic(kind: Any) -> _Functions:
+    from marram.api.codecs.plain_classes import classes_in
+
+    pydantic = import_module("pydantic")
+    if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
+        raise Unsupported(
+            f"pydantic {pydantic.VERSION} cannot read what it wrote by name: "
+            "it has to be 2.11 or newer"
+        )
+    adapter = pydantic.TypeAdapter(kind)
+    decode = partial(adapter.validate_json, by_alias=True, by_name=True)
+    declared = classes_in([kind])
+
+    def encode(value: Any) -> bytes:
+        # Write the fields' own names: a model may use other aliases for input than for output.
+        data: bytes = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
+        check_model(value, data, decode, declared)
+        return data
+
+    return _Functions(encode, decode)
+
+
+def _msgspec(kind: Any) -> _Functions:
+    msgspec = import_module("msgspec")
+    decode = msgspec.json.Decoder(kind).decode
+
+    def encode(value: Any) -> bytes:
+        converted = msgspec.convert(value, kind)
+        data: bytes = msgspec.json.encode(converted)
+        check_keys(value, check_model(converted, data, decode))
+        return data
+
+    return _Functions(encode, decode)
+
+
+def _plain() -> _Functions:
+    from marram.api.codecs.plain import PlainCodec
+
+    codec = PlainCodec()
+    return _Functions(codec.encode, codec.decode)
+
+
+def _numpy(kind: Any = None) -> _Functions:
+    arrays = Arrays(kind)
+    return _Functions(arrays.encode, arrays.decode, arrays.decode_many)
+
+
+CODECS: Final[dict[str, Callable[[], _Functions]]] = {
+    "bytes": _bytes,
+    "str": _str,
+    "json": _json,
+    "msgpack": _msgpack,
+    "numpy": _numpy,
+    "plain": _plain,
+}
+"""For each codec name, what returns its functions."""

@@ -1,0 +1,267 @@
+"""db.lock(): a fair lock, shared by all programs that use the same store.
+
+Each acquire() appends an entry to the lock's queue in the store, and waits until that is the first
+(commands/lock_steps.py). So threads or tasks that share one object take turns like any others.
+
+* An entry is renewed until it is released, its handle is closed, or its process ends. After
+  acquire() that holds also if the object is garbage collected. A `with` block keeps the object
+  itself, so its entry ends with the object: an interrupt has then skipped the block's end.
+* A waiter that times out or is cancelled deletes its entry.
+
+No lock can promise that its holder still has it while it works: a process may be paused for longer
+than the TTL and continue without noticing. So the protected resource should refuse a token that is
+lower than one it has seen, or be written in a transaction that reads lock.key.
+
+Not here: the layout of the keys, and how long they stay (keys.py).
+Threading: any thread or task. Each changes only its own item of an object's dicts, except to
+release an entry, which one pop() decides.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Self
+
+from marram.api.locks.keys import FLOOR, counter_of, is_sweep_due, read_floor, sweep
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, backoff, countdown, done, pause
+from marram.api.recipes.leases import Lease, checked_ttl
+from marram.api.recipes.retry import run
+from marram.api.recipes.stepping import Stepper
+from marram.commands.lock_steps import BEGIN, FIRST, JOIN, LEAVE, TURN, entry_of
+from marram.errors import (
+    ConnectionLost,
+    CrossSlot,
+    Error,
+    InvalidArgument,
+    InvalidType,
+    Locked,
+    LockLost,
+    NotLeader,
+    OutcomeUnknown,
+    ServerError,
+    StoreFull,
+)
+from marram.former_names import former_module
+from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed
+from marram.foundation.env import posix_env
+
+
+class _Entry:
+    """One acquisition: a place in the lock's queue. key: b"" until the store has given it one."""
+
+    __slots__ = ("is_new_name", "key", "lease", "owner", "token")
+
+    def __init__(self, lease: Lease) -> None:
+        self.lease = lease
+        self.owner = posix_env().random_bytes(8)
+        self.key = b""
+        self.token = 0
+        self.is_new_name = False
+
+
+@former_module
+class AsyncLock:
+    """A fair lock; `async with` acquires and releases it. It is not reentrant."""
+
+    def __init__(
+        self, db: AnyHandle, name: str, ttl: Duration, timeout: Duration | None = None
+    ) -> None:
+        """Use lock() of a handle."""
+        if not isinstance(name, str):
+            raise InvalidType(f"a lock's name must be a str, not {name!r}")
+        if not name:
+            raise InvalidArgument("a lock's name must not be empty")
+        self._db = db
+        self._ttl_s = checked_ttl(ttl)
+        self._timeout = timeout
+        self._steps = Stepper(db, counter_of(name))
+        # By thread or task. There are several if one has lost the lock, and does not know it yet.
+        self._held: dict[object, _Entry] = {}
+        self._entered: dict[object, int] = {}  # the pid that entered each `with` block
+        self.name: str = name
+        """The lock's name."""
+
+    @property
+    def key(self) -> bytes:
+        """The holder's key, which exists for as long as the lock is held; b"" after release."""
+        entry = self._held.get(self._holder())
+        return b"" if entry is None else entry.key
+
+    @property
+    def token(self) -> int:
+        """The fencing token: higher than that of every earlier holder; 0 while not held."""
+        entry = self._held.get(self._holder())
+        return 0 if entry is None else entry.token
+
+    async def acquire(
+        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = NOT_GIVEN
+    ) -> bool:
+        """Wait for the lock; return True once it is held, or False after `timeout` seconds.
+
+        timeout: 0 does not wait, and None waits without a limit. The default is what lock() was
+        given. timeout_s: its former name.
+
+        Raises InvalidArgument if this thread or task already holds the lock through this object.
+        """
+        timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
+        entry = await self._acquire(self._timeout if timeout is NOT_GIVEN else timeout)
+        if entry is not None:
+            entry.lease.outlive_owner()
+        return entry is not None
+
+    async def renew(self) -> None:
+        """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
+        entry = self._held.get(self._holder())
+        if entry is None or not await entry.lease.renew(entry.key):
+            raise LockLost(f"lock {self.name!r} is not held any more")
+
+    async def release(self) -> None:
+        """Release the lock. Raises LockLost if it had expired, or was not held."""
+        await self._release(self._held.pop(self._holder(), None))
+
+    async def __aenter__(self) -> Self:
+        if await self._acquire(self._timeout) is None:
+            raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
+        self._entered[self._caller()] = posix_env().pid()
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        caller, pid = self._caller(), posix_env().pid()
+        if caller not in self._entered:  # another thread or task has entered the block
+            caller = self._holder()
+        if self._entered.pop(caller, pid) != pid:
+            return  # this process was forked inside the block
+        try:
+            await self._release(self._held.pop(caller, None))
+        except Error:
+            if kind is None:
+                raise
+
+    def __reduce__(self) -> Any:
+        """Pickle as a new object for the same lock, which does not hold it."""
+        return AsyncLock, (self._db, self.name, self._ttl_s, self._timeout)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _caller(self) -> object:
+        if not self._db._is_async:
+            return threading.current_thread()
+        import asyncio
+
+        try:
+            return asyncio.current_task()
+        except RuntimeError:  # another thread reads `key` or `token`
+            return None
+
+    def _holder(self) -> object:
+        """Return the caller if it has acquired the lock, and otherwise the last one that has."""
+        caller = self._caller()
+        return caller if caller in self._held else next(reversed(list(self._held)), None)
+
+    async def _acquire(self, timeout: Duration | None) -> _Entry | None:
+        """Return the entry that holds the lock; None at the timeout."""
+        caller = self._caller()
+        if caller in self._held:
+            raise InvalidArgument(f"lock {self.name!r} is already held by this object")
+        time_left = countdown(timeout)
+        entry = _Entry(Lease(self._db, self._ttl_s))
+        try:
+            if await self._wait_for_turn(entry, time_left):
+                self._held[caller] = entry
+                return entry
+        except BaseException as error:
+            self._held.pop(caller, None)
+            is_refused = isinstance(error, Error) and not isinstance(error, OutcomeUnknown)
+            await self._leave(entry, not is_refused)
+            raise
+        await self._leave(entry, False)
+        return None
+
+    async def _wait_for_turn(self, entry: _Entry, time_left: Callable[[], float]) -> bool:
+        """Join the queue, and wait until the entry is the first; False if the time is up before."""
+        found: list[bytes] | None = []
+        wait_s = 1.0
+        while found is None or FIRST not in found:
+            if found == []:  # it has no place yet, or that has expired
+                entry.lease.end()
+                entry.key = b""
+                found = await self._join(entry)
+                entry.token = int(found[0])
+                entry.key = entry_of(self._steps.root, entry.token)
+                entry.lease.keep(entry.key)
+            elif wait_s <= 0:
+                return False
+            else:
+                wait_s = min(time_left(), self._ttl_s / 3)
+                found = await self._turn(entry, wait_s, time_left)
+        return True
+
+    async def _turn(
+        self, entry: _Entry, wait_s: float, time_left: Callable[[], float]
+    ) -> list[bytes] | None:
+        """Run the step turn(). While the server is away, keep trying for as long as a TTL lasts."""
+        ttl_left, pause_s = countdown(self._ttl_s), backoff(0.05, 1.0)
+        while True:
+            try:
+                return await self._steps.run_or_wait(TURN, (entry.owner, entry.token), wait_s)
+            except (ConnectionLost, NotLeader):
+                left_s, wait_s = min(time_left(), ttl_left()), 0
+                if left_s <= 0:
+                    raise
+                await pause(self._db, min(left_s, pause_s()))
+
+    async def _join(self, entry: _Entry) -> list[bytes]:
+        """On a full store, first delete the counters that may have filled it."""
+        try:
+            return await self._append(entry)
+        except StoreFull:
+            with suppress(Error):
+                await sweep(self._db, kept_names=0)
+            return await self._append(entry)
+
+    async def _append(self, entry: _Entry) -> list[bytes]:
+        """Return the reply of the step join(), or for a name without a counter that of begin()."""
+        db, args = self._db, (entry.owner, check_seconds(self._ttl_s, "ttl"))
+        if found := await self._steps.run(JOIN, args):
+            return found
+        entry.is_new_name = True
+        if db._shard_of(FLOOR) == db._shard_of(self._steps.root):
+            try:
+                return await self._steps.run(BEGIN, (*args, FLOOR))
+            except (CrossSlot, ServerError) as error:
+                if isinstance(error, ServerError) and error.code != "NOPERM":
+                    raise
+        return list(await run(db, partial(self._begin_apart, args), 2**62))
+
+    async def _begin_apart(
+        self, args: tuple[bytes, int], transaction: AnyTransaction
+    ) -> list[bytes]:
+        """The step begin(), if the floor is on another shard or this user may not read it."""
+        await done(transaction.get(self._steps.root))  # first: a sweep raises the floor before
+        floor = {FLOOR: b"%d" % await read_floor(self._db)}
+        return await self._steps.run_on(transaction, BEGIN, (*args, FLOOR), floor)
+
+    async def _leave(self, entry: _Entry, is_in_doubt: bool) -> None:
+        """Give up waiting. is_in_doubt: the entry may exist, also if it has no key here."""
+        entry.lease.end()
+        with suppress(Error):  # otherwise the entry expires
+            if entry.key:
+                await self._release(entry)
+            elif is_in_doubt:
+                await self._steps.run_pages(LEAVE, entry.owner)
+
+    async def _release(self, entry: _Entry | None) -> None:
+        if entry is None:
+            raise LockLost(f"lock {self.name!r} was lost before its release")
+        try:
+            was_held = await done(self._db.compare_and_set(entry.key, entry.owner, None))
+        finally:
+            entry.lease.end()
+        if not was_held:
+            raise LockLost(f"lock {self.name!r} was lost before its release")
+        if entry.is_new_name and is_sweep_due():
+            with suppress(Error):  # the lock is released, and a later sweep does the rest
+                await sweep(self._db)

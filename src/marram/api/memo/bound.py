@@ -1,0 +1,355 @@
+"""The values that are bound into a function, and their forms.
+
+Bound are the closure of each layer (layers.py), the arguments of a partial, the `self` or
+`cls` of a method, a callable object, and a decorator's defaults or attributes. Such a value has the
+form of an argument (forms.py), or one of these:
+
+    a function                  its name, defaults and bound values; if local, also its code
+    a class, a module           its name; with a warning if the class is from a factory
+    a view, collection, queue   its prefix, key or name
+    a pattern, a deque ...      what the tables below say
+    a handle, logger or lock    does not count; nor does a list or set that is only added to
+    any other object            only its class counts, with a warning. It does not count at all if a
+                                decorator has bound it, as its retry policy for example
+
+Such an object is not refused, because most programs have only one client or connection. Nor is it
+taken apart: its sockets and timestamps would give each process keys of its own.
+
+Not here: when the values are read (identity.py).
+Threading: each object by one thread at a time.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from contextlib import suppress
+from functools import partial
+from itertools import chain, pairwise, repeat
+from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from marram.api.codecs.plain_classes import name_of
+from marram.api.memo.forms import NOTHING, Form, Forms, is_from_factory, json_of, package_of
+from marram.api.memo.layers import is_wrapper, layers_of, signature_of
+from marram.api.recipes.warning import warn
+
+# These tables name a class by its package and its own name, so that none has to be imported.
+_LOCKS: Final = ("Barrier", "Condition", "Event", "Lock", "RLock", "Semaphore")
+_NOT_COUNTED: Final = {
+    "_thread": ("lock", "RLock"),
+    "asyncio": _LOCKS,
+    "logging": ("Logger", "LoggerAdapter"),
+    "marram": ("AsyncCache", "AsyncHandle", "AsyncLock", "Cache", "FanoutCache", "Handle", "Lock"),
+    "multiprocessing": _LOCKS,
+    "threading": _LOCKS,
+}
+_BY_ATTRIBUTES: Final = {
+    ("builtins", "code"): ("co_code", "co_names", "co_consts"),
+    ("builtins", "complex"): ("real", "imag"),
+    ("builtins", "ellipsis"): (),
+    ("builtins", "module"): ("__name__",),
+    ("builtins", "range"): ("start", "stop", "step"),
+    ("builtins", "slice"): ("start", "stop", "step"),
+    ("marram", "AsyncQueue"): ("name",),
+    ("marram", "Keyed"): ("key",),
+    ("marram", "Queue"): ("name",),
+    ("marram", "TypedBase"): ("_prefix",),
+    ("numpy", "dtype"): ("descr",),
+    ("numpy", "ufunc"): ("__name__",),
+    ("re", "Pattern"): ("pattern", "flags"),
+    ("zoneinfo", "ZoneInfo"): ("key",),
+}
+_BY_ITEMS: Final[dict[type, type]] = {
+    Counter: dict,
+    MappingProxyType: dict,
+    OrderedDict: dict,
+    bytearray: bytes,
+    defaultdict: dict,
+    deque: list,
+}
+_PATHS_MAX: Final = 3  # a warning about more parts of a value names the whole value
+
+
+class Bound(NamedTuple):
+    """A bound value, in a cell that is empty until the variable is assigned.
+
+    is_quiet: it needs no warning if it has no form. is_self: key= replaces it.
+    """
+
+    name: str
+    cell: CellType
+    is_quiet: bool = False
+    is_self: bool = False
+
+    @property
+    def is_assigned(self) -> bool:
+        """Whether the cell has a value."""
+        return self.cell != CellType()
+
+
+class Memo(NamedTuple):
+    """What a memoized function tells others that have it in their closure; its attribute `_memo`.
+
+    prefix: that of its keys, which has its name and version. ignored: the paths that don't count.
+    """
+
+    function: object
+    prefix: bytes
+    ignored: Set[str]
+
+
+def bound_into(layers: Iterable[Any], defaults: Mapping[str, Any]) -> list[Bound]:
+    """Return what is bound into these layers, from the outside in.
+
+    defaults: those of the signature, which count anyway. A partial's keywords are often among them.
+    """
+    found: dict[int, Bound] = {}  # two layers may share a cell
+    for layer in layers:
+        own_defaults = _defaults_of(layer, defaults) if is_wrapper(layer) else ()
+        for each in chain(_bound_into(layer, defaults), own_defaults):
+            found.setdefault(id(each.cell), each)
+    return list(found.values())
+
+
+def _bound_into(layer: Any, defaults: Mapping[str, Any]) -> Iterator[Bound]:
+    kind = type(layer)
+    if kind is FunctionType:
+        for name, cell in zip(layer.__code__.co_freevars, layer.__closure__ or (), strict=True):
+            if _is_only_added_to(layer.__code__, name, cell):
+                yield Bound(name, CellType(object()), is_quiet=True)  # ignore= accepts its name
+            elif name != "__class__":  # super() needs it, and the function's name has it
+                yield Bound(name, cell, is_quiet=is_wrapper(layer))
+    elif issubclass(kind, partial):
+        for name, value in zip(_positional_names(layer.func), layer.args, strict=False):
+            yield Bound(name, CellType(value))
+        for name, value in layer.keywords.items():
+            if name not in defaults or defaults[name] is not value:
+                yield Bound(name, CellType(value))
+    elif is_wrapper(layer):
+        yield from _attributes_of(layer)
+    elif not issubclass(kind, type):
+        owner = getattr(layer, "__self__", None) if _is_routine(layer) else layer
+        if owner is not None and type(owner) is not ModuleType:
+            name = "cls" if issubclass(type(owner), type) else "self"
+            yield Bound(name, CellType(owner), is_self=True)
+
+
+def _attributes_of(decorator: Any) -> Iterator[Bound]:
+    """Yield the attributes of a decorator's object, less those that update_wrapper() copies."""
+    if type(inspect.getattr_static(type(decorator), "__call__", None)) is FunctionType:
+        copied = getattr(getattr(decorator, "__wrapped__", None), "__dict__", {})
+        for name, value in sorted(getattr(decorator, "__dict__", {}).items()):
+            if not (name.startswith("__") or (name in copied and copied[name] is value)):
+                yield Bound(name, CellType(value), is_quiet=True)
+
+
+def _is_only_added_to(code: CodeType, name: str, cell: CellType) -> bool:
+    """Return whether a variable is a list or set that the code never reads, such as a log."""
+    if cell == CellType() or type(cell.cell_contents) not in (list, set):
+        return False
+    return all(
+        step.opname == "LOAD_DEREF"
+        and after.opname in ("LOAD_METHOD", "LOAD_ATTR")
+        and after.argval in ("append", "extend", "add")
+        for step, after in pairwise(dis.get_instructions(code))
+        if step.argval == name or (type(step.argval) is tuple and name in step.argval)
+    )
+
+
+def _positional_names(function: Any) -> Iterator[str]:
+    names: list[str] = []
+    with suppress(ValueError):  # some built-in functions have no signature
+        parameters = signature_of(function).parameters.values()
+        names = [each.name for each in parameters if each.kind < each.VAR_POSITIONAL]
+    return chain(names, repeat("args"))
+
+
+def _is_routine(value: Any) -> bool:
+    """Return whether a value is a function or a method, in Python or compiled."""
+    return type(value) is MethodType or (
+        inspect.isroutine(value) and hasattr(value, "__qualname__")
+    )
+
+
+class _Late(NamedTuple):
+    """A variable that was not assigned yet. Its form is to be put at the end of `variable`."""
+
+    bound: Bound
+    path: str
+    variable: list[Form]
+
+
+class BoundForms(Forms):
+    """Makes the forms of one function's bound values.
+
+    late: the variables that were not assigned yet; they have the form NOTHING until read_late().
+    """
+
+    def __init__(self, ignored: Set[str], own_layers: Sequence[Any] = ()) -> None:
+        """own_layers: those of the function, which does not count as a value of itself."""
+        super().__init__(ignored)
+        self.late: list[_Late] = []
+        self._own_layers = own_layers
+        self._own_cells: list[CellType] = []
+        self._functions: list[Any] = []  # those that were met: they may refer to each other
+        self._is_quiet = False
+        self._doubts: dict[str, str] = {}  # for each path that its form does not identify, why
+
+    def of_own(self, bound: list[Bound]) -> list[list[Form]]:
+        """Return ["", name, form] for each of the function's own bound values."""
+        self._own_cells = [each.cell for each in bound]
+        return [self._variable(each, each.name) for each in bound]
+
+    def read_late(self) -> bool:
+        """Fill in the forms of the variables that are assigned by now; return whether any is."""
+        waiting, self.late = self.late, []
+        is_changed = False
+        for each in waiting:
+            if each.bound.is_assigned:
+                each.variable[-1] = self._read(each.bound, each.path)
+                is_changed = True
+            else:
+                self.late.append(each)
+        return is_changed
+
+    def warn(self, function_name: str, silenced: set[str]) -> None:
+        """Warn once for each variable with doubtful parts, and add these to `silenced`."""
+        found = {path: cause for path, cause in self._doubts.items() if path not in silenced}
+        silenced.update(found)
+        variables: dict[str, list[str]] = defaultdict(list)
+        for path in found:
+            variables[path.partition(".")[0]].append(path)
+        for name, paths in variables.items():
+            names = tuple(paths) if len(paths) <= _PATHS_MAX else (name,)
+            warn(
+                f"memoize() cannot tell the results of {function_name} apart by {paths[0]}, "
+                f"because {found[paths[0]]}. If it does not affect the results, pass "
+                f"ignore={names!r}. If it does, also put what identifies it into version= or key="
+            )
+
+    def _variable(self, bound: Bound, path: str) -> list[Form]:
+        bound = bound._replace(is_quiet=bound.is_quiet or self._is_quiet)
+        variable: list[Form] = ["", bound.name, NOTHING]
+        if bound.is_assigned:
+            variable[-1] = self._read(bound, path)
+        else:
+            self.late.append(_Late(bound, path, variable))
+        return variable
+
+    def _read(self, bound: Bound, path: str) -> Form:
+        value, was_quiet = bound.cell.cell_contents, self._is_quiet
+        self._is_quiet = bound.is_quiet
+        try:
+            form = self.of(value, path)
+            json_of(form)  # raises for an int that has too many digits for str()
+        except Exception:  # it contains itself, or is a proxy that is not bound yet
+            form = self._unknown(value, path)
+        finally:
+            self._is_quiet = was_quiet
+        return form
+
+    def _other(self, value: Any, path: str) -> Form:
+        kind = type(value)
+        if issubclass(kind, type):
+            if is_from_factory(value):
+                self._from_factory(value, path)
+            return ["class", name_of(value)]
+        if kind in _BY_ITEMS:
+            return [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
+        for base in kind.__mro__:
+            package = package_of(base)
+            if base.__name__ in _NOT_COUNTED.get(package, ()):
+                return NOTHING
+            if (names := _BY_ATTRIBUTES.get((package, base.__name__))) is not None:
+                return [
+                    f"{package}.{base.__name__}",
+                    *(self.of(getattr(value, name), path) for name in names),
+                ]
+        if callable(value) and (
+            issubclass(kind, partial) or is_wrapper(value) or _is_routine(value)
+        ):
+            return self._function(value, path)
+        return self._unknown(value, path)
+
+    def _from_factory(self, kind: type, path: str) -> None:
+        self._doubts[path] = f"all classes from one factory have the name {name_of(kind)}"
+
+    def _unknown(self, value: Any, path: str) -> Form:
+        if self._is_quiet:
+            return NOTHING
+        self._doubts[path] = f"{name_of(type(value))} has no key"
+        return ["object", name_of(type(value))]
+
+    def _function(self, function: Any, path: str) -> Form:
+        if _index(function, self._own_layers) is not None:
+            return NOTHING
+        if (number := _index(function, self._functions)) is not None:
+            return ["again", number]
+        self._functions.append(function)
+        layers = layers_of(function)
+        names, bound = self._parts(layers, path)
+        variables = [
+            self._variable(each, f"{path}.{each.name}")
+            for each in bound
+            if _index(each.cell, self._own_cells) is None
+        ]
+        if self._is_own_code(layers[-1]) and all(each[-1] is NOTHING for each in variables):
+            return NOTHING  # a recursive function has itself in its closure, with its decorators
+        return ["function", names, [*variables]]
+
+    def _parts(self, layers: list[Any], path: str) -> tuple[list[Form], list[Bound]]:
+        """Return the names of another function's layers, and what is bound into them."""
+        names: list[Form] = []
+        bound: list[Bound] = []
+        is_memoized = False  # then it has had its own warnings
+        for layer in layers:
+            if _index(layer, self._own_layers) is not None:
+                continue
+            memo = getattr(layer, "_memo", None) if type(layer) is FunctionType else None
+            if isinstance(memo, Memo) and memo.function is layer.__wrapped__:  # wraps() copies it
+                is_memoized = True
+                names.append(memo.prefix.decode())
+                self._ignored = self._ignored | {f"{path}.{name}" for name in memo.ignored}
+                continue
+            names.append(self._name(layer, path))
+            for each in chain(_bound_into(layer, {}), _defaults_of(layer, {})):
+                is_layer = each.is_assigned and _index(each.cell.cell_contents, layers) is not None
+                if each.is_self or not is_layer:
+                    bound.append(each._replace(is_quiet=each.is_quiet or is_memoized))
+        return names, bound
+
+    def _name(self, layer: Any, path: str) -> Form:
+        if type(layer) is FunctionType:
+            code = layer.__code__
+            # Lambdas share their name, and so may the functions in two branches of a factory.
+            is_ambiguous = "<" in code.co_qualname and not is_wrapper(layer)
+            return [name_of(layer), self.of(code, path) if is_ambiguous else code.co_qualname]
+        if hasattr(layer, "__qualname__") and hasattr(layer, "__module__"):
+            return name_of(layer)
+        return str(layer.__qualname__) if _is_routine(layer) else name_of(type(layer))
+
+    def _is_own_code(self, layer: Any) -> bool:
+        own = self._own_layers[-1] if self._own_layers else None
+        return layer is own or (
+            type(layer) is type(own) is FunctionType and layer.__code__ is own.__code__
+        )
+
+
+def _defaults_of(layer: Any, counted: Mapping[str, Any]) -> Iterator[Bound]:
+    """Yield a function's defaults, less those in `counted`. `lambda x, n=n: ...` binds by one."""
+    if type(layer) is FunctionType:
+        code, given = layer.__code__, layer.__defaults__ or ()
+        names = reversed(code.co_varnames[: code.co_argcount])
+        defaults = dict(zip(names, reversed(given), strict=False)) | (layer.__kwdefaults__ or {})
+        for name, value in defaults.items():
+            if name not in counted or counted[name] is not value:
+                is_sentinel = type(value) is object
+                yield Bound(name, CellType(value), is_quiet=is_sentinel or is_wrapper(layer))
+
+
+def _index(wanted: object, among: Sequence[object]) -> int | None:
+    """Like list.index(), but by identity: == may be anything for a user's object."""
+    return next((at for at, each in enumerate(among) if each is wanted), None)

@@ -1,0 +1,343 @@
+"""Computing a result once, however many threads, tasks and processes ask for it.
+
+A caller that finds no result writes a claim, computes the result, and stores it. Other callers see
+the claim and wait. The claim is a lease: if its owner dies, a waiter takes over.
+
+    KEY          the result, encoded as the return annotation says
+    KEY/claim    the id of the caller that computes it, with a TTL
+
+* Exceptions are not cached. An exception reaches its caller, and a waiter takes over.
+* A caller waits for at most two others. If a third has the claim, the function probably keeps
+  failing. The caller then computes for itself, and stores nothing.
+* If the store is too full for a claim, each caller computes for itself, too.
+* Forgetting a result deletes its claim, so a computation in flight is not stored.
+* The caller that computes a result gets it decoded from its bytes, just as later callers do. A
+  stored result that cannot be decoded was written by other code, and is computed again.
+
+Not here: which key a call has (keys.py).
+Threading: any thread, task or process. For a task, a blocking handle is called on worker threads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from itertools import count
+from typing import Any, Final, NamedTuple, TypeVar
+
+from marram.api.codecs.values import REFUSALS, Codec, decoded, decoded_many, encoded
+from marram.api.handles.conditional import Outcome, Values
+from marram.api.handles.operations import Operations
+from marram.api.handles.writes import ttl_ms_of
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, changed, done, finished, rows
+from marram.api.recipes.leases import Lease
+from marram.api.recipes.retry import run
+from marram.errors import CrossSlot, Error, InvalidArgument, ServerError, StoreFull
+from marram.foundation.arguments import LOCK_WAIT_S
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.coding.position import Position
+from marram.foundation.env import posix_env
+from marram.foundation.env.forks import in_child, notice_fork
+from marram.foundation.knobs import knob
+
+R = TypeVar("R")
+
+_CLAIM: Final = b"/claim"
+_SHORT_BYTES: Final = 256
+_FOR_EVER: Final = 2**62
+_OWNERS_MAX: Final = 2  # how many other callers one waits for
+_POLL_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
+_PAGE_KEYS: Final = knob("memo.claims.page_keys", 1000)
+
+_computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
+"""The results that this thread or task is computing. Waiting for one of them would deadlock."""
+
+
+class _ClaimOutcome(NamedTuple):
+    """The outcome of _claim(): the result, or else the claim's owner as of position `at`."""
+
+    result: bytes | None
+    owner: bytes
+    at: Position | None
+
+
+class Results:
+    """The results of one function, for threads or for tasks."""
+
+    def __init__(
+        self,
+        db: AnyHandle,
+        function: Callable[..., Any],
+        values: Codec[Any],
+        ttl_s: float | None,
+        hold_s: float,
+        *,
+        for_tasks: bool,
+    ) -> None:
+        """function: for tasks it may return an awaitable; for threads it must not."""
+        self._db = db
+        self._function = function
+        self._values = values
+        self._ttl = ttl_s
+        self._hold = hold_s
+        # A task must not block its event loop, so calls on a blocking handle run on a thread.
+        self._uses_thread = for_tasks and not db._is_async
+
+    def call(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> Any:
+        """answer() for threads. HOT: it needs no coroutine unless callers meet."""
+        stored = db.get(key)
+        if stored is not None:
+            try:
+                return self._decoded(stored, key)
+            except WrongType:
+                pass
+        elif (made := self._compute_at_once(db, key, args, kwargs)) is not None:
+            return self._decoded(made, key)
+        return finished(self._answer(key, stored, args, kwargs))
+
+    async def answer(self, key: bytes, args: Any, kwargs: Any) -> Any:
+        """Return the result of a call: the stored one, another caller's, or one computed here."""
+        return await self._answer(key, await self._do(_get, key), args, kwargs)
+
+    async def forget(self, key: bytes) -> bool:
+        """Delete a result and its claim; return whether there was a result."""
+        return await self._do(_forget, key)
+
+    async def forget_below(self, prefix: bytes) -> int:
+        """Delete the results and claims with a prefix, in pages; return the number of results."""
+        limit = min(_PAGE_KEYS, self._db._portion.rows // 2)  # a key may take two deletions
+        forgotten, start = 0, prefix
+        while True:
+            page = await self._do(_delete_page, prefix, start, limit)
+            forgotten += sum(not key.endswith(_CLAIM) for key in page)
+            if len(page) < limit:
+                return forgotten
+            start = page[-1] + b"\0"
+
+    async def _answer(self, key: bytes, stored: bytes | None, args: Any, kwargs: Any) -> Any:
+        while True:
+            result, is_ours = await self._result(key, stored, args, kwargs)
+            try:
+                return self._decoded(result, key)
+            except WrongType:
+                if is_ours:
+                    raise
+                await self.forget(key)  # other code wrote it: compute it again
+                stored = None
+
+    def _decoded(self, result: bytes, key: bytes) -> Any:
+        if len(result) < _SHORT_BYTES:
+            try:
+                (value,) = decoded_many(self._values, [result])  # HOT: json.loads() starts slowly
+                return value
+            except REFUSALS:
+                pass
+        return decoded(self._values, result, key)
+
+    def _compute_at_once(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> bytes | None:
+        """Claim, compute and store a result, with two commits; None if the claim is refused."""
+        claim, owner = key + _CLAIM, _owner_ids.new()
+        try:
+            try:
+                if not _commit(db, {key: None, claim: None}, {claim: owner}, self._hold):
+                    return None
+            except (StoreFull, ServerError):  # a server of release 0.2 lacks the command
+                return None
+            with _Computing(self, key, owner):
+                result = encoded(self._values, self._function(*args, **kwargs), "result")
+                try:
+                    _commit(db, {claim: owner}, {key: result, claim: None}, self._ttl)
+                except (StoreFull, InvalidArgument):  # there is no room for it, or it is too long
+                    db.compare_and_set(claim, owner, None)
+        except BaseException:  # also if the claim was interrupted: it may have committed
+            with suppress(Error):
+                db.compare_and_set(claim, owner, None)
+            raise
+        return result
+
+    async def _result(
+        self, key: bytes, result: bytes | None, args: Any, kwargs: Any
+    ) -> tuple[bytes, bool]:
+        """Return the encoded result, and whether this call computed it. result: the stored one."""
+        others: set[bytes] = set()
+        while result is None:
+            owner = _owner_ids.new()
+            try:
+                try:
+                    found = await self._do(_claim, key, owner, self._hold)
+                except StoreFull:  # no room for a claim: each caller computes its own result
+                    found = _ClaimOutcome(
+                        None, b"" if (id(self), key) in _computing.get() else owner, None
+                    )
+                if found.owner == owner:
+                    return await self._compute(key, owner, args, kwargs), True
+            except BaseException:  # also if _claim() was interrupted: it may have committed
+                with suppress(Error):
+                    await self._do(_release_claim, key, owner)
+                raise
+            result = found.result
+            if result is None:
+                if not found.owner or found.owner in _computing.get():
+                    raise InvalidArgument("the function needs its own result for these arguments")
+                others.add(found.owner)
+                if len(others) > _OWNERS_MAX:
+                    return await self._encoded_result(args, kwargs), True
+                await self._wait(key, found.at)
+                result = await self._do(_get, key)
+        return result, False
+
+    async def _compute(self, key: bytes, owner: bytes, args: Any, kwargs: Any) -> bytes:
+        with _Computing(self, key, owner):
+            result = await self._encoded_result(args, kwargs)
+            try:
+                await self._do(_store_result, key, owner, result, self._ttl)
+            except (StoreFull, InvalidArgument):  # there is no room for it, or it is too long
+                await self._do(_release_claim, key, owner)
+        return result
+
+    async def _encoded_result(self, args: Any, kwargs: Any) -> bytes:
+        return encoded(self._values, await done(self._function(*args, **kwargs)), "result")
+
+    async def _wait(self, key: bytes, at: Position | None) -> None:
+        if self._uses_thread:
+            import asyncio
+
+            await asyncio.sleep(_POLL_S)
+        else:
+            await changed(self._db, key, at, self._hold / 3)
+
+    def _do(self, work: Callable[..., Awaitable[R]], *args: Any) -> Awaitable[R]:
+        return self._do_on_thread(work, *args) if self._uses_thread else work(self._db, *args)
+
+    async def _do_on_thread(self, work: Callable[..., Awaitable[R]], *args: Any) -> R:
+        import asyncio
+
+        in_thread = asyncio.to_thread(lambda: finished(work(self._db, *args)))
+        task = asyncio.get_running_loop().create_task(in_thread)
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:  # the thread runs on; wait, so that cleanup comes after it
+            with suppress(Exception):
+                await task
+            raise
+
+
+class _Computing:
+    """A `with` block in which a claim is renewed, and waiting for its result is refused."""
+
+    __slots__ = ("_before", "_claim", "_lease", "_marks")
+
+    def __init__(self, results: Results, key: bytes, owner: bytes) -> None:
+        self._lease = Lease(results._db, results._hold)
+        self._claim = key + _CLAIM
+        self._marks = {owner, (id(results), key)}
+
+    def __enter__(self) -> None:
+        self._lease.keep(self._claim)
+        self._before = _computing.set(_computing.get() | self._marks)
+
+    def __exit__(self, *_: object) -> None:
+        _computing.reset(self._before)
+        self._lease.end()
+
+
+class _OwnerIds:
+    """Ids for claims. HOT: they count from a random number, because randomness is a system call."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Start at another number, as a forked child must."""
+        self._numbers = count(int.from_bytes(posix_env().random_bytes(8)))
+
+    def new(self) -> bytes:
+        """Return an id that no other claim has."""
+        notice_fork()
+        return b"%016x" % next(self._numbers)
+
+
+_owner_ids: Final = _OwnerIds()
+in_child(_owner_ids.reset)
+
+
+def _commit(db: Operations, expected: Values, writes: Values, ttl: float | None) -> Outcome:
+    """commit_if(), with a time to live for the keys that it puts."""
+    return db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None)
+
+
+# -- on both kinds of handle (coroutines.py) -------------------------------------------------------
+
+
+def _get(db: AnyHandle, key: bytes) -> Awaitable[bytes | None]:
+    return done(db.get(key))
+
+
+async def _claim(db: AnyHandle, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
+    """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
+    if await done(db.compare_and_set(key + _CLAIM, None, owner, ttl=hold_s)):
+        result = await _get(db, key)  # another caller may have finished just now
+        if result is not None:
+            await _release_claim(db, key, owner)
+        return _ClaimOutcome(result, owner if result is None else b"", None)
+
+    async def work(transaction: AnyTransaction) -> _ClaimOutcome:
+        result = await done(transaction.get(key))
+        if result is not None:
+            return _ClaimOutcome(result, b"", None)
+        at = transaction.position
+        taken = await done(transaction.get(key + _CLAIM))
+        if taken is None:
+            transaction.put(key + _CLAIM, owner, hold_s)
+        return _ClaimOutcome(None, taken or owner, at)
+
+    outcome: _ClaimOutcome = await run(db, work, _FOR_EVER)
+    return outcome
+
+
+async def _store_result(
+    db: AnyHandle, key: bytes, owner: bytes, result: bytes, ttl: float | None
+) -> None:
+    """Store a result and delete the claim, unless `owner` has lost the claim."""
+
+    async def work(transaction: AnyTransaction) -> None:
+        if await done(transaction.get(key + _CLAIM)) == owner:
+            transaction.put(key, result, ttl)
+            transaction.delete(key + _CLAIM)
+
+    await run(db, work, _FOR_EVER)
+
+
+async def _release_claim(db: AnyHandle, key: bytes, owner: bytes) -> None:
+    await done(db.compare_and_set(key + _CLAIM, owner, None))
+
+
+async def _forget(db: AnyHandle, key: bytes) -> bool:
+    async def work(transaction: AnyTransaction) -> bool:
+        was_there = await done(transaction.get(key)) is not None
+        transaction.delete(key)
+        transaction.delete(key + _CLAIM)
+        return was_there
+
+    return bool(await run(db, work, _FOR_EVER))
+
+
+async def _delete_page(db: AnyHandle, prefix: bytes, start: bytes, limit: int) -> list[bytes]:
+    """Delete the first results and claims with a prefix from `start` on, and return their keys."""
+    chunks = await rows(db._key_chunks(prefix, start, limit=limit))
+    page = [key for chunk in chunks for key, _ in chunk]
+    # A claim may have become a result since the scan. That cannot happen once it is deleted.
+    claims = [key for key in page if key.endswith(_CLAIM)]
+    keys = [*claims, *{key.removesuffix(_CLAIM) for key in page}]
+
+    def work(transaction: AnyTransaction) -> None:
+        for key in keys:
+            transaction.delete(key)
+
+    try:
+        await run(db, work, _FOR_EVER)
+    except CrossSlot:
+        for key in keys:
+            await done(db.delete(key))
+    return page

@@ -1,0 +1,216 @@
+"""Canonical forms: for a value, JSON that no other value has, and that is equal in all processes.
+
+memoize() hashes these forms into its keys, so the form of a value must never change.
+
+    None bool int str           itself
+    float bytes                 [type, hex]
+    list tuple                  [type, the items]
+    set frozenset dict          [type, the items, sorted]; the order of a dict is recorded apart
+    an enum                     [type, the member's name]
+    a date, Decimal, Path ...   [type, its repr()], where that describes it fully
+    a dataclass                 [type, [[name, form], ...]] of its fields and other attributes
+    a named tuple, a struct     the same, of its fields
+    a pydantic model            the same, and its extras, private attributes and given fields
+    a secret of pydantic        [type, the form of the secret]
+    a numpy array or scalar     [type, dtype, shape, a hash of the elements in C order]
+
+Other values have no form. Neither repr() nor a model's JSON would do for them: both abbreviate, so
+different arrays, and different secrets, have the same text.
+
+A class counts by its name, which the classes from one factory share. An object of such a class has
+a form all the same, but it is reported if the class has more than fields.
+
+Not here: what becomes of a value without a form (keys.py, identity.py).
+Threading: each object by one thread at a time.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import json
+import sys
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Mapping, Set
+from functools import cached_property
+from hashlib import blake2b
+from types import FunctionType
+from typing import Any, Final, TypeAlias
+
+from marram.api.codecs.plain_classes import name_of
+
+Form: TypeAlias = "bool | int | str | list[Form] | None"
+
+NOTHING: Final[Form] = ["nothing"]
+"""The form of a value that does not count. A field or variable that has it is left out."""
+
+_BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uuid", "ipaddress"))
+"""Modules whose objects are fully described by their repr()."""
+
+_LIBRARIES: Final = frozenset(("abc", "builtins", "msgspec", "pydantic", "typing"))
+_GENERATED: Final = frozenset(
+    ("_abc_impl", "_asdict", "_field_defaults", "_fields", "_make", "_replace", "model_config")
+)
+"""What libraries add to a class that has only fields."""
+_HEAP_TYPE: Final = 1 << 9  # Py_TPFLAGS_HEAPTYPE: the class was made at run time
+
+_dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+
+
+def json_of(form: Form) -> bytes:
+    """Return the bytes of a form."""
+    return _dumps(form).encode(errors="surrogatepass")  # file names may contain surrogates
+
+
+def digest_of(data: bytes) -> str:
+    """Return a hash of 128 bits, in hex."""
+    return blake2b(data, digest_size=16).hexdigest()
+
+
+def package_of(kind: type) -> str:
+    """Return the top-level package of a class."""
+    return str(kind.__module__).partition(".")[0]  # a proxy's class has a property there
+
+
+def is_from_factory(kind: type) -> bool:
+    """Return whether a class cannot be found by its name, so that others may have that name."""
+    if not kind.__flags__ & _HEAP_TYPE:
+        return False
+    found: object = sys.modules.get(kind.__module__)
+    name, bracket, _ = kind.__qualname__.partition("[")  # pydantic makes a subclass for Page[int]
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return found is not (kind.__base__ if bracket else kind)
+
+
+def _has_only_fields(kind: type) -> bool:
+    """Return whether a class has no methods or attributes beside its fields, nor inherits any."""
+    known = _GENERATED.union(getattr(kind, "__struct_fields__", ()), getattr(kind, "_fields", ()))
+    if dataclasses.is_dataclass(kind):
+        known |= {field.name for field in dataclasses.fields(kind)}
+    for base in kind.__mro__:
+        for name, value in () if package_of(base) in _LIBRARIES else vars(base).items():
+            code_name = value.__code__.co_qualname if type(value) is FunctionType else ""
+            is_own_method = code_name.startswith(f"{base.__qualname__}.")
+            if is_own_method or not (name in known or name.startswith("__")):
+                return False
+    return True
+
+
+class Forms(ABC):
+    """Makes the forms of some values.
+
+    A path names a value for the user, in messages and in ignore=. It is a variable's name, and the
+    names of fields or string keys below it: "options.client".
+
+    orders: the keys of each dict so far that has several, in that dict's order.
+    """
+
+    def __init__(self, ignored: Set[str]) -> None:
+        """ignored: the paths that do not count."""
+        self.orders: list[Form] = []
+        self._ignored = ignored
+
+    def of(self, value: Any, path: str) -> Form:
+        """Return the form of a value."""
+        if path in self._ignored:
+            return NOTHING
+        kind = type(value)
+        if value is None or kind in (bool, int, str):
+            return value  # type: ignore[no-any-return]
+        content = self._content(value, kind, path)
+        if content is None:
+            return self._other(value, path)
+        if is_from_factory(kind) and not _has_only_fields(kind):
+            self._from_factory(kind, path)
+        return [name_of(kind), *content]
+
+    @abstractmethod
+    def _other(self, value: Any, path: str) -> Form:
+        """Return the form of a value whose type is not in the table above."""
+
+    @abstractmethod
+    def _from_factory(self, kind: type, path: str) -> None:
+        """Report a class that its name does not identify."""
+
+    def _attribute(self, value: Any, path: str) -> Form:
+        """Return the form of a dataclass's attribute that is not a field."""
+        return self.of(value, path)
+
+    def _content(self, value: Any, kind: type, path: str) -> list[Form] | None:
+        """Return what follows the type in a form; None if the type is not in the table."""
+        if kind in (float, bytes):
+            return [value.hex()]
+        if kind in (list, tuple):
+            return [[self.of(item, path) for item in value]]
+        if kind in (set, frozenset):
+            return [sorted((self.of(item, path) for item in value), key=json_of)]
+        if kind is dict:
+            return [self._items(value, path)]
+        if issubclass(kind, type):  # a metaclass may have the attributes that are looked for below
+            return None
+        if issubclass(kind, enum.Enum):
+            return [value.name or value.value]  # a Flag with only unnamed bits has no name
+        if dataclasses.is_dataclass(kind):
+            return [self._dataclass(value, path)]
+        package = package_of(kind)
+        if package in _BY_REPR:
+            return [repr(value)]
+        if package == "numpy":
+            return _array(value, kind)
+        if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+            return [self._fields(zip(value._fields, value, strict=True), path)]
+        if hasattr(kind, "__struct_fields__"):
+            names = value.__struct_fields__
+            return [self._fields(((name, getattr(value, name)) for name in names), path)]
+        return self._of_pydantic(value, kind, path)
+
+    def _items(self, items: Mapping[Any, Any], path: str) -> Form:
+        pairs = list(items.items())
+        keys = [self.of(key, path) for key, _ in pairs]
+        if len(keys) > 1:
+            self.orders.append(keys)
+        values = [
+            self.of(item, f"{path}.{key}" if type(key) is str else path) for key, item in pairs
+        ]
+        order = sorted(range(len(keys)), key=lambda at: json_of(keys[at]))
+        return [[keys[at], values[at]] for at in order]
+
+    def _fields(self, fields: Iterable[tuple[str, Any]], path: str) -> list[Form]:
+        forms = ((name, self.of(item, f"{path}.{name}")) for name, item in fields)
+        return [[name, form] for name, form in forms if form is not NOTHING]
+
+    def _dataclass(self, value: Any, path: str) -> Form:
+        names = [field.name for field in dataclasses.fields(value) if hasattr(value, field.name)]
+        found = self._fields(((name, getattr(value, name)) for name in names), path)
+        for name, item in sorted(getattr(value, "__dict__", {}).items()):
+            is_cached = isinstance(getattr(type(value), name, None), cached_property)
+            if not (name in names or name.startswith("__") or is_cached):
+                form = self._attribute(item, f"{path}.{name}")
+                found += [] if form is NOTHING else [[name, form]]
+        return found
+
+    def _of_pydantic(self, value: Any, kind: type, path: str) -> list[Form] | None:
+        if hasattr(kind, "__pydantic_fields_set__") and hasattr(kind, "model_fields"):
+            stored = vars(value)
+            fields = [(name, stored[name]) for name in kind.model_fields if name in stored]
+            return [
+                self._fields(fields, path),
+                self._items(value.__pydantic_extra__ or {}, path),
+                self._fields(sorted((value.__pydantic_private__ or {}).items()), path),
+                [*sorted(value.model_fields_set)],
+            ]
+        if any(package_of(base).startswith("pydantic") for base in kind.__mro__):
+            if hasattr(kind, "get_secret_value"):
+                return [self.of(value.get_secret_value(), path)]
+            if hasattr(kind, "unicode_string"):  # a URL
+                return [str(value)]
+        return None
+
+
+def _array(value: Any, kind: type) -> list[Form] | None:
+    """Return the content of a plain array or a scalar. A subclass may have more, such as a mask."""
+    names = [name_of(base) for base in kind.__mro__]
+    if (names[0] != "numpy.ndarray" and "numpy.generic" not in names) or value.dtype.hasobject:
+        return None
+    return [str(value.dtype), [*value.shape], digest_of(value.tobytes())]

@@ -1,0 +1,155 @@
+"""Identity: a memoized function's name, its version, and the values that are bound into it.
+
+Two functions from one factory have the same name and code, and differ only in what they have bound
+(bound.py). These values are read when the function is decorated: if they were read at each
+call, a counter of calls would defeat the cache. A variable that is assigned after the `def` is read
+at the first call that finds it. Globals and code do not count.
+
+Release 0.4 counted only some variables of the outermost closure. These have kept their form and
+their place, so a function that binds nothing else has kept its keys.
+
+So the code of a decorator cannot count either. If one process memoizes a function under different
+decorators, and nothing else tells them apart, it gets a warning. So does one that memoizes two
+functions of the same name from one file.
+
+Not here: the arguments of a call (keys.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Set
+from functools import lru_cache
+from hashlib import blake2b
+from inspect import Signature, getargs
+from types import CellType, FunctionType
+from typing import Any, NamedTuple
+
+from marram.api.codecs.plain_classes import name_of
+from marram.api.memo.bound import Bound, BoundForms, bound_into
+from marram.api.memo.forms import NOTHING, Form, json_of
+from marram.api.memo.layers import decorator_name, decorators_of, layers_of
+from marram.api.recipes.warning import warn_once
+from marram.errors import InvalidArgument
+
+
+class _Reading(NamedTuple):
+    """The forms of a function's bound values, and what fills in those that are assigned later."""
+
+    forms: BoundForms
+    variables: list[list[Form]]
+
+
+class Identity:
+    """What all keys of a function have in common.
+
+    ignored: the paths of the bound values that don't count.
+    """
+
+    def __init__(
+        self, name: str, function: Any, signature: Signature, ignore: Set[str], has_key: bool
+    ) -> None:
+        """has_key: whether key= replaces the arguments and a bound `self`.
+
+        Raises InvalidArgument if `ignore` has an unknown name.
+        """
+        parameters, layers = signature.parameters, layers_of(function)
+        defaults = {n: p.default for n, p in parameters.items() if p.default is not p.empty}
+        bound = bound_into(layers, defaults)
+        known = parameters.keys() | {each.name for each in bound}
+        if unknown := sorted(path for path in ignore if path.partition(".")[0] not in known):
+            raise InvalidArgument(
+                f"{name} has no argument or bound value {', '.join(unknown)} to ignore. "
+                "Give a tuple of names; with one name it needs a comma, as in ignore=('log',)"
+            )
+        if has_key:  # it gets only the arguments that a call gives, so the defaults count here
+            bound = [each for each in bound if not each.is_self]
+            bound += [Bound(n, CellType(value), is_quiet=True) for n, value in defaults.items()]
+        self.ignored = ignore - parameters.keys()  # a decorator's variable may have such a name
+        self._name = name
+        self._silenced = set(ignore)
+        self._lock = threading.RLock()
+        forms = BoundForms(self.ignored, layers)
+        self._unfinished: _Reading | None = None  # guarded by _lock
+        self._update(_Reading(forms, forms.of_own(bound)))
+
+    def digest(self, arguments: list[bytes]) -> bytes:
+        """Return the hash, in hex, of a JSON array of the bound values and these further items."""
+        if self._late:
+            self._read_late()
+        begun, comma = self._begun
+        state = begun.copy()
+        state.update(b"%b%b]" % (comma if arguments else b"", b",".join(arguments)))
+        return state.hexdigest().encode()
+
+    def check_decorators(self, function: Any, prefix: bytes) -> None:
+        """Warn if the function has had the same keys under other decorators."""
+        decorators = decorators_of(function)
+        names = ", ".join(str(decorator_name(each)) for each in decorators) or "none"
+        seen = _seen(prefix, self.digest([]), _code_of(layers_of(function)[-1]))
+        seen.setdefault(tuple(map(_code_of, decorators)), names)
+        if len(seen) > 1:
+            warn_once(
+                f"memoize() cannot tell the results of {self._name} apart by its decorators "
+                f"({'; '.join([*seen.values()])}). If they use one store, give each its own name="
+            )
+
+    def check_definition(self, function: Any, prefix: bytes) -> None:
+        """Warn if another `def` in the function's file has had the same keys."""
+        inner = layers_of(function)[-1]
+        if type(inner) is not FunctionType:
+            return
+        code = inner.__code__
+        seen = _seen(prefix, self.digest([]), (code.co_filename, repr(getargs(code))))
+        seen.setdefault(code.co_firstlineno, str(code.co_firstlineno))
+        if len(seen) > 1:
+            warn_once(
+                f"memoize() cannot tell the two functions {self._name} apart, in the lines "
+                f"{' and '.join([*seen.values()][:2])} of {code.co_filename}. If they use one "
+                "store, give each its own name= or version="
+            )
+
+    def __getstate__(self) -> dict[str, object]:
+        # joblib and Dask pickle a script's functions by value. A lock and a hash have no pickle.
+        self._read_late()
+        return {**vars(self), "_lock": None, "_begun": None}
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        vars(self).update(state, _lock=threading.RLock())
+        self._begin()
+
+    def _read_late(self) -> None:
+        if any(each.is_assigned for each in self._late):
+            with self._lock:
+                if self._unfinished is not None and self._unfinished.forms.read_late():
+                    self._update(self._unfinished)
+
+    def _update(self, reading: _Reading) -> None:
+        forms, variables = reading
+        items: list[Form] = [each for each in variables if each[-1] != NOTHING]
+        if forms.orders:
+            items.append(["", forms.orders])
+        self._items = b",".join(map(json_of, items))
+        self._begin()
+        self._unfinished = reading if forms.late else None  # it takes more memory than the values
+        self._late = [each.bound for each in forms.late]  # last: digest() reads it without the lock
+        forms.warn(self._name, self._silenced)
+
+    def _begin(self) -> None:
+        """Hash the bound values, so that large ones cost a call nothing."""
+        self._begun = blake2b(b"[" + self._items, digest_size=16), b"," if self._items else b""
+
+
+@lru_cache(maxsize=1024)
+def _seen(prefix: bytes, digest: bytes, source: object) -> dict[object, str]:
+    """Return the record of what has had these keys, and a warning's text for each.
+
+    source: a function's code, for its stacks of decorators; or a file and parameters, for the lines
+    that define such a function.
+    """
+    return {}
+
+
+def _code_of(layer: object) -> object:
+    return layer.__code__ if type(layer) is FunctionType else name_of(type(layer))

@@ -1,0 +1,235 @@
+"""The keys of a memoized function's results.
+
+    marram-memo/NAME/VERSION/{DIGEST}           a result
+    marram-memo/NAME/VERSION/{DIGEST}/oORDER    a result that also depends on an order
+
+DIGEST is the hash of the function's identity and the arguments' forms, in which dicts are sorted.
+ORDER is the hash of their real orders, which a function can see. The braces are a hash tag: they
+keep the results for all orders, and their claims (claims.py), on one shard.
+
+* f(1), f(x=1) and f(1, y=<its default>) have the same key; 1, 1.0, True and "1" have four keys.
+* Behind a decorator that adds or changes arguments, the signature does not say which parameter gets
+  which. So ORDER also has how a call gives them, if another call could have the same DIGEST.
+* What a release adds to a key never replaces a part of it. So a key of release 0.4 is still valid
+  wherever it left nothing out, and is never read where it did.
+
+Not here: the bound values (identity.py), and the form of a value (forms.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Set
+from contextlib import suppress
+from inspect import Parameter
+from json.encoder import encode_basestring
+from types import CellType
+from typing import Any, Final
+from urllib.parse import quote
+
+from marram.api.codecs.plain_classes import name_of
+from marram.api.memo.bound import Bound, BoundForms, Memo
+from marram.api.memo.forms import Form, Forms, digest_of, json_of
+from marram.api.memo.identity import Identity
+from marram.api.memo.layers import (
+    Handling,
+    decorator_name,
+    decorators_of,
+    function_name,
+    handling_of,
+    signature_of,
+)
+from marram.api.recipes.warning import warn, warn_once
+from marram.errors import InvalidArgument, InvalidType
+
+MEMO: Final = "marram-memo/"
+"""The prefix of the keys of all results."""
+
+_POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+
+# These take the place of parameters' names, and no parameter can have them.
+_CHOSEN: Final = "key="
+_AS_GIVEN: Final = ("*args", "**kwargs")
+
+
+class Keys:
+    """The keys of one function.
+
+    all_prefix: what the keys of all its versions and closures begin with.
+    """
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        name: str | None,
+        version: int | str,
+        ignore: Set[str],
+        key: Callable[..., object] | None,
+    ) -> None:
+        """The arguments are those of memoize(). Raises InvalidType, InvalidArgument."""
+        is_named = bool(name)  # then functions may share their results on purpose
+        self._name = name = name or function_name(function)
+        self._function = function
+        self._choose = key
+        self._signature = signature_of(function)
+        parameters = self._signature.parameters
+        self._ignored = {path for path in ignore if path.partition(".")[0] in parameters}
+        self._check()
+        handlings = map(handling_of, decorators_of(function) if key is None else ())
+        self._handling = max(handlings, default=Handling.FORWARDS)
+        # The number of parameters, if each takes one positional argument.
+        are_positional = all(each.kind in _POSITIONAL for each in parameters.values())
+        self._positional = len(parameters) if are_positional else None
+        self._heads = {n: b"[%b," % json_of(n) for n in (*parameters, _CHOSEN, *_AS_GIVEN)}
+        self._warned: set[str] = set()
+        self._identity = Identity(name, function, self._signature, ignore, key is not None)
+        self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
+        self._prefix = self.all_prefix + f"{quote(str(version), safe='')}/".encode()
+        self._identity.check_decorators(function, self._prefix)
+        if not is_named:
+            self._identity.check_definition(function, self._prefix)
+        self.memo = Memo(function, self._prefix, self._identity.ignored)
+
+    def key(self, /, *args: Any, **kwargs: Any) -> bytes:
+        """Return the key of the result for these arguments. Raises InvalidType."""
+        parts, forms = [], None  # the items of a JSON array: [name, form] for each argument
+        for name, value in self._arguments(args, kwargs):
+            if name in self._ignored:
+                continue
+            kind = type(value)
+            if kind is int:  # HOT: the encoder takes microseconds to start
+                text = b"%d" % value
+            elif kind is str:
+                text = encode_basestring(value).encode(errors="surrogatepass")
+            else:
+                forms = forms or _ArgumentForms(self._name, self._ignored, self._warned)
+                text = forms.json_of(value, name)
+            parts.append(self._heads[name] + text + b"]")
+        key = b"%b{%b}" % (self._prefix, self._identity.digest(parts))
+        orders = [] if forms is None else forms.orders
+        if self._handling and self._is_ambiguous(args, kwargs):
+            orders.append([len(args), *sorted(kwargs)])
+        return b"%b/o%b" % (key, digest_of(json_of(orders)).encode()) if orders else key
+
+    def in_any_order(self, key: bytes) -> bytes | None:
+        """Return the prefix of a call's keys for all values of ORDER; None if it has only one."""
+        return None if key.endswith(b"}") and not self._handling else key[: key.rindex(b"}") + 1]
+
+    def _check(self) -> None:
+        first = next(iter(self._signature.parameters), "")
+        if self._choose is None:
+            if first in ("self", "cls") and first not in self._ignored:
+                raise InvalidArgument(
+                    f"{self._name} is a method: its results need key=, or ignore=({first!r},) if "
+                    "they are the same for all objects"
+                )
+        elif not callable(self._choose):
+            raise InvalidType(f"key must be a function of the arguments, not {self._choose!r}")
+        elif self._ignored:
+            raise InvalidArgument(
+                f"key= replaces all arguments of {self._name}: "
+                f"take {', '.join(sorted(self._ignored))} out of ignore="
+            )
+
+    def _arguments(self, args: Any, kwargs: Any) -> Iterable[tuple[str, Any]]:
+        """Return the names and values that identify a call. Raises TypeError."""
+        if self._choose is not None:
+            return [(_CHOSEN, self._choose(*args, **kwargs))]
+        if not kwargs and len(args) == self._positional:  # HOT: bind() would double the time
+            return zip(self._signature.parameters, args, strict=True)
+        try:
+            bound = self._signature.bind(*args, **kwargs)
+        except TypeError as error:
+            decorator = decorator_name(self._function)
+            if decorator is None:
+                raise
+            if self._ignored:
+                raise InvalidType(
+                    f"the arguments don't fit {self._name} ({error}), so ignore= cannot find its "
+                    f"own: if the decorator {decorator} changes them, use key= instead"
+                ) from None
+            return zip(_AS_GIVEN, (args, kwargs), strict=True)
+        bound.apply_defaults()
+        return bound.arguments.items()
+
+    def _is_ambiguous(self, args: Any, kwargs: Any) -> bool:
+        """Return whether a decorator can tell this call from a simpler one with the same digest.
+
+        Warns if the decorator may have moved another argument to the place of an ignored one.
+        """
+        if not self._fits(args, kwargs):
+            return False  # its digest has the arguments as they are given
+        parameters = self._signature.parameters
+        names = [name for name, each in parameters.items() if each.kind in _POSITIONAL]
+        ignored = self._ignored.intersection(names[: len(args)]) - {"self", "cls"}
+        if ignored and self._fits((None, *args), kwargs):
+            decorator = decorator_name(max(decorators_of(self._function), key=handling_of))
+            warn_once(
+                f"memoize() cannot tell whether the decorator {decorator} adds an argument to "
+                f"{self._name}. If it does, ignore= leaves out another one than {min(ignored)}. "
+                "Use key= instead, or give that argument by name"
+            )
+        if kwargs and self._handling is Handling.CHANGES:
+            return True
+        given = dict(zip(names, args, strict=False)) | kwargs
+        counted = (given.keys() & parameters.keys()) - self._ignored
+        return any(self._is_default(given[name], parameters[name]) for name in counted)
+
+    def _fits(self, args: Any, kwargs: Any) -> bool:
+        with suppress(TypeError):
+            self._signature.bind(*args, **kwargs)
+            return True
+        return False
+
+    def _is_default(self, value: Any, parameter: Parameter) -> bool:
+        if type(value) is type(parameter.default):
+            json = _ArgumentForms(self._name, self._ignored, self._warned).json_of
+            with suppress(InvalidType):
+                return json(value, parameter.name) == json(parameter.default, parameter.name)
+        return False
+
+
+class _ArgumentForms(Forms):
+    """Makes the forms of one call's arguments, and refuses a value that has none."""
+
+    def __init__(self, function: str, ignored: Set[str], warned: set[str]) -> None:
+        """function: its name. warned: the paths that have had their warning."""
+        super().__init__(ignored)
+        self._function = function
+        self._warned = warned
+
+    def json_of(self, value: Any, name: str) -> bytes:
+        """Return the bytes of an argument's form. Raises InvalidType."""
+        try:
+            return json_of(self.of(value, name))
+        except RecursionError:
+            raise self._refusal(name, "contains itself, or is nested too deeply") from None
+
+    def _other(self, value: Any, path: str) -> Form:
+        raise self._refusal(path, f"is of type {name_of(type(value))}, which has no key")
+
+    def _from_factory(self, kind: type, path: str) -> None:
+        if path not in self._warned:
+            self._warned.add(path)
+            warn(
+                f"memoize() cannot tell the results of {self._function} apart by the class of the "
+                f"argument {path}, because all classes from one factory have the name "
+                f"{name_of(kind)}. Define it at the top level of a module, or let key= return what "
+                "identifies it"
+            )
+
+    def _attribute(self, value: Any, path: str) -> Form:
+        # It is often a client or a lock, which release 0.4 accepted. So it is not refused.
+        forms = BoundForms(self._ignored)
+        ((*_, form),) = forms.of_own([Bound(path, CellType(value))])
+        self.orders += forms.orders
+        forms.warn(self._function, self._warned)
+        return form
+
+    def _refusal(self, path: str, fault: str) -> InvalidType:
+        if path.startswith(_CHOSEN):
+            return InvalidType(f"what key= of {self._function} returns, or a part of it, {fault}")
+        return InvalidType(
+            f"the argument {path} of {self._function} {fault}: pass key= a function that returns "
+            "what identifies it, or name it in ignore="
+        )

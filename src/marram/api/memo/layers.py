@@ -1,0 +1,148 @@
+"""The layers of a callable: the decorators, partials and methods around a function.
+
+Only what memoize() needs is inspected. An annotation of an argument, for example, is never
+resolved, because it may exist for type checkers only.
+
+Not here: the values that are bound into the layers (identity.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import dis
+import enum
+import inspect
+import re
+import sys
+import typing
+from collections.abc import Callable
+from functools import lru_cache, partial
+from types import CellType, FunctionType, MethodType, SimpleNamespace
+from typing import Any, Final
+
+from marram.api.codecs.plain_classes import name_of
+from marram.errors import InvalidArgument, InvalidType
+
+# From Python 3.14 on, signature() evaluates annotations. 3 is annotationlib.Format.FORWARDREF.
+_UNEVALUATED: Final[dict[str, Any]] = (
+    {"annotation_format": 3} if sys.version_info >= (3, 14) else {}
+)
+_TRANSPARENT: Final = (staticmethod, type(lru_cache(abs)))
+# The instructions with which one version of Python or another assembles f(x, *args, **kwargs).
+_ASSEMBLING: Final = frozenset(
+    ("BUILD_MAP", "CALL_INTRINSIC_1", "DICT_MERGE", "LIST_EXTEND", "LIST_TO_TUPLE", "PUSH_NULL")
+)
+_SIGNS: Final = {"BUILD_LIST": "[", "CALL_FUNCTION_EX": "()"}
+
+
+class Handling(enum.IntEnum):
+    """The most that a decorator can do to the arguments of a call."""
+
+    FORWARDS = 0  # function(*args, **kwargs)
+    ADDS = 1  # function(connection, *args, **kwargs), or run(function, *args, **kwargs)
+    CHANGES = 2  # anything else
+
+
+def layers_of(function: Any) -> list[Any]:
+    """Return a callable, what that calls, and so on. The last one does the work."""
+    layers: list[Any] = []
+    while function is not None and not any(function is layer for layer in layers):
+        layers.append(function)
+        function = _inner(function)
+    return layers
+
+
+def is_wrapper(layer: Any) -> bool:
+    """Return whether a layer is a decorator's, as made by functools.wraps()."""
+    # Not getattr(): a proxy or a mock may answer to every name.
+    has_wrapped = inspect.getattr_static(layer, "__wrapped__", None) is not None
+    return has_wrapped and not issubclass(type(layer), type | MethodType)
+
+
+def _inner(layer: Any) -> Any:
+    kind = type(layer)
+    if kind is MethodType:
+        return layer.__func__
+    if issubclass(kind, partial):
+        return layer.func
+    if is_wrapper(layer):
+        return getattr(layer, "__wrapped__", None)
+    call = inspect.getattr_static(kind, "__call__", None)
+    return call if type(call) is FunctionType and not issubclass(kind, type) else None
+
+
+def is_awaited(function: Any) -> bool:
+    """Return whether a call surely returns a coroutine: no plain decorator is in between."""
+    for layer in layers_of(function):
+        if inspect.iscoroutinefunction(layer):
+            return True
+        if is_wrapper(layer):
+            break
+    return False
+
+
+def function_name(function: Any) -> str:
+    """Return the name that identifies a function in keys. Raises InvalidArgument if it has none."""
+    if getattr(function, "__qualname__", "<").endswith(("<", "<lambda>")):
+        raise InvalidArgument(f"{function!r} has no name of its own: its results need name=")
+    return name_of(function)
+
+
+def decorator_name(function: Any) -> str | None:
+    """Return the name of a function's outermost decorator; None if it has none."""
+    for layer in filter(is_wrapper, layers_of(function)):
+        if type(layer) is not FunctionType:
+            return type(layer).__qualname__
+        return layer.__code__.co_qualname.partition(".<locals>")[0]
+    return None
+
+
+def decorators_of(function: Any) -> list[Any]:
+    """Return the layers that decorators have made, less those that only cache, such as ours."""
+    return [
+        layer
+        for layer in filter(is_wrapper, layers_of(function))
+        if type(layer) not in _TRANSPARENT
+        and not (
+            type(layer) is FunctionType and layer.__globals__.get("__package__") == __package__
+        )
+    ]
+
+
+def handling_of(layer: Any) -> Handling:
+    """Return what a decorator's layer can do to arguments, by how its code uses them."""
+    if type(layer) is not FunctionType:
+        return Handling.CHANGES
+    code = layer.__code__
+    if code.co_argcount or code.co_kwonlyargcount:
+        return Handling.CHANGES
+    starred = [name for name in inspect.getargs(code)[1:] if name is not None]
+    steps = (step for step in dis.get_instructions(code) if step.opname not in _ASSEMBLING)
+    text = " ".join(_SIGNS.get(step.opname, str(step.argval)) for step in steps)
+    call = " ".join(["", *starred, "()"])
+    if not set(starred).isdisjoint(re.findall(r"\w+", text.replace(call, ""))):
+        return Handling.CHANGES
+    for name, cell in zip(code.co_freevars, layer.__closure__ or (), strict=True):
+        if cell != CellType() and cell.cell_contents is _inner(layer):
+            text = text.replace(f" {name}{call}", "").replace(f" to_thread {name} [{call}", "")
+    return Handling.ADDS if call in text else Handling.FORWARDS
+
+
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Like inspect.signature(), also if an annotation has names that don't exist."""
+    return inspect.signature(function, follow_wrapped=follow_wrapped, **_UNEVALUATED)
+
+
+def return_type(function: Any) -> Any:
+    """Return a function's return annotation, or Any if it has none. Raises InvalidType."""
+    functions = [layer for layer in layers_of(function) if type(layer) is FunctionType]
+    if not functions:
+        return Any
+    annotation = signature_of(functions[0], follow_wrapped=False).return_annotation
+    if annotation is inspect.Signature.empty:
+        return Any
+    only_return = SimpleNamespace(__annotations__={"return": annotation})
+    try:
+        return typing.get_type_hints(only_return, functions[-1].__globals__)["return"]
+    except NameError as error:
+        raise InvalidType(f"{functions[0].__qualname__}: {error}; pass value=") from error

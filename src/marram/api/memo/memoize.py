@@ -1,0 +1,219 @@
+"""memoize(): the decorator that caches the results of a function in a store.
+
+The wrapper is a real function, so it works as a method and in frameworks. It is awaited if the
+function is a coroutine function. A plain decorator around `async def` may return the coroutine or
+run it, and nothing tells which. So that wrapper is awaited exactly if an event loop is running.
+
+Not here: which key a call has (keys.py), and computing a result once (claims.py).
+Threading: any thread, task or process.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial, update_wrapper
+from inspect import isawaitable, iscoroutinefunction
+from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, Self, TypeVar, overload
+
+from marram.api.codecs.values import Codec, value_codec
+from marram.api.handles.operations import Operations
+from marram.api.memo.claims import Results
+from marram.api.memo.keys import Keys
+from marram.api.memo.layers import decorator_name, is_awaited, layers_of, return_type
+from marram.api.recipes.coroutines import AnyHandle, finished
+from marram.api.recipes.leases import checked_ttl
+from marram.errors import InvalidArgument, InvalidType
+from marram.foundation.arguments import Duration
+
+P = ParamSpec("P")
+Q = ParamSpec("Q")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Memoized(Protocol[P, R_co]):
+    """A function whose results are cached in a store."""
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """Return the cached result for these arguments, computing it first if there is none."""
+        ...
+
+    def forget(self, *args: P.args, **kwargs: P.kwargs) -> bool:
+        """Delete the cached result for these arguments; return whether there was one."""
+        ...
+
+    def forget_all(self) -> int:
+        """Delete the results of all arguments, versions and closures; return how many."""
+        ...
+
+    def key(self, *args: P.args, **kwargs: P.kwargs) -> bytes:
+        """Return the key under which the result for these arguments is stored."""
+        ...
+
+    @overload
+    def __get__(self, instance: None, owner: type) -> Self: ...
+    @overload
+    def __get__(
+        self: Memoized[Concatenate[Any, Q], R], instance: object, owner: type | None = None
+    ) -> Callable[Q, R]: ...
+
+
+class AsyncMemoized(Protocol[P, R_co]):
+    """A coroutine function whose results are cached in a store."""
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]:
+        """Return the cached result for these arguments, computing it first if there is none."""
+        ...
+
+    def forget(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, bool]:
+        """Delete the cached result for these arguments; return whether there was one."""
+        ...
+
+    def forget_all(self) -> Coroutine[Any, Any, int]:
+        """Delete the results of all arguments, versions and closures; return how many."""
+        ...
+
+    def key(self, *args: P.args, **kwargs: P.kwargs) -> bytes:
+        """Return the key under which the result for these arguments is stored."""
+        ...
+
+    @overload
+    def __get__(self, instance: None, owner: type) -> Self: ...
+    @overload
+    def __get__(
+        self: AsyncMemoized[Concatenate[Any, Q], R], instance: object, owner: type | None = None
+    ) -> Callable[Q, Coroutine[Any, Any, R]]: ...
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Memoize:
+    """The decorator that a handle's memoize() returns. The fields are that method's arguments."""
+
+    db: AnyHandle
+    ttl: Duration | None
+    ignore: Sequence[str]
+    name: str | None
+    version: int | str
+    value: Any
+    hold: Duration
+    key: Callable[..., object] | None
+
+    def __post_init__(self) -> None:
+        if callable(self.ttl):
+            raise InvalidType("memoize() is called first: write @db.memoize()")
+
+    @overload
+    def __call__(  # type: ignore[overload-overlap]  # a coroutine function is a function, too
+        self, function: Callable[P, Coroutine[Any, Any, R]]
+    ) -> AsyncMemoized[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R]) -> Memoized[P, R]: ...
+    def __call__(self, function: Callable[..., Any]) -> Any:
+        """Return a wrapper that caches the results. Raises InvalidType, InvalidArgument."""
+        ttl_s = None if self.ttl is None else checked_ttl(self.ttl)
+        hold_s = checked_ttl(self.hold, "hold")
+        values = _annotated_codec(function) if self.value is None else value_codec(self.value)
+        keys = Keys(function, self.name, self.version, frozenset(self.ignore), self.key)
+        results = partial(Results, self.db, values=values, ttl_s=ttl_s, hold_s=hold_s)
+        has_coroutine = any(map(iscoroutinefunction, layers_of(function)))
+        if isinstance(self.db, Operations) and not is_awaited(function):
+            run = partial(_run_without_loop, function)
+            calls = _for_threads(self.db, keys, results(run, for_tasks=False))
+            if has_coroutine:
+                for_tasks = _for_tasks(keys, results(function, for_tasks=True))
+                calls = _Calls(*map(_for_either, calls, for_tasks))
+        elif has_coroutine:
+            calls = _for_tasks(keys, results(function, for_tasks=True))
+        else:
+            raise InvalidType("an asynchronous handle memoizes only coroutine functions: async def")
+        wrapper = update_wrapper(calls.call, function)
+        vars(wrapper).update(
+            forget=calls.forget, forget_all=calls.forget_all, key=keys.key, _memo=keys.memo
+        )
+        return wrapper
+
+
+class _Calls(NamedTuple):
+    """A wrapper, and those of its methods that use the store."""
+
+    call: Callable[..., Any]
+    forget: Callable[..., Any]
+    forget_all: Callable[..., Any]
+
+
+def _annotated_codec(function: Callable[..., Any]) -> Codec[Any]:
+    kind = return_type(function)
+    try:
+        return value_codec(kind)
+    except InvalidType as error:
+        raise InvalidType(f'{error}; or pass memoize() a format, such as value="plain"') from None
+
+
+def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return results.call(db, keys.key(*args, **kwargs), args, kwargs)
+
+    def forget(*args: Any, **kwargs: Any) -> bool:
+        return finished(_forget(results, keys, keys.key(*args, **kwargs)))
+
+    def forget_all() -> int:
+        return finished(results.forget_below(keys.all_prefix))
+
+    return _Calls(wrapper, forget, forget_all)
+
+
+def _for_tasks(keys: Keys, results: Results) -> _Calls:
+    async def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return await results.answer(keys.key(*args, **kwargs), args, kwargs)
+
+    async def forget(*args: Any, **kwargs: Any) -> bool:
+        return await _forget(results, keys, keys.key(*args, **kwargs))
+
+    async def forget_all() -> int:
+        return await results.forget_below(keys.all_prefix)
+
+    return _Calls(wrapper, forget, forget_all)
+
+
+def _for_either(
+    for_threads: Callable[..., Any], for_tasks: Callable[..., Any]
+) -> Callable[..., Any]:
+    from asyncio import get_running_loop
+
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        chosen = for_threads
+        with suppress(RuntimeError):
+            get_running_loop()
+            chosen = for_tasks
+        return chosen(*args, **kwargs)
+
+    return wrapper
+
+
+async def _forget(results: Results, keys: Keys, key: bytes) -> bool:
+    prefix = keys.in_any_order(key)
+    return await results.forget(key) if prefix is None else await results.forget_below(prefix) > 0
+
+
+def _run_without_loop(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Call a function for a thread. If it returns an awaitable, run that, unless it has to wait."""
+    made = function(*args, **kwargs)
+    if not (hasattr(made, "__await__") and isawaitable(made)):  # HOT: hasattr() is much faster
+        return made
+    running = made.__await__()
+    try:
+        next(running)
+    except StopIteration as end:
+        return end.value
+    except RuntimeError as error:
+        if "event loop" not in str(error):  # as asyncio says when it finds none
+            raise
+    running.close()
+    decorator = decorator_name(function)
+    source = "the function" if decorator is None else f"the decorator {decorator}"
+    raise InvalidArgument(
+        f"{source} has returned a coroutine, which needs an event loop: memoize an `async def` "
+        "that awaits it"
+    )

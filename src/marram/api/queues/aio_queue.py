@@ -1,0 +1,413 @@
+"""db.queue(): a durable job queue with at-least-once delivery.
+
+put() writes two keys, the job's value and its state, in one batch. That can be the caller's own
+transaction or batch, so that the job exists if and only if the data it belongs to does. All other
+changes are steps (commands/queue_steps.py), each one commit and one round trip. There is no
+background process: take() also requeues the jobs whose lease has expired or whose delay is over.
+
+* A job has one worker at a time. The worker loses the job if it does not renew the lease in time.
+  The store's clock decides that, not the workers' clocks.
+* The oldest ready job is delivered first. While others are ready, a job whose delay or lease has
+  ended is noticed within a second. In transactions (stepping.py) that also holds for a job that is
+  put ahead or retried, and competing workers can be off by a few places.
+* After `attempts` deliveries a job becomes a dead letter, also if its workers crashed. The
+  producer's `attempts` is stored with the job. Only a job that has none gets the worker's.
+* If take() is cancelled while it claims a job, or its reply is lost, the claim is undone.
+
+A delay uses the clock of the process that asks for it; a wrong clock makes the job early or late.
+
+Not here: ending a job (aio_jobs.py), listing jobs (entries.py), and running handlers (workers/).
+Threading: threads or tasks may share a queue. A job is used by one of them at a time.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from math import ceil
+from numbers import Real
+from typing import Any, Final, Generic, Self, TypeVar, overload
+
+from marram.api.codecs.values import Codec, decoded, encoded
+from marram.api.handles.writes import BatchWrites
+from marram.api.queues.aio_jobs import AsyncJob, Terms, delay_ms
+from marram.api.queues.entries import Counts, Entry, read_entries
+from marram.api.queues.ids import new_holder, new_id
+from marram.api.recipes.coroutines import (
+    AnyHandle,
+    Writer,
+    backoff,
+    countdown,
+    done,
+    is_transaction,
+    pause,
+    rows,
+    with_snapshot,
+)
+from marram.api.recipes.leases import checked_ttl
+from marram.api.recipes.stepping import Stepper
+from marram.commands import queue_steps as steps
+from marram.commands.steps import AGAIN, Argument, Step
+from marram.errors import (
+    ConnectionLost,
+    Error,
+    InvalidArgument,
+    InvalidType,
+    NotLeader,
+    OutcomeUnknown,
+)
+from marram.former_names import former_module
+from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed, to_seconds
+from marram.foundation.coding.queue_keys import (
+    STATES,
+    QueueKeys,
+    due_of,
+    first_due_of,
+    id_of,
+    root_of,
+)
+from marram.foundation.env import posix_env
+
+_logger = logging.getLogger("marram.queue")
+
+V = TypeVar("V")
+
+OUTAGE: Final = (ConnectionLost, NotLeader, OutcomeUnknown)
+"""The errors after which a worker waits for its server."""
+
+_ATTEMPTS: Final = 5  # if neither the producer nor the worker gives a number
+_REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
+_UNDECODABLE_DELAY_S: Final = 60.0  # so that its attempts outlast a deployment
+
+
+@former_module
+class AsyncQueue(Generic[V]):
+    """A durable queue of jobs of one type; `async for job in queue` takes them one by one.
+
+    The iteration logs a job that is not of the queue's type, and retries it after a minute or more.
+    """
+
+    def __init__(
+        self,
+        db: AnyHandle,
+        name: str,
+        values: Codec[V],
+        lease: Duration = 30.0,
+        attempts: int | None = None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
+    ) -> None:
+        """Use queue() of a handle."""
+        if not isinstance(name, str):
+            raise InvalidType(f"a queue's name must be a str, not {name!r}")
+        if not name:
+            raise InvalidArgument("a queue's name must not be empty")
+        self.name: str = name
+        """The queue's name."""
+        self._db = db
+        self._values = values
+        self._attempts = _checked_attempts(attempts)
+        self._keys = QueueKeys(root_of(name))
+        self._steps = Stepper(db, self._keys.root)
+        self._terms = Terms(
+            self._steps,
+            self._keys,
+            db._job_steps,
+            name,
+            checked_ttl(lease, "lease"),
+            self._attempts or _ATTEMPTS,
+            None if time_limit is None else checked_ttl(time_limit, "time_limit"),
+            delay_ms(backoff, "backoff") / 1000,
+        )
+        self._lease_ms = check_seconds(lease, "lease")
+        self._requeue_at_ns = 0  # when to check for due jobs, even if others are ready
+
+    async def put(
+        self,
+        value: V,
+        delay: Duration = 0,
+        on: Writer | None = None,
+        *,
+        attempts: int | None = None,
+        unique: str | None = None,
+        ahead: Duration = 0,
+    ) -> str:
+        """Add a job, and return its id.
+
+        delay: the seconds until the job can be taken.
+        on: a transaction or batch; the job is added if and only if that commits.
+        attempts: for this job, in place of the queue's.
+        unique: if the last job that was added with this key is ready or delayed, add none, and
+            return its id. One that is running or dead does not count, and may be retried beside
+            the new one. `on` has to be a transaction then.
+        ahead: order the job as if it had been put so many seconds earlier; negative for later.
+
+        Raises InvalidType if `value` is not of the queue's type.
+        """
+        id_, due_ms, data = self._new_job(value, delay, attempts, unique, ahead)
+        if unique is not None:
+            return (await self._add_unique((id_, due_ms, data), on))[0].decode()
+        job, state = (self._keys.job + id_, data), (self._keys.waiting(id_, due_ms), b"0")
+        if on is None and self._terms.sql is not None:
+            await self._terms.sql.add(*job, *state)
+        else:
+            await self._write([job, state], on)
+        return id_.decode()
+
+    async def put_many(
+        self,
+        values: Iterable[V],
+        delay: Duration = 0,
+        on: Writer | None = None,
+        *,
+        attempts: int | None = None,
+        ahead: Duration = 0,
+    ) -> list[str]:
+        """Add a job for each value, all or none, and return their ids. See put()."""
+        if isinstance(values, str | bytes | dict):
+            raise InvalidType(f"put_many() takes a list of jobs, not a {type(values).__name__}")
+        jobs = [self._new_job(value, delay, attempts, None, ahead) for value in values]
+        pairs = [(self._keys.job + id_, data) for id_, _, data in jobs]
+        await self._write(pairs + [(self._keys.waiting(*job[:2]), b"0") for job in jobs], on)
+        return [job[0].decode() for job in jobs]
+
+    @overload
+    async def take(self) -> AsyncJob[V]: ...
+    @overload
+    async def take(self, timeout_s: Duration | None) -> AsyncJob[V] | None: ...
+    @overload
+    async def take(
+        self, timeout_s: Duration | None = ..., *, timeout: Duration | None
+    ) -> AsyncJob[V] | None: ...
+    async def take(
+        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = None
+    ) -> AsyncJob[V] | None:
+        """Wait for the next job and return it, or return None after `timeout` seconds.
+
+        timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
+
+        While the server is away, this keeps trying. It raises the last error, such as
+        ConnectionLost, only if the server is still away at the timeout.
+
+        Raises WrongType if the job's value is not of the queue's type. That counts as a failed
+        attempt, and the job is returned to the queue as by retry().
+        """
+        found = await self._wait_for(self._claim, renamed("timeout", timeout, None, timeout_s))
+        return await self._deliver(found, False) if found else None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> AsyncJob[V]:
+        while (job := await self._deliver(await self._wait_for(self._claim, None), True)) is None:
+            pass
+        return job
+
+    async def counts(self) -> Counts:
+        """Return the number of jobs in each state, at one point in time.
+
+        Except with the memory engine, the time that this takes grows with the number of jobs.
+        """
+        return Counts(*map(int, await self._steps.run(steps.COUNTS, ())))
+
+    async def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
+        """List up to `limit` jobs without taking them: by state, and in each the oldest first.
+
+        state: list only the "ready", "delayed", "taken" or "dead" jobs. Delayed jobs are in the
+        order in which they are due. A value that is not of the queue's type is an Undecodable.
+        """
+        if state not in (None, *STATES):
+            raise InvalidArgument(f"state is one of {', '.join(STATES)}, not {state!r}")
+        states = STATES if state is None else (state,)
+        look = partial(read_entries, self._keys, self._values, states, limit)
+        return await with_snapshot(self._db, look)
+
+    async def revive(self, job_id: str) -> bool:
+        """Give a dead job one more attempt. Return False if no dead job has this id."""
+        id_ = _checked_id(job_id)
+        return bool(id_ and await self._steps.run(steps.REVIVE, (id_,)))
+
+    async def drop(self, job_id: str) -> bool:
+        """Delete a job in any state. Return False if no job has this id.
+
+        A worker that has the job gets JobLost when it tries to complete it.
+        """
+        id_ = _checked_id(job_id)
+        found = await self._steps.run(steps.DROP, (id_, first_due_of(id_), 0)) if id_ else []
+        while found == [steps.SEARCH]:  # it waits for a retry, at a time that its id does not say
+            delayed = await rows(self._db.scan(self._keys.delayed))
+            due_ms = next((due_of(key) for key, _ in delayed if id_of(key) == id_), 0)
+            found = await self._steps.run(steps.DROP, (id_, due_ms, int(not due_ms)))
+        return bool(found)
+
+    def __repr__(self) -> str:
+        return f"<marram.{type(self).__name__} {self.name!r} of {self._db!r}>"
+
+    def __reduce__(self) -> Any:
+        terms = self._terms
+        options = terms.lease_s, self._attempts, terms.time_limit_s, terms.backoff_s
+        return AsyncQueue, (self._db, self.name, self._values, *options)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Unpickle a queue of 0.4."""
+        names = "_db", "name", "_values", "_lease_s", "_attempts"
+        AsyncQueue.__init__(self, *(state[name] for name in names))
+
+    # -- adding ------------------------------------------------------------------------------------
+
+    def _new_job(
+        self, value: V, delay: Duration, attempts: int | None, unique: str | None, ahead: Duration
+    ) -> tuple[bytes, int, bytes]:
+        """Return a job's id, when it is due or 0, and its bytes. Raises InvalidArgument."""
+        now_ms, wait_ms, ahead_s = (
+            posix_env().wall_ms(),
+            delay_ms(delay),
+            to_seconds(ahead, "ahead"),
+        )
+        if not abs(ahead_s) < 10**9:
+            raise InvalidArgument(f"ahead must be a number of seconds below 10**9, not {ahead!r}")
+        if unique is not None and not isinstance(unique, str):
+            raise InvalidType(f'unique must be a str such as "doc/7", not {unique!r}')
+        attempts = _checked_attempts(attempts) or self._attempts
+        id_ = new_id(max(0, now_ms - int(ahead_s * 1000)), now_ms + wait_ms, unique, attempts)
+        return id_, wait_ms and now_ms + wait_ms, encoded(self._values, value, "job")
+
+    async def _write(self, pairs: list[tuple[bytes, bytes]], on: Writer | None) -> None:
+        if on is None or on is self._db:
+            await done(self._db.put_many(pairs))
+        else:
+            for pair in pairs:
+                await done(on.put(*pair))
+
+    async def _add_unique(self, args: tuple[Argument, ...], on: Writer | None) -> list[bytes]:
+        if on is None or on is self._db:
+            return await self._steps.run(steps.ADD, args)
+        if not is_transaction(on):
+            what = "a batch cannot read the queue" if isinstance(on, BatchWrites) else f"not {on!r}"
+            raise InvalidArgument(f"with unique=, on= needs a transaction: {what}")
+        return await self._steps.run_on(on, steps.ADD, args)
+
+    # -- taking; Worker uses these, too ------------------------------------------------------------
+
+    async def _wait_for(
+        self,
+        attempt: Callable[[float], Awaitable[list[bytes]]],
+        timeout: Duration | None,
+        *,
+        is_patient: bool = True,
+    ) -> list[bytes]:
+        """Return the first reply of attempt(wait_s) that has something; [] after the timeout.
+
+        The first attempt does not wait, because a call that may wait needs a connection of its own.
+
+        is_patient: whether to log an outage and wait for its end, instead of raising it.
+        """
+        time_left, wait_s = countdown(timeout), 0.0
+        pause_s: Callable[[], float] | None = None
+        while True:
+            try:
+                if posix_env().monotonic_ns() >= self._requeue_at_ns:
+                    await self._requeue()
+                found = await attempt(wait_s)
+            except OUTAGE as error:
+                if not is_patient or time_left() <= 0:
+                    raise
+                if pause_s is None:
+                    _logger.warning("the queue %r waits for its server: %s", self.name, error)
+                    pause_s = outage_pauses()
+                await pause(self._db, max(0, min(time_left(), pause_s())))
+                wait_s = 0
+                continue
+            if found == [AGAIN]:
+                self._requeue_at_ns, wait_s = 0, 0
+            elif found or not (wait_s or time_left() > 0):
+                return found
+            else:  # after the timeout, a last attempt finds what became due during the wait
+                wait_s = max(0, min(time_left(), max(1.0, self._terms.lease_s / 3)))
+
+    async def _requeue(self) -> None:
+        """Make the jobs ready whose lease has expired, and some whose delay is over."""
+        started_ns, start = posix_env().monotonic_ns(), b""
+        while True:
+            start, is_more_due = await self._steps.run(steps.REQUEUE, (self._terms.attempts, start))
+            if not start:
+                break
+        self._steps.first = b""
+        self._requeue_at_ns = 0 if is_more_due else started_ns + _REQUEUE_NS
+
+    async def _claim(self, wait_s: float, is_alone: bool = True) -> list[bytes]:
+        """Return the reply of the step take()."""
+        return await self._claiming(steps.TAKE, (), is_alone, wait_s)
+
+    async def _claiming(
+        self, step: Step, before: tuple[Argument, ...], is_alone: bool, wait_s: float = 0
+    ) -> list[bytes]:
+        """Run a step that may claim a job, and undo that if its outcome is not known."""
+        holder, sql = new_holder(), self._terms.sql
+        try:
+            if sql is not None:
+                lease = b"%s %d" % (holder, posix_env().wall_ms())
+                if claimed := await sql.claim(self._keys, self._steps.first, lease, self._lease_ms):
+                    self._steps.first = claimed[0]
+                    return [claimed[0], b"1", claimed[1]]
+            args = *before, holder, self._lease_ms, int(is_alone)
+            return await self._steps.run(step, args, wait_s)
+        except BaseException as error:
+            if isinstance(error, OutcomeUnknown) or not isinstance(error, Error):
+                with suppress(Error):  # otherwise the lease expires
+                    await self._steps.run_pages(steps.UNTAKE, holder)
+            raise
+
+    async def _done_and_claim(self, job: AsyncJob[V], is_alone: bool) -> list[bytes]:
+        """Complete a job. If it can be done in the same step, also claim one. Raises JobLost."""
+        if self._terms.sql is not None or posix_env().monotonic_ns() >= self._requeue_at_ns:
+            await job.done()
+            return []
+        found = await self._claiming(steps.DONE_AND_TAKE, (job._id, job.attempt), is_alone)
+        job._ended(found)
+        return found[1:]
+
+    async def _deliver(self, claimed: list[bytes], skips: bool) -> AsyncJob[V] | None:
+        """Return the job that a step has claimed.
+
+        skips: if it cannot be decoded, log that and return None, instead of raising WrongType.
+        """
+        id_, state, data = claimed
+        job: AsyncJob[V] = AsyncJob(self._terms, id_, state)
+        try:
+            job.value = decoded(self._values, data, job.id)
+        except Exception as error:  # a program's own codec may raise anything
+            if not skips:
+                await job.retry(reason=str(error))
+                raise
+            reason = f"cannot be decoded: {error.__cause__ or error}"
+            _logger.error("job %s of the queue %r %s", job.id, self.name, reason)
+            with suppress(Error):  # otherwise the lease expires
+                await job.retry(max(_UNDECODABLE_DELAY_S, job._backoff_s()), reason)
+            return None
+        job.keep(self._terms.lease_s)
+        return job
+
+
+def outage_pauses() -> Callable[[], float]:
+    """Return a function that gives the pauses between the attempts to reach a server."""
+    return backoff(0.05, 2.0)
+
+
+def _checked_attempts(attempts: int | None) -> int | None:
+    """Return a number of attempts as an int; infinity becomes a number that is never reached."""
+    if attempts is None:
+        return None
+    if not isinstance(attempts, int | float | Real) or not attempts >= 1:
+        raise InvalidArgument(f"attempts must be a number, at least 1, not {attempts!r}")
+    return ceil(min(attempts, steps.UNLIMITED))
+
+
+def _checked_id(job_id: str) -> bytes:
+    """Return a job's id as it is stored; b"" if no job can have it."""
+    if not isinstance(job_id, str):
+        raise InvalidType(f"a job's id must be a str, not {job_id!r}")
+    id_ = job_id.encode("utf-8", "replace")
+    return id_ if len(id_) <= steps.ID_BYTES else b""

@@ -1,0 +1,37 @@
+"""What a client puts into a queue's keys: a new job's id, and a worker's name for its lease.
+
+Not here: the layout (foundation/coding/queue_keys.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from itertools import count
+from typing import Final
+
+from marram.foundation.env import posix_env
+
+_numbers: Final = count()
+_HOST: Final = posix_env().hostname().encode("utf-8", "replace")[:255]
+
+
+def new_id(time_ms: int, due_ms: int, unique: str | None, attempts: int | None) -> bytes:
+    """Return a job id that no other job has.
+
+    time_ms: its place in the order of the queue. due_ms: when it is first due.
+    """
+    random = posix_env().random_bytes(6).hex().encode()
+    id_ = b"%015d-%06d-%s" % (time_ms, next(_numbers) % 10**6, random)
+    if due_ms != time_ms:
+        id_ += b"-o%d" % (due_ms - time_ms)
+    if unique is not None:
+        digest = blake2b(unique.encode("utf-8", "surrogatepass"), digest_size=16)
+        id_ += b"-u" + digest.hexdigest().encode()
+    return id_ if attempts is None else b"%s-x%d" % (id_, attempts)  # last, where 0.4 reads it
+
+
+def new_holder() -> bytes:
+    """Return the name of one claim: a random id, by which it can be undone, and this process."""
+    env = posix_env()
+    return b"%s %s:%d" % (env.random_bytes(8).hex().encode(), _HOST, env.pid())

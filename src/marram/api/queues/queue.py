@@ -1,0 +1,233 @@
+"""Queue and Job, for threads. They run the coroutines of their asyncio twins without an event loop.
+
+Not here: how the queue works (aio_queue.py, aio_jobs.py).
+Threading: a queue from any thread; a job by one thread at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Generic, Self, TypeVar, overload
+
+from marram.api.codecs.values import Codec
+from marram.api.handles.operations import Operations
+from marram.api.queues.aio_jobs import AsyncJob
+from marram.api.queues.aio_queue import AsyncQueue
+from marram.api.queues.entries import Counts, Entry
+from marram.api.recipes.coroutines import AnyTransaction, Writer, finished
+from marram.former_names import former_module
+from marram.foundation.arguments import NOT_GIVEN, Duration
+
+V = TypeVar("V")
+
+
+@former_module
+class Queue(Generic[V]):
+    """A durable queue of jobs of one type; `for job in queue` takes them one by one.
+
+    The iteration logs a job that is not of the queue's type, and retries it after a minute or more.
+    """
+
+    __slots__ = ("_waited",)
+
+    def __init__(
+        self,
+        db: Operations,
+        name: str,
+        values: Codec[V],
+        lease: Duration,
+        attempts: int | None,
+        time_limit: Duration | None = None,
+        backoff: Duration = 1.0,
+    ) -> None:
+        """Use queue() of a handle."""
+        self._waited = AsyncQueue(db, name, values, lease, attempts, time_limit, backoff)
+
+    @property
+    def name(self) -> str:
+        """The queue's name."""
+        return self._waited.name
+
+    def put(
+        self,
+        value: V,
+        delay: Duration = 0,
+        on: Writer | None = None,
+        *,
+        attempts: int | None = None,
+        unique: str | None = None,
+        ahead: Duration = 0,
+    ) -> str:
+        """Add a job, and return its id.
+
+        delay: the seconds until the job can be taken.
+        on: a transaction or batch; the job is added if and only if that commits.
+        attempts: for this job, in place of the queue's.
+        unique: if a ready or delayed job has this key, add none, and return the id of that one. A
+            job that is running or dead does not count. `on` has to be a transaction then.
+        ahead: order the job as if it had been put so many seconds earlier; negative for later.
+
+        Raises InvalidType if `value` is not of the queue's type.
+        """
+        putting = self._waited.put(value, delay, on, attempts=attempts, unique=unique, ahead=ahead)
+        return finished(putting)
+
+    def put_many(
+        self,
+        values: Iterable[V],
+        delay: Duration = 0,
+        on: Writer | None = None,
+        *,
+        attempts: int | None = None,
+        ahead: Duration = 0,
+    ) -> list[str]:
+        """Add a job for each value, all or none, and return their ids. See put()."""
+        putting = self._waited.put_many(values, delay, on, attempts=attempts, ahead=ahead)
+        return finished(putting)
+
+    @overload
+    def take(self) -> Job[V]: ...
+
+    @overload
+    def take(self, timeout_s: Duration | None) -> Job[V] | None: ...
+
+    @overload
+    def take(
+        self, timeout_s: Duration | None = ..., *, timeout: Duration | None
+    ) -> Job[V] | None: ...
+
+    def take(
+        self, timeout_s: Duration | None = NOT_GIVEN, *, timeout: Duration | None = None
+    ) -> Job[V] | None:
+        """Wait for the next job and return it, or return None after `timeout` seconds.
+
+        timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
+
+        While the server is away, this keeps trying. It raises the last error, such as
+        ConnectionLost, only if the server is still away at the timeout.
+
+        Raises WrongType if the job's value is not of the queue's type. That counts as a failed
+        attempt, and the job is returned to the queue as by retry().
+        """
+        found = finished(self._waited.take(timeout_s, timeout=timeout))
+        return None if found is None else Job(found)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Job[V]:
+        return Job(finished(self._waited.__anext__()))
+
+    def counts(self) -> Counts:
+        """Return the number of jobs in each state, at one point in time.
+
+        Except with the memory engine, the time that this takes grows with the number of jobs.
+        """
+        return finished(self._waited.counts())
+
+    def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
+        """List up to `limit` jobs without taking them: by state, and in each the oldest first.
+
+        state: list only the "ready", "delayed", "taken" or "dead" jobs. Delayed jobs are in the
+        order in which they are due. A value that is not of the queue's type is an Undecodable.
+        """
+        return finished(self._waited.entries(state, limit))
+
+    def revive(self, job_id: str) -> bool:
+        """Give a dead job one more attempt. Return False if no dead job has this id."""
+        return finished(self._waited.revive(job_id))
+
+    def drop(self, job_id: str) -> bool:
+        """Delete a job in any state. Return False if no job has this id.
+
+        A worker that has the job gets JobLost when it tries to complete it.
+        """
+        return finished(self._waited.drop(job_id))
+
+    def __repr__(self) -> str:
+        return repr(self._waited).replace("Async", "", 1)
+
+
+@former_module
+class Job(Generic[V]):
+    """A taken job. `with job` calls done() at the end, or retry() after an exception.
+
+    If the block is left by KeyboardInterrupt or SystemExit, it calls release() instead; but only
+    ten times for each job, and not after the job's time limit.
+    """
+
+    __slots__ = ("_waited",)
+
+    def __init__(self, waited: AsyncJob[V]) -> None:
+        """Use take() of a queue."""
+        self._waited = waited
+
+    @property
+    def value(self) -> V:
+        """The value that was passed to put()."""
+        return self._waited.value
+
+    @property
+    def attempt(self) -> int:
+        """1 for the first delivery, and higher for each later one; usable as a fencing token."""
+        return self._waited.attempt
+
+    @property
+    def id(self) -> str:
+        """The id that put() returned."""
+        return self._waited.id
+
+    @property
+    def releases(self) -> int:
+        """How many of the earlier deliveries were released, and so have used no attempt."""
+        return self._waited.releases
+
+    @property
+    def should_stop(self) -> bool:
+        """Whether the job is past its time limit, or its Worker is stopping."""
+        return self._waited.should_stop
+
+    def done(self, on: AnyTransaction | None = None) -> None:
+        """Complete the job, which deletes it from the queue.
+
+        on: a transaction; the job is completed if and only if that commits. A batch won't do.
+
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
+        """
+        finished(self._waited.done(on))
+
+    def retry(self, delay: Duration | None = None, reason: str = "") -> None:
+        """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
+
+        delay: the seconds until it can be taken again. None starts with the queue's `backoff`, and
+            doubles it with each attempt, up to an hour.
+        reason: why it failed, as shown by the queue's entries().
+
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
+        """
+        finished(self._waited.retry(delay, reason))
+
+    def release(self, delay: Duration = 0) -> None:
+        """Return the job to the queue without using an attempt.
+
+        delay: the seconds until it can be taken again.
+
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
+        """
+        finished(self._waited.release(delay))
+
+    def renew(self) -> None:
+        """Extend the lease to its full length from now. Raises JobLost if it has been lost."""
+        finished(self._waited.renew())
+
+    def __enter__(self) -> Self:
+        finished(self._waited.__aenter__())
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, *_: object
+    ) -> None:
+        finished(self._waited.__aexit__(kind, error, *_))
+
+    def __repr__(self) -> str:
+        return repr(self._waited).replace("Async", "", 1)

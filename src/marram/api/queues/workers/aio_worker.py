@@ -1,0 +1,158 @@
+"""AsyncWorker: runs the jobs of queues as tasks. Each handler is a task of its own.
+
+At a time limit, and when the grace period of a stop is over, the handler is cancelled.
+
+Not here: the logic (run.py).
+Threading: the event loop of its queues; stop() from any thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from datetime import tzinfo
+from inspect import isawaitable
+from types import CoroutineType, FrameType
+from typing import Any, Final, TypeVar
+
+from marram.api.queues.aio_jobs import AsyncJob
+from marram.api.queues.aio_queue import AsyncQueue
+from marram.api.queues.queue import Queue
+from marram.api.queues.workers.plan import Plan, Route
+from marram.api.queues.workers.run import Run, Shell, Slot
+from marram.api.queues.workers.schedules import Schedule, times_of
+from marram.errors import InvalidType
+from marram.former_names import former_module
+from marram.foundation.arguments import Duration
+from marram.foundation.env.forks import exit_child, fork_count
+
+T = TypeVar("T")
+
+_CLEAN_UP_S: Final = 1.0  # for the `finally` blocks of handlers that a stop has cancelled
+
+
+@former_module
+class AsyncWorker:
+    """Takes the jobs of queues, and awaits `handler(job)` for each in a task. See Worker.
+
+    A handler that is past its time limit is cancelled, and its attempt fails.
+    """
+
+    def __init__(
+        self,
+        handlers: Mapping[AsyncQueue[Any], Callable[[AsyncJob[Any]], Awaitable[object]]],
+        *,
+        concurrency: int = 1,
+        grace: Duration = 25.0,
+    ) -> None:
+        """handlers: a coroutine function for each queue, as in `AsyncWorker({mails: send})`.
+
+        concurrency: how many jobs run at once.
+        grace: the seconds that a running job gets after a stop, or after its time limit.
+        """
+        if not isinstance(handlers, Mapping):
+            raise InvalidType(f"give a handler for each queue, as in {{mails: send}}: {handlers!r}")
+        routes = [Route(_checked(each), handler) for each, handler in handlers.items()]
+        self._plan = Plan(routes, concurrency, grace)
+
+    def schedule(
+        self,
+        queue: AsyncQueue[T],
+        name: str,
+        value: T,
+        *,
+        every: Duration | None = None,
+        cron: str | None = None,
+        zone: str | tzinfo = "UTC",
+    ) -> None:
+        """Put a job with `value` periodically; see Worker.schedule()."""
+        self._plan.add(Schedule(_checked(queue), name, value, times_of(every, cron, zone)))
+
+    async def run(self, *, until_empty: bool = False, signals: bool = True) -> None:
+        """Run jobs until stop(), SIGTERM or Ctrl-C; see Worker.run().
+
+        Inside a web server, which has its own signal handlers, give signals=False. If this is
+        cancelled, it cancels the handlers at once, and releases their jobs.
+        """
+        with self._plan.running(signals):
+            await Run(self._plan, _Tasks(), until_empty).run()
+
+    def stop(self) -> None:
+        """Claim no more jobs, and set `should_stop` of those that run. It does not wait.
+
+        run() returns when they have ended, or after `grace` seconds. It then cancels the other
+        handlers, and releases their jobs.
+        """
+        self._plan.stop()
+
+
+def _checked(given: AsyncQueue[T]) -> AsyncQueue[T]:
+    if isinstance(given, Queue):
+        raise InvalidType(f"the queue {given.name!r} is for threads: use marram.Worker")
+    if not isinstance(given, AsyncQueue):
+        raise InvalidType(f"a worker needs what db.queue() returns, not {given!r:.60}")
+    return given
+
+
+class _Tasks(Shell):
+    """The Shell for an event loop."""
+
+    def __init__(self) -> None:
+        self._own: list[asyncio.Future[None]] = []
+        self._handlers: set[asyncio.Task[BaseException | None]] = set()
+
+    def start(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
+        self._own.append(asyncio.ensure_future(work()))
+
+    def inbox(self) -> asyncio.Queue[Any]:
+        return asyncio.Queue()
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def call(self, slot: Slot, route: Route, job: AsyncJob[Any]) -> BaseException | None:
+        slot.runner = task = asyncio.create_task(_outcome(route, job))
+        self._handlers.add(task)
+        task.add_done_callback(self._handlers.discard)
+        await asyncio.wait([task])  # which, if it is cancelled, does not wait for the handler
+        return asyncio.CancelledError() if task.cancelled() else task.result()
+
+    def interrupt(self, slot: Slot) -> None:
+        assert isinstance(slot.runner, asyncio.Task)
+        slot.runner.cancel()
+
+    def stack_of(self, slot: Slot) -> str:
+        assert isinstance(slot.runner, asyncio.Task)
+        frames = _frames_of(slot.runner.get_coro())
+        return "".join(traceback.StackSummary.extract(frames).format())
+
+    async def finish(self) -> None:
+        for task in self._own:
+            task.cancel()
+        tasks: list[asyncio.Future[Any]] = [*self._own, *self._handlers]
+        await asyncio.wait(tasks, timeout=_CLEAN_UP_S)
+
+
+async def _outcome(route: Route, job: AsyncJob[Any]) -> BaseException | None:
+    """Await a handler, and return what it raises. SystemExit would otherwise end the loop."""
+    forks, failure = fork_count(), None
+    try:
+        result = route.handler(job)
+        if not isawaitable(result):
+            raise InvalidType("the handler is no coroutine function: use marram.Worker")
+        await result
+    except KeyboardInterrupt:  # a signal handler of the program's has raised it here
+        raise
+    except BaseException as error:
+        failure = error
+    if fork_count() != forks:
+        exit_child(failure)
+    return failure
+
+
+def _frames_of(awaited: object) -> Iterator[tuple[FrameType, int]]:
+    """Yield the frames of a coroutine that is suspended, and of those that it awaits."""
+    while isinstance(awaited, CoroutineType) and awaited.cr_frame is not None:
+        yield awaited.cr_frame, awaited.cr_frame.f_lineno
+        awaited = awaited.cr_await

@@ -1,0 +1,12 @@
+"""typed(): a view of the keys below a prefix, with typed keys and values, on any handle.
+
+coding.py       what a view contains; encodes arguments and decodes results
+aio_view.py     AsyncTypedDB, the view for asyncio
+view.py         TypedDB, the view for threads, which is a mapping
+aio_methods.py  most methods of both
+methods.py      its generated twin for threads
+aio_scans.py    their scans, which leave out marram's own keys
+scans.py        its generated twin for threads
+watch.py        the change feed of a view
+sampling.py     the random choice of sample()
+"""

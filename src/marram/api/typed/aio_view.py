@@ -1,0 +1,209 @@
+"""Typed views for asyncio: the keys below a prefix, with typed keys and values.
+
+    AsyncTypedDB     a view of a handle
+    AsyncTypedPart   a view of a transaction, snapshot or batch: view.on(transaction)
+
+A method is awaited exactly if the same method of the handle, transaction or batch is.
+
+Not here: most methods of AsyncTypedDB (aio_methods.py), and the encoding (coding.py).
+Threading: as the handle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator, Mapping
+from itertools import count
+from operator import itemgetter
+from typing import Any, Generic, Literal, Protocol, Self, TypeVar, overload
+
+from marram.api.handles.aio_operations import AsyncOperations
+from marram.api.handles.aio_operators import WithoutSubscripts
+from marram.api.handles.aio_readers import AsyncBatch, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.scans import AsyncChunks
+from marram.api.typed.aio_methods import AsyncTypedMethods
+from marram.api.typed.aio_scans import async_chunks_of
+from marram.api.typed.coding import (
+    Bound,
+    K,
+    Pair,
+    TypedBase,
+    V,
+    Writes,
+)
+from marram.former_names import former_module
+from marram.foundation.arguments import Duration
+
+D = TypeVar("D")
+T = TypeVar("T")
+
+
+class Decoded(Generic[T]):
+    """An asynchronous scan whose chunks are decoded. Dropping it releases the scan."""
+
+    __slots__ = ("_chunks", "_read", "_rows")
+
+    def __init__(
+        self, chunks: AsyncIterator[list[Pair]], read: Callable[[list[Pair]], Iterable[T]]
+    ) -> None:
+        self._chunks = chunks
+        self._read = read
+        self._rows: Iterator[T] = iter(())
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        while True:
+            for row in self._rows:
+                return row
+            self._rows = iter(self._read(await anext(self._chunks)))
+
+
+class _Part(Writes, Protocol):
+    """A handle or a transaction. A snapshot has only the reads, and a batch only the writes."""
+
+    async def get(self, key: bytes, /) -> bytes | None: ...
+
+    async def contains(self, key: bytes, /) -> bool: ...
+
+    def scan_chunks(
+        self,
+        prefix: bytes,
+        start: bytes | None,
+        stop: bytes | None,
+        reverse: bool,
+        limit: int | None,
+        /,
+    ) -> AsyncChunks: ...
+
+    def _key_chunks(
+        self,
+        prefix: bytes,
+        start: bytes | None,
+        stop: bytes | None,
+        reverse: bool,
+        limit: int | None,
+        /,
+    ) -> AsyncChunks: ...
+
+
+class _AsyncReads(TypedBase[K, V], WithoutSubscripts):
+    """The reads that the views of handles, transactions and snapshots share."""
+
+    __slots__ = ()
+    _db: _Part
+
+    @overload
+    async def get(self, key: K) -> V | None: ...
+    @overload
+    async def get(self, key: K, default: V) -> V: ...
+    @overload
+    async def get(self, key: K, default: D) -> V | D: ...
+    async def get(self, key: K, default: Any = None) -> Any:
+        """Return the value of `key`, or `default` if the key does not exist."""
+        return self._value(key, await self._db.get(self._key_to_read(key)), default)
+
+    async def contains(self, key: K) -> bool:
+        """Return whether `key` exists."""
+        return await self._db.contains(self._key_to_read(key))
+
+    @overload
+    def scan(
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: Literal[False] = False,
+    ) -> Decoded[tuple[K, V]]: ...
+    @overload
+    def scan(
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: Literal[True],
+    ) -> Decoded[K]: ...
+    def scan(
+        self,
+        prefix: Any = None,
+        start: Bound[K] = None,
+        stop: Bound[K] = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        *,
+        keys_only: bool = False,
+    ) -> Decoded[Any]:
+        """`async for key, value in view.scan()`: the pairs with start <= key < stop, in key order.
+
+        prefix: only keys that start with it. For str and bytes keys it is their first characters;
+            for tuple keys, a tuple of their first items.
+        start, stop: keys, or the first items of tuple keys.
+        keys_only: yield only the keys, and don't read the values.
+        """
+        scan = self._db._key_chunks if keys_only else self._db.scan_chunks
+        chunks = async_chunks_of(self, scan, self._range(prefix, start, stop), reverse, limit)
+        return Decoded(chunks, self._read_keys if keys_only else self._pair_reader())
+
+    def keys(self) -> Decoded[K]:
+        """`async for key in view.keys()`: the keys in order."""
+        return self.scan(keys_only=True)
+
+    def items(self) -> Decoded[tuple[K, V]]:
+        """`async for key, value in view.items()`: the pairs in key order."""
+        return self.scan()
+
+    def values(self) -> Decoded[V]:
+        """`async for value in view.values()`: the values in key order."""
+        chunks = async_chunks_of(self, self._db.scan_chunks, (self._prefix, None, None))
+        read = self._pair_reader()
+        return Decoded(chunks, lambda chunk: map(itemgetter(1), read(chunk)))
+
+    def __aiter__(self) -> Decoded[K]:
+        """Iterate over the keys in order."""
+        return self.keys()
+
+
+class AsyncTypedPart(_AsyncReads[K, V]):
+    """A typed view of an asynchronous transaction, snapshot or batch. Writes are not awaited."""
+
+    __slots__ = ()
+
+    def put(self, key: K, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
+        """Set `key` to `value` when the transaction or batch commits; see AsyncTypedDB.put()."""
+        self._put(key, value, ttl, keep_ttl)
+
+    def delete(self, key: K) -> None:
+        """Remove `key` when the transaction or batch commits."""
+        self._db.delete(self._key_to_write(key))
+
+
+@former_module
+class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
+    """A typed view of an asynchronous handle."""
+
+    __slots__ = ()
+    _db: AsyncOperations
+
+    def on(
+        self, part: AsyncTransaction | AsyncSnapshot | AsyncBatch | AsyncOperations
+    ) -> AsyncTypedPart[K, V]:
+        """Return this view on a transaction, snapshot or batch of the same handle."""
+        return AsyncTypedPart(part, self._keys, self._values, self._prefix)  # type: ignore[arg-type]  # see _Part
+
+    async def load(
+        self,
+        items: Mapping[K, V] | Iterable[tuple[K, V]] | AsyncIterable[tuple[K, V]],
+        ttl: Duration | None = None,
+    ) -> int:
+        """Store any number of pairs in bounded memory, but not atomically; return how many."""
+        if isinstance(items, AsyncIterable):
+            numbers = count(1)
+            pairs = (self._pair(item, next(numbers)) async for item in items)
+            return await self._db.load(pairs, ttl)
+        return await self._db.load(self._pairs(items), ttl)

@@ -1,0 +1,301 @@
+"""What all typed views share: encoding the arguments of a call, and decoding its result.
+
+* A view has the keys below its prefix whose values are strings. Hashes, lists and other collections
+  are not part of it: it does not list, count, report or clear them.
+* The keys of locks, memoized results and queues belong to no view, unless its prefix begins with
+  one of OWN_PREFIXES. For other views they are missing, and writing to them is refused.
+* Stored bytes that are not of the view's types raise WrongType, which names the key. They are never
+  skipped silently. A scan raises it when it gets to that row.
+
+Not here: the methods that call a handle (aio_view.py, view.py), and the encodings of keys
+(codecs/keys.py) and of values (codecs/values.py).
+Threading: a view has no state of its own, so any thread may use it, and it is cheap to create many.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import chain, count
+from numbers import Number
+from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
+
+from marram.api.codecs.columns import column_of
+from marram.api.codecs.keys import KeyCodec, key_codec
+from marram.api.codecs.values import (
+    REFUSALS,
+    Codec,
+    KindCodec,
+    decoded,
+    decoded_many,
+    encoded,
+    value_codec,
+)
+from marram.api.handles.writes import BatchWrites
+from marram.errors import InvalidArgument, InvalidType, ServerError
+from marram.former_names import former_module
+from marram.foundation.arguments import Duration, items_of, not_a_pair
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.coding.event import Event
+from marram.foundation.coding.prefix import after_prefix, prefix_range
+from marram.foundation.knobs import knob
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+Pair = tuple[bytes, bytes]
+Range = tuple[bytes, bytes | None]
+Bounds = tuple[bytes, bytes | None, bytes | None]
+"""The arguments prefix, start and stop of a handle's scan."""
+Bound: TypeAlias = K | tuple[Any, ...] | None
+"""The start or stop of a range: a key, the first items of a tuple key, or None for no bound."""
+
+OWN_PREFIXES: Final = (b"marram-locks/", b"marram-memo/", b"marram-queues/")
+"""What marram's own keys begin with, in order."""
+
+_OWN_RANGES: Final = [(prefix, after_prefix(prefix) or b"") for prefix in OWN_PREFIXES]
+_NO_KEY: Final = b""  # no store has it
+
+GAPS_MAX: Final = knob("typed.coding.gaps_max", 100)
+"""clear() deletes the ranges between at most this many collections; if there are more, each key."""
+
+
+@former_module
+@dataclass(frozen=True)
+class TypedEvent(Generic[K, V]):
+    """One change of a typed view.
+
+    kind: "put", "delete", "expire" (a new time to live), "patch" (a part of the value was
+    overwritten), or "delete_range" (clear(), or the start of an initial copy).
+    key: None for "delete_range". value: the new value for "put"; else None.
+    position: pass it to watch(after=...) to resume after this event.
+    raw: the store's Event, with `is_expired`, `deadline_ms`, and the bounds of a deleted range.
+    """
+
+    kind: str
+    key: K | None
+    value: V | None
+    position: str
+    raw: Event
+
+
+class Writes(Protocol):
+    """What every view may call on its handle, transaction or batch."""
+
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
+    ) -> object: ...
+
+    def delete(self, key: bytes, /) -> object: ...
+
+
+class TypedBase(Generic[K, V]):
+    """The base of all views: a handle (or transaction, snapshot, batch), codecs and a prefix.
+
+    Each subclass declares what more it needs of `_db`.
+    """
+
+    __slots__ = ("_db", "_keys", "_prefix", "_values")
+
+    def __init__(self, db: Writes, keys: Codec[K], values: Codec[V], prefix: bytes) -> None:
+        """Use typed() of a handle."""
+        self._db = db
+        self._keys = keys
+        self._values = values
+        self._prefix = prefix
+
+    def key(self, key: K) -> bytes:
+        """Return `key` as it is stored, including the view's prefix. Raises InvalidType."""
+        return self._prefix + encoded(self._keys, key, "key")
+
+    # -- arguments ---------------------------------------------------------------------------------
+
+    def _key_to_read(self, key: K) -> bytes:
+        stored = self._prefix + encoded(self._keys, key, "key")
+        return _NO_KEY if self._hides(stored) else stored
+
+    def _key_to_write(self, key: K) -> bytes:
+        stored = self._prefix + encoded(self._keys, key, "key")
+        if self._hides(stored):
+            raise InvalidArgument(
+                f"{stored!r} is among marram's own keys, which this view cannot change: "
+                "give the view a prefix of its own"
+            )
+        return stored
+
+    def _hides(self, stored: bytes) -> bool:
+        return stored.startswith(OWN_PREFIXES) and not self._prefix.startswith(OWN_PREFIXES)
+
+    def _hidden_in(self, bounds: Bounds) -> list[tuple[bytes, bytes]]:
+        """Return the ranges of marram's own keys that a scan would meet, and has to leave out."""
+        if self._prefix.startswith(OWN_PREFIXES):
+            return []
+        low, high = prefix_range(*bounds)
+        return [own for own in _OWN_RANGES if low < own[1] and (high is None or own[0] < high)]
+
+    def _data(self, value: V) -> bytes:
+        return encoded(self._values, value, "value")
+
+    def _pair(self, item: tuple[K, V], number: int) -> Pair:
+        """Encode the item of that number, counted from 1."""
+        try:
+            key, value = item
+        except (TypeError, ValueError):
+            raise not_a_pair(item, number) from None
+        return self._key_to_write(key), encoded(self._values, value, "value")
+
+    def _pairs(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> Iterator[Pair]:
+        # Not only a Mapping has items(): so does a Series of pandas.
+        pairs = items_of(items.items() if hasattr(items, "items") else items)
+        return map(self._pair, pairs, count(1))
+
+    def _put(self, key: K, value: V, ttl: Duration | None, keep_ttl: bool) -> None:
+        """Call a put() that is not awaited. That of a batch has no `keep_ttl`."""
+        if not keep_ttl:
+            self._db.put(self._key_to_write(key), self._data(value), ttl)
+        elif isinstance(self._db, BatchWrites):
+            raise InvalidArgument("keep_ttl needs a transaction: a batch cannot read the key")
+        else:
+            self._db.put(self._key_to_write(key), self._data(value), ttl, keep_ttl=True)
+
+    def _has_values_of(self, kind: type) -> bool:
+        return isinstance(self._values, KindCodec) and self._values.kind is kind
+
+    def _sum(self, key: K, data: bytes | None, by: Any) -> bytes:
+        """Return a stored number plus `by`, encoded. Raises InvalidType, WrongType."""
+        if isinstance(by, bool) or not isinstance(by, Number):
+            raise InvalidType(f"by is of type {type(by).__name__}; give a number")
+        is_decimal = self._has_values_of(Decimal)
+        number = self._value(key, data, Decimal(0) if is_decimal else 0)
+        try:
+            return self._data(number + by)
+        except TypeError as error:
+            raise InvalidType(f"{by!r} cannot be added to {key!r}: {error}") from None
+
+    def _begin(self, prefix: Any) -> bytes:
+        """Return what the stored keys with this prefix start with."""
+        if prefix is None:
+            return self._prefix
+        if not isinstance(self._keys, KeyCodec):
+            raise InvalidArgument("keys of this codec have no prefixes; give start= and stop=")
+        return self._prefix + self._keys.begin(prefix)
+
+    def _bound(self, key: Any) -> bytes | None:
+        if key is None:
+            return None
+        if isinstance(self._keys, KeyCodec) and self._keys.is_beginning(key):
+            return self._begin(key)
+        return self.key(key)
+
+    def _range(self, prefix: Any, start: Any, stop: Any) -> Bounds:
+        return self._begin(prefix), self._bound(start), self._bound(stop)
+
+    # -- results -----------------------------------------------------------------------------------
+
+    def _value(self, key: K, data: bytes | None, default: Any = None) -> Any:
+        return default if data is None else decoded(self._values, data, key)
+
+    def _read_key(self, data: bytes) -> K:
+        key: K = decoded(self._keys, data[len(self._prefix) :], data)
+        return key
+
+    def _read_pair(self, pair: Pair) -> tuple[K, V]:
+        return self._read_key(pair[0]), decoded(self._values, pair[1], pair[0])
+
+    def _read_keys(self, chunk: list[Pair]) -> Iterable[K]:
+        """Decode the keys of a scan's chunk."""
+        try:
+            return self._key_column(chunk)
+        except REFUSALS:
+            return (self._read_key(key) for key, _ in chunk)
+
+    def _pair_reader(self) -> Callable[[list[Pair]], Iterable[tuple[K, V]]]:
+        """Return _read_pairs() for one scan. The first row comes apart: many take only that."""
+        chunk_numbers = count()
+
+        def read(chunk: list[Pair]) -> Iterable[tuple[K, V]]:
+            if next(chunk_numbers):
+                return self._read_pairs(chunk)
+            return chain.from_iterable(map(self._read_pairs, (chunk[:1], chunk[1:])))
+
+        return read
+
+    def _read_pairs(self, chunk: list[Pair]) -> Iterable[tuple[K, V]]:
+        # HOT: benchmarks/typed_views.py. All keys, then all values, takes a fifth of the time.
+        if not chunk:
+            return ()
+        try:
+            values = decoded_many(self._values, column_of(chunk, 1))
+            return zip(self._key_column(chunk), values, strict=True)
+        except REFUSALS:
+            return map(self._read_pair, chunk)
+
+    def _key_column(self, chunk: list[Pair]) -> Iterable[K]:
+        keys, size = column_of(chunk, 0), len(self._prefix)
+        if isinstance(self._keys, KeyCodec):
+            return self._keys.decode_all(keys, size)
+        return decoded_many(self._keys, [key[size:] for key in keys])
+
+    def _read_event(self, event: Event) -> TypedEvent[K, V] | None:
+        """Decode an event; None if it is about a collection, or about marram's own keys."""
+        if event.kind != "delete_range":
+            if self._hides(event.key):
+                return None
+        elif not gaps(bounds := (b"", event.key, event.value), self._hidden_in(bounds)):
+            return None
+        key = value = None
+        if event.kind == "put" and event.type == "string":
+            key, value = self._read_pair((event.key, event.value or b""))
+        elif event.kind in ("put", "edit"):
+            return None
+        elif event.kind != "delete_range":
+            try:
+                key = self._read_key(event.key)
+            except WrongType:  # these events don't say the type, but the view never had this key
+                return None
+        return TypedEvent(event.kind, key, value, event.position, event)
+
+
+class unless_server_is_older:
+    """Leaves a `with` block if the server is of a release that can't count or list a range.
+
+    Also if the user's ACL rules were written for such a release, and so don't allow these commands.
+    """
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        refusals = "unknown subcommand", "no permissions to run the 'snapshot|"
+        return isinstance(error, ServerError) and any(words in str(error) for words in refusals)
+
+
+def without_own_keys(rows: list[Pair]) -> list[Pair]:
+    """Return those rows of a scan that are not marram's own."""
+    if rows:  # HOT: most chunks lie wholly before or after them
+        low, high = sorted((rows[0][0], rows[-1][0]))
+        if high < _OWN_RANGES[0][0] or low >= _OWN_RANGES[-1][1]:
+            return rows
+    return [row for row in rows if not row[0].startswith(OWN_PREFIXES)]
+
+
+def gaps(bounds: Bounds, left_out: Iterable[tuple[bytes, bytes]]) -> list[Range]:
+    """Return the ranges that a scan with these bounds covers, less some that it meets, in order.
+
+    >>> gaps((b"a", None, None), [(b"ab", b"ad"), (b"ac", b"acc")])
+    [(b'a', b'ab'), (b'ad', b'b')]
+    """
+    start, stop = prefix_range(*bounds)
+    ranges: list[Range] = []
+    for low, high in sorted(left_out):
+        ranges.append((start, low))
+        start = max(start, high)
+    ranges.append((start, stop))
+    return [(low, high) for low, high in ranges if high is None or low < high]
+
+
+def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Codec[Any], bytes]:
+    """Convert the arguments of typed() to those of a view. Raises InvalidType, Unsupported."""
+    whole = prefix.encode() if isinstance(prefix, str) else bytes(prefix)
+    return key_codec(key), value_codec(value), whole

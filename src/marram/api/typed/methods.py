@@ -1,0 +1,250 @@
+# Generated from aio_methods.py by tools/generate.py. Don't edit.
+"""The methods of a typed view of a handle that read and write, for threads.
+
+Not here: get(), scans and iteration, which views of transactions have, too (view.py).
+Threading: as the handle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar, cast, overload
+
+from marram.api.handles.operations import Operations
+from marram.api.typed.coding import (
+    GAPS_MAX,
+    Bound,
+    K,
+    Pair,
+    TypedBase,
+    V,
+    gaps,
+    unless_server_is_older,
+)
+from marram.api.typed.sampling import Reservoir
+from marram.api.typed.scans import chunks_of
+from marram.api.typed.watch import TypedWatch
+from marram.errors import InvalidType, NotFound
+from marram.foundation.arguments import MISSING, Duration, checked_count
+from marram.foundation.coding.position import Position
+
+D = TypeVar("D")
+
+
+class TypedMethods(TypedBase[K, V]):
+    """The base of TypedDB."""
+
+    __slots__ = ()
+    _db: Operations
+
+    # -- single keys -------------------------------------------------------------------------------
+
+    def put(self, key: K, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
+        """Set `key` to `value`.
+
+        ttl: the seconds until the key expires. Without one it never expires, even if it had one.
+        keep_ttl: keep the time to live that the key has. A key that has expired meanwhile is
+        created without one; update() raises NotFound instead.
+        """
+        self._db.put(self._key_to_write(key), self._data(value), ttl, keep_ttl=keep_ttl)
+
+    def delete(self, key: K) -> bool:
+        """Remove `key`; return whether it existed."""
+        return self._db.delete(self._key_to_write(key))
+
+    @overload
+    def pop(self, key: K) -> V: ...
+    @overload
+    def pop(self, key: K, default: V) -> V: ...
+    @overload
+    def pop(self, key: K, default: D) -> V | D: ...
+    def pop(self, key: K, default: Any = MISSING) -> Any:
+        """Atomically remove `key` and return its value.
+
+        If the key does not exist, return `default`, or raise NotFound if none is given.
+        """
+        stored_key = self._key_to_write(key)
+        while (data := self._db.get(stored_key)) is not None:
+            value = self._value(key, data)  # decode first, so that WrongType deletes nothing
+            if self._db.compare_and_set(stored_key, data, None):
+                return value
+        if default is MISSING:
+            raise NotFound(repr(key))
+        return default
+
+    def setdefault(self, key: K, default: V) -> V:
+        """Return the value of `key`; if it is missing, atomically set it to `default` first."""
+        found: V = self._value(
+            key, self._db.setdefault(self._key_to_write(key), self._data(default))
+        )
+        return found
+
+    @overload
+    def update(
+        self,
+        key: K,
+        function: Callable[[V], V | None],
+        /,
+        *,
+        default: V = ...,
+        ttl: Duration | None = None,
+        keep_ttl: bool = True,
+    ) -> V: ...
+    @overload
+    def update(self, items: Any = (), /, **more: V) -> None: ...
+    def update(self, /, *args: Any, **kwargs: Any) -> Any:
+        """update(key, function): change a value atomically, keep its time to live, and return it.
+
+        function: gets the value, and returns the new one; or changes it in place, and returns None.
+        If another writer changes the key meanwhile, it is called again with that writer's value.
+        default: what the function gets for a missing key. Without it that raises NotFound.
+        ttl: a new time to live, in place of the present one. keep_ttl=False removes that.
+
+        update(items), with a mapping, pairs or keyword arguments, calls put_many(), as for a dict.
+        """
+        if args and callable(args[1] if len(args) > 1 else kwargs.get("function")):
+            return self._update(*args, **kwargs)
+        if any(isinstance(each, str | bytes) or not isinstance(each, Iterable) for each in args):
+            raise InvalidType("update() takes a key and a function, or a mapping or pairs")
+        items: Any
+        for items in (*args, kwargs):
+            self.put_many(items)
+        return None
+
+    def increment(self, key: K, by: V | int = 1, *, ttl: Duration | None = None) -> V:
+        """Add `by` to a number, atomically; return the sum. A missing key counts as 0.
+
+        ttl: the time to live of a key that this call creates. An existing key keeps its own.
+        """
+        stored_key = self._key_to_write(key)
+        if self._has_values_of(int):  # stored as the handle's increment() does
+            return cast(V, self._db.increment(stored_key, cast(int, by), ttl=ttl))  # V is int
+        while True:
+            data = self._db.get(stored_key)
+            new = self._sum(key, data, by)
+            options = {"ttl": ttl} if data is None else {"keep_ttl": True}
+            if self._db.compare_and_set(stored_key, data, new, **options):
+                total: V = self._value(key, new)
+                return total
+
+    def ttl(self, key: K) -> float | None:
+        """Return the seconds until `key` expires, or None if it never does. Raises NotFound."""
+        stored_key = self.key(key)
+        if self._hides(stored_key):
+            raise NotFound(repr(key))
+        return self._db.ttl(stored_key)
+
+    def expire(self, key: K, ttl: Duration) -> bool:
+        """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists."""
+        return self._db.expire(self._key_to_write(key), ttl)
+
+    def persist(self, key: K) -> bool:
+        """Remove the time to live of `key`; return whether it had one."""
+        return self._db.persist(self._key_to_write(key))
+
+    # -- many --------------------------------------------------------------------------------------
+
+    def get_many(self, keys: Iterable[K]) -> list[V | None]:
+        """Return the values of `keys` in the same order, with None for each missing key."""
+        wanted = list(keys)
+        found = self._db.get_many([self._key_to_read(key) for key in wanted])
+        return [self._value(key, data) for key, data in zip(wanted, found, strict=True)]
+
+    def put_many(
+        self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Duration | None = None
+    ) -> None:
+        """Set many keys in one atomic batch."""
+        self._db.put_many(list(self._pairs(items)), ttl)
+
+    def count(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> int:
+        """Return how many keys scan() yields for these arguments, without fetching them.
+
+        A range with room for marram's own keys is counted in parts, at different points in time.
+        """
+        bounds = self._range(prefix, start, stop)
+        with unless_server_is_older():
+            ranges = gaps(bounds, hidden) if (hidden := self._hidden_in(bounds)) else [bounds[1:]]
+            return sum([self._db.count(bounds[0], *each, type="string") for each in ranges])
+        return sum([len(chunk) for chunk in chunks_of(self, self._db._key_chunks, bounds)])
+
+    def sample(
+        self, n: int, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None
+    ) -> list[tuple[K, V]]:
+        """Return `n` different pairs in random order, or all if there are fewer.
+
+        Each pair that scan() yields for the other arguments is equally likely. That takes a whole
+        scan, of which only the sample is decoded: draw one large sample, not many small ones.
+        """
+        bounds, size = self._range(prefix, start, stop), checked_count(n, "n")
+        if not size:
+            return []
+        reservoir: Reservoir[Pair] = Reservoir(size)
+        for chunk in chunks_of(self, self._db.scan_chunks, bounds):
+            reservoir.add(chunk)
+        return list(self._read_pairs(reservoir.shuffled()))
+
+    def clear(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> None:
+        """Atomically remove the keys that scan() yields for these arguments; by default, all.
+
+        Collections below the view's prefix are kept, unless they are created during this call.
+        With over 100 of them, or on a server of 0.2, so are keys that are added during the call.
+        """
+        bounds = self._range(prefix, start, stop)
+        kept = None
+        with unless_server_is_older():
+            kept = self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
+        with self._db.batch() as batch:
+            if kept is not None and len(kept) <= GAPS_MAX:
+                collections = [(key, key + b"\0") for key in kept]
+                for low, high in gaps(bounds, collections + self._hidden_in(bounds)):
+                    batch.delete_range(low, high)
+            else:
+                for chunk in chunks_of(self, self._db._key_chunks, bounds):
+                    for key, _ in chunk:
+                        batch.delete(key)
+
+    def delete_range(self, start: Bound[K], stop: Bound[K]) -> None:
+        """Atomically remove the keys in [start, stop), as clear() does. None means no bound."""
+        self.clear(None, start, stop)
+
+    def watch(
+        self,
+        prefix: Any = None,
+        after: str | Position | None = None,
+        *,
+        snapshot: bool = False,
+        timeout: Duration | None = None,
+    ) -> TypedWatch[K, V]:
+        """`for event in view.watch()`: the view's changes, with decoded keys and values.
+
+        prefix: as for scan(). The other arguments are those of the handle's watch().
+        """
+        watch = self._db.watch(self._begin(prefix), after, snapshot=snapshot, timeout=timeout)
+        return TypedWatch(watch, self._read_event)
+
+    def __repr__(self) -> str:
+        return f"<marram.TypedDB {self._prefix!r} of {self._db!r}>"
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _update(
+        self,
+        key: K,
+        function: Callable[[V], V | None],
+        *,
+        default: Any = MISSING,
+        ttl: Duration | None = None,
+        keep_ttl: bool = True,
+    ) -> V:
+        stored_key, keep_ttl = self._key_to_write(key), keep_ttl and ttl is None
+        while True:
+            data = self._db.get(stored_key)
+            if data is None and default is MISSING:
+                raise NotFound(repr(key))
+            # The default is decoded, too, so that the function changes a copy of it.
+            value: V = self._value(key, self._data(default) if data is None else data)
+            returned = function(value)
+            value = value if returned is None else returned
+            new = self._data(value)
+            if self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=keep_ttl):
+                return value

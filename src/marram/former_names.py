@@ -1,0 +1,80 @@
+"""The former names of modules, by which pickles and stored data name marram's classes.
+
+A pickle names a class by its module. So do the format "plain" and the keys of memoized results.
+Therefore a class that programs can hold keeps the module's name under which it was released:
+
+* Importing a former name gives the present module, so what earlier releases wrote loads.
+* @former_module makes a class report that name, so earlier releases load what is written today.
+
+Not here: the finder that asks for these names (compiled.py).
+Threading: at import time.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+MOVED: Final = {
+    # Until 0.5.
+    "marram.api.recipes.aio_jobs": "marram.api.queues.aio_jobs",
+    "marram.api.recipes.aio_lock": "marram.api.locks.aio_lock",
+    "marram.api.recipes.aio_queue": "marram.api.queues.aio_queue",
+    "marram.api.recipes.aio_typed": "marram.api.typed.aio_view",
+    "marram.api.recipes.codecs": "marram.api.codecs.values",
+    "marram.api.recipes.entries": "marram.api.queues.entries",
+    "marram.api.recipes.keys": "marram.api.codecs.keys",
+    "marram.api.recipes.lock": "marram.api.locks.lock",
+    "marram.api.recipes.plain": "marram.api.codecs.plain",
+    "marram.api.recipes.queue": "marram.api.queues.queue",
+    "marram.api.recipes.typed": "marram.api.typed.view",
+    "marram.api.recipes.typed_base": "marram.api.typed.coding",
+    "marram.api.workers": "marram.api.queues.workers",
+    "marram.api.workers.aio_worker": "marram.api.queues.workers.aio_worker",
+    "marram.api.workers.worker": "marram.api.queues.workers.worker",
+    # Until 0.4.
+    "marram.api.recipes.blocking": "marram",
+    "marram.api.recipes.coded": "marram",
+    "marram.api.recipes.queue_keys": "marram.foundation.coding.queue_keys",
+    # Until 0.2.
+    "marram.client": "marram.api.client",
+    "marram.client.levels": "marram.api.handles.acks",
+    "marram.coding": "marram.foundation.coding",
+    "marram.coding.event": "marram.foundation.coding.event",
+    "marram.coding.position": "marram.foundation.coding.position",
+    "marram.options": "marram.foundation.options",
+}
+"""For each former name, the module that has its classes now."""
+
+
+def former_module(moved: T) -> T:
+    """Decorate a class or a function, so that it is pickled under its module's former name."""
+    former = next(name for name, present in MOVED.items() if present == moved.__module__)
+    sys.modules[former] = sys.modules[moved.__module__]  # inspect and typing look for it there
+    moved.__module__ = former
+    return moved
+
+
+class _AliasLoader:
+    """Replaces the module that is being imported by the present one."""
+
+    @staticmethod
+    def create_module(spec: ModuleSpec) -> None:
+        """Leave that to Python."""
+
+    @staticmethod
+    def exec_module(module: ModuleType) -> None:
+        """An import returns what it finds in sys.modules afterwards."""
+        present = MOVED[module.__name__]
+        __import__(present)
+        sys.modules[module.__name__] = sys.modules[present]
+
+
+def alias_spec(name: str) -> ModuleSpec | None:
+    """Return what imports a module by its former name; None if `name` is not one."""
+    # importlib.abc has the base class, but takes longer to import than all of this module.
+    return ModuleSpec(name, _AliasLoader) if name in MOVED else None  # type: ignore[arg-type]

@@ -1,0 +1,328 @@
+"""A write that would lose data is refused; a value that only changes as documented is stored."""
+
+import asyncio
+import dataclasses
+import enum
+import math
+import random
+from datetime import date, datetime
+from typing import Annotated, Any, TypedDict
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+import numpy as np
+import pydantic
+import pytest
+from pydantic import BaseModel, Field, SecretBytes, SecretStr
+
+import marram
+from marram.api.codecs.values import encoded, value_codec
+from tests.depth import SEED, deep
+from tests.each import for_each
+
+
+class Message(BaseModel, frozen=True):
+    text: str = ""
+
+
+class ToolCall(Message):
+    tool: str = "search"
+
+
+class Greeting(Message):
+    """A subclass that has no fields of its own."""
+
+
+class Note(BaseModel):
+    text: str = ""
+
+
+class Struct(msgspec.Struct):
+    content: float | None = None
+
+
+class LongerStruct(Struct):
+    unit: str = "m"
+
+
+class Outer(msgspec.Struct):
+    inner: Struct
+
+
+class Options(TypedDict):
+    depth: int
+
+
+class Renamed(msgspec.Struct, rename="camel", tag=True):
+    full_name: str = ""
+    options: Options | None = None
+    days: dict[date, int] = {}
+
+
+@dataclasses.dataclass
+class Point:
+    x: float | None = 0.0
+
+
+@dataclasses.dataclass
+class Point3(Point):
+    z: float = 0.0
+
+
+def model_of(kind, value, **options):
+    """Return a model with one field of this type, and its instance with this value."""
+    model = pydantic.create_model("Model", content=(kind, Field(**options)))
+    return model, model(content=value)
+
+
+class Revealed(BaseModel):
+    token: SecretStr
+
+    @pydantic.field_serializer("token", when_used="json")
+    def reveal(self, token):
+        return token.get_secret_value()
+
+
+class Private(BaseModel):
+    _client: Any = pydantic.PrivateAttr(default_factory=object)
+
+
+class Document(BaseModel):
+    id: int = Field(alias="_id")
+    number: int = Field(alias="id")
+
+
+class Account(BaseModel):
+    id: int = 1
+    token: SecretStr = SecretStr("abc")
+
+    def __eq__(self, other):
+        return self.id == other.id
+
+    def __hash__(self):
+        return self.id
+
+
+class SameText(ToolCall):
+    def __eq__(self, other):
+        return self.text == other.text
+
+    __hash__ = ToolCall.__hash__
+
+
+@dataclasses.dataclass
+class Measured:
+    error: float | None = dataclasses.field(compare=False)
+
+
+LOSSES = [
+    (Account, Account(), "token: a secret"),
+    (*model_of(dict[str, list[Account]], {"a": [Account()]}), "token: a secret"),
+    (set[Account], {Account()}, "token: a secret"),
+    (Message, SameText(), "without tool"),
+    (Struct | list[Measured], [Measured(math.inf)], "error: inf would"),
+    ("json", {"a": [{7: 1, "7": 2}]}, 'both become "7"'),
+    ("json", {None: 1, "null": 2}, "both become"),
+    ("json", {1e100: 1, "1e+100": 2}, "both become"),
+    (dict, {"a": {True: 1, "true": 2}}, "both become"),
+    (set, {(1, 2)}, "a tuple in a set"),
+    ("msgpack", {UUID(int=1): 1, str(UUID(int=1)): 2}, "same string"),
+    ("msgpack", {frozenset([1]): 1, (1,): 2}, "same string"),
+    (*model_of(dict, {7: 1, "7": 2}), "both become"),
+    (*model_of(SecretStr, "abc"), "content: a secret"),
+    (*model_of(list[SecretBytes], [b"abc"]), "content: 0: a secret"),
+    (*model_of(set[SecretStr], {"a", "b"}), "a secret"),
+    (*model_of(Any, {1: SecretStr("abc")}), "a secret"),
+    (*model_of(float, math.nan), "could not be read"),
+    (*model_of(float | None, -math.inf), "-inf would come back as None"),
+    (*model_of(set[float | None], {math.inf, None, 1.0}), "inf would"),
+    (*model_of(Any, Point(math.nan)), "content: x: nan would"),
+    (*model_of(int, 1, exclude=True), "could not be read"),
+    (Message, ToolCall(), "ToolCall would come back as Message, without tool"),
+    (*model_of(dict[str, Message], {"a": ToolCall()}), "without tool"),
+    (*model_of(frozenset[Message], {ToolCall(), Message(text="a")}), "without tool"),
+    (*model_of(Point, Point3()), "without z"),
+    (Message | Note, Note(), "Note would come back as Message"),
+    (ToolCall | Message, Message(), "Message would come back as ToolCall"),
+    (*model_of(list[Message | Greeting], [Greeting()]), "content: 0: Greeting would come back"),
+    (Document, Document(_id=1, id=2), "an alias"),
+    (Struct, Struct(math.inf), "inf would"),
+    (Outer, Outer(LongerStruct()), "inner: .* without unit"),
+    (Struct, Struct("text"), "could not be read"),
+    (Struct, {"contnet": 1.0}, "Struct has no field 'contnet'"),
+    (list[Outer], [{"inner": {"content": 1.0, "unit": "m"}}], "0: inner: Struct has no field 'un"),
+    (Outer, Outer({"unit": "m"}), "inner: Struct has no field 'unit'"),
+    (Renamed, {"full_name": "a"}, "no field 'full_name'"),
+    (Renamed, {"options": {"depth": 1, "width": 2}}, "options: .* no field 'width'"),
+]
+
+
+@for_each(LOSSES)
+def test_a_value_that_would_lose_data_is_refused_with_the_cause(case):
+    kind, value, cause = case
+    with pytest.raises(marram.InvalidType, match=cause):
+        encoded(value_codec(kind), value, "value")
+
+
+@for_each(
+    [
+        ("json", {7: (1, 2), "8": {7: '"7":'}}),
+        ("msgpack", {7: 1, "7": 2, (1, 2): {3}, UUID(int=1): math.nan}),
+        (Revealed, Revealed(token="abc")),
+        (Private, Private()),
+        model_of(Annotated[dict, pydantic.PlainSerializer(lambda _: {})], {"left out": 1}),
+        (Renamed, {"type": "Renamed", "fullName": "a", "days": {"2026-01-02": 1}}),
+        model_of(tuple[int, Any], (1, (2,)), serialization_alias="other"),
+        (Message, Greeting()),
+        (Message, Note()),
+        (Message | Note, Message()),
+        (Message | ToolCall, ToolCall()),
+        model_of(Any, SecretStr("")),
+        model_of(SecretStr | None, "abc", default=None, exclude=True),
+        model_of(float | None, math.nan, default=None, exclude=True),
+        model_of(dict, {1: (1, 2), "a": {3}, "b": Message()}),
+        model_of(datetime, datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))),
+    ]
+)
+def test_a_value_that_loses_nothing_is_stored_even_if_it_comes_back_unequal(case):
+    codec = value_codec(case[0])
+    stored = encoded(codec, case[1], "value")
+    assert encoded(codec, codec.decode(stored), "value") == stored
+
+
+@dataclasses.dataclass
+class Order:
+    price: int
+    total: int = dataclasses.field(init=False)
+    state: str = dataclasses.field(init=False, default="new")
+    unset: str = dataclasses.field(init=False, compare=False)
+    client: Any = dataclasses.field(init=False, compare=False, default_factory=object)
+
+    def __post_init__(self):
+        self.total = 2 * self.price
+
+
+@pytest.mark.parametrize("kind", [list[Order], list[Order | Note]], ids=["own", "pydantic"])
+def test_a_field_that_init_does_not_take_warns_once_if_it_would_come_back_changed(kind):
+    codec, order = value_codec(kind), Order(3)
+    order.unset, order.client = "a", None
+    assert codec.decode(encoded(codec, [order], "value")) == [order]
+    order.state = "paid"
+    with pytest.warns(RuntimeWarning, match=r"Order.state .*init=False") as warned:
+        encoded(codec, [order], "value"), encoded(codec, [order], "value")
+    assert [each.filename for each in warned] == [__file__]
+
+
+class Labelled(enum.Enum):
+    label: "a text for people"  # noqa: F722
+    A = 1
+
+
+class Guarded(enum.Enum):
+    _table: "math.OnlyForTypeCheckers"
+    A = 1
+
+
+@dataclasses.dataclass
+class Export:
+    model_fields: tuple = ()
+
+
+@for_each(
+    [
+        (Labelled, Labelled.A),
+        (Guarded, Guarded.A),
+        (Export, Export()),
+        (list[Annotated[int, np.zeros(2)]], [1]),
+    ]
+)
+def test_a_model_is_accepted_whatever_its_fields_annotations_have(case):
+    kind, value = model_of(*case)
+    codec = value_codec(kind)
+    assert codec.decode(codec.encode(value)) == value
+
+
+def test_a_refused_write_leaves_the_old_value_and_adds_no_job(tmp_path):
+    def count(visits):
+        visits[7] = visits.get(7, 0) + 1
+
+    with marram.open(tmp_path) as db:
+        pages = db.typed(str, "json", "pages/")
+        pages.update("/", count, default={})
+        with pytest.raises(marram.InvalidType):
+            pages.update("/", count)
+        with pytest.raises(marram.InvalidType):
+            db.queue("messages", Message).put(ToolCall())
+        assert (dict(pages), len(db)) == ({"/": {"7": 1}}, 1)
+
+    async def main():
+        async with marram.open_async(tmp_path) as db:
+            with pytest.raises(marram.InvalidType):
+                await db.typed(str, "json", "pages/").update("/", count)
+            with pytest.raises(marram.InvalidType):
+                await db.queue("messages", Message).put(ToolCall())
+            assert (await db.get(b"pages//"), await db.count()) == (b'{"7":1}', 1)
+
+    asyncio.run(main())
+
+
+# -- any value -------------------------------------------------------------------------------------
+
+KEYS = [7, "7", -1.5, "-1.5", True, "true", None, "null", "None", "a", 'a"7']
+LEAVES = [*KEYS, 2**63, 0.1, -0.0, math.inf, math.nan, "é", "", SecretStr("abc")]
+
+
+def drawn_value(draw, depth=3):
+    kind = draw.choice([list, tuple, dict, dict, None]) if depth else None
+    if kind is None:
+        return draw.choice(LEAVES)
+    items = [drawn_value(draw, depth - 1) for _ in range(draw.randrange(4))]
+    return {draw.choice(KEYS): item for item in items} if kind is dict else kind(items)
+
+
+def as_documented(value, *, has_tuples, has_any_keys):
+    """Return what must come back. A key that became a string is only counted."""
+
+    def convert(value):
+        if isinstance(value, dict):
+            return {
+                key if has_any_keys else number: convert(item)
+                for number, (key, item) in enumerate(value.items())
+            }
+        if isinstance(value, list | tuple):
+            return (type(value) if has_tuples else list)(map(convert, value))
+        return value
+
+    return repr(convert(value))  # repr() tells 1 from True and 1.0, and takes NaN for itself
+
+
+@dataclasses.dataclass
+class AnyDataclass:
+    content: Any
+
+
+class AnyModel(BaseModel):
+    content: Any
+
+
+class AnyStruct(msgspec.Struct):
+    content: Any
+
+
+@for_each(["json", "msgpack", "plain", dict[str, Any], AnyDataclass, AnyModel, AnyStruct])
+def test_a_drawn_value_is_refused_or_comes_back_as_documented(kind):
+    codec, is_class, stored = value_codec(kind), kind in (AnyDataclass, AnyModel, AnyStruct), 0
+    how = {"has_tuples": kind == "plain", "has_any_keys": kind in ("plain", "msgpack")}
+    seeds = range(SEED * 10**6, SEED * 10**6 + deep(1500))
+    for seed in seeds:
+        value = drawn_value(random.Random(seed))
+        try:
+            data = encoded(codec, (kind if is_class else dict)(content=value), "value")
+        except marram.InvalidType:
+            continue
+        found = codec.decode(data)
+        found = found.content if is_class else found["content"]
+        assert as_documented(found, **how) == as_documented(value, **how), seed
+        stored += 1
+    assert len(seeds) / 3 < stored < len(seeds)

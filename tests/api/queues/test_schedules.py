@@ -1,0 +1,121 @@
+"""Periodic jobs, on a clock that the test moves."""
+
+from __future__ import annotations
+
+import sys
+from datetime import datetime, timedelta
+from random import Random
+from zoneinfo import ZoneInfo
+
+import pytest
+
+import marram
+from marram.api.queues.workers import schedules
+from marram.api.recipes import stepping
+from marram.api.recipes.coroutines import finished
+from tests.simulated.disk import MemoryEnv
+
+BERLIN = ZoneInfo("Europe/Berlin")
+MINUTE_MS = 60_000
+
+
+class Site:
+    """A queue, and workers that have the same schedule for it."""
+
+    def __init__(self, monkeypatch, start, **when):
+        self.env = MemoryEnv(wall_ms=int(start.timestamp() * 1000))
+        for module in (stepping, schedules):
+            monkeypatch.setattr(module, "posix_env", lambda: self.env)
+        self.db = marram.open("/data", env=self.env, durability="none")
+        self.jobs, self.when = self.db.queue("x", "str", attempts=1), when
+        self.workers = [self.new_worker() for _ in range(3)]
+
+    def new_worker(self):
+        worker = marram.Worker({})
+        worker.schedule(self.jobs, "a name", "value", **self.when)
+        return worker._plan.schedules[0]
+
+    def look(self, minutes=0):
+        """Let time pass, and each worker do what its keeper does; return the number of jobs."""
+        self.env.advance(minutes * MINUTE_MS)
+        for schedule in self.workers:
+            while schedule.next_ms <= self.env.wall_ms():
+                finished(schedule.fire())
+        return sum(self.jobs.counts())
+
+    def firings(self, minutes):
+        """Return the local times of the jobs of so long, with workers that keep restarting."""
+        found, random = [], Random(1)
+        for _ in range(minutes // 10):
+            self.workers[random.randrange(3)] = self.new_worker()
+            if self.look(10):
+                self.jobs.take(timeout=0).done()
+                found.append(f"{datetime.fromtimestamp(self.env.wall_ms() / 1000, BERLIN):%d %R%z}")
+        self.db.close()
+        return found
+
+
+def test_a_schedule_waits_for_its_first_time_skips_while_busy_and_catches_up_once(monkeypatch):
+    site = Site(monkeypatch, datetime(2027, 1, 1, 0, 20, tzinfo=BERLIN), every=timedelta(hours=1))
+    assert [site.look(), site.look(39), site.look(1)] == [0, 0, 1]
+    assert site.look(60) == 1  # it still waits
+    job = site.jobs.take()
+    assert (job.value, site.look(60)) == ("value", 1)  # it still runs
+    job.retry()
+    assert site.look(30) == 1
+    assert site.look(6000) == 2  # a dead letter holds nothing up, and 100 times are one
+    site.jobs.take().done()
+    assert [site.look(29), site.look(1)] == [1, 2]
+    site.db.close()
+
+
+@pytest.mark.parametrize(
+    ("start", "cron", "expected"),
+    [
+        ((3, 27), "30 2 * * *", ["28 03:00+0200", "29 02:30+0200"]),
+        ((10, 30), "30 2 * * *", ["31 02:30+0200", "01 02:30+0100"]),
+    ],
+)
+def test_a_daily_job_is_put_once_when_the_clocks_change(monkeypatch, start, cron, expected):
+    noon = datetime(2027, *start, 12, tzinfo=BERLIN)
+    assert Site(monkeypatch, noon, cron=cron, zone="Europe/Berlin").firings(48 * 60) == expected
+
+
+def test_an_hourly_job_is_put_in_both_of_the_repeated_hours(monkeypatch):
+    site = Site(
+        monkeypatch, datetime(2027, 10, 31, 1, tzinfo=BERLIN), cron="30 * * * *", zone=BERLIN
+    )
+    hours = ["01:30+0200", "02:30+0200", "02:30+0100", "03:30+0100"]
+    assert site.firings(4 * 60) == [f"31 {hour}" for hour in hours]
+
+
+def test_a_firing_that_is_late_into_the_repeated_hour_is_not_doubled(monkeypatch):
+    noon = datetime(2027, 10, 30, 12, tzinfo=BERLIN)
+    site = Site(monkeypatch, noon, cron="30 2 * * *", zone=BERLIN)
+    assert [site.look(), site.look(15 * 60 + 10)] == [0, 1]  # at the second 02:10
+    site.jobs.take().done()
+    assert site.firings(6 * 60) == []
+
+
+def test_a_wrong_schedule_is_refused_at_once(tmp_path, monkeypatch):
+    with marram.open(tmp_path) as db:
+        jobs, worker = db.queue("x", int), marram.Worker({})
+        worker.schedule(jobs, "taken", 1, every=1)
+        for name, value, when, text in (
+            ("a", 1, {}, "either every= or cron="),
+            ("a", 1, {"every": 1, "cron": "* * * * *"}, "either every= or cron="),
+            ("a", 1, {"every": 0}, "every must be above 0"),
+            ("a", 1, {"every": 1, "zone": "Europe/Berlin"}, "zone= is for cron="),
+            ("a", 1, {"cron": "61 * * * *"}, "Bad minute"),
+            ("a", 1, {"cron": "daily"}, "five fields"),
+            ("a", 1, {"cron": "0 0 30 2 *"}, "0 0 30 2"),
+            ("a", 1, {"cron": "* * * * *", "zone": "Berlin"}, "no time zone 'Berlin'"),
+            ("a", "one", {"every": 1}, "does not fit"),
+            ("", 1, {"every": 1}, "not empty"),
+            ("taken", 1, {"every": 1}, "already has a schedule"),
+        ):
+            with pytest.raises(marram.InvalidArgument, match=text):
+                worker.schedule(jobs, name, value, **when)
+        monkeypatch.setitem(sys.modules, "cronsim", None)
+        with pytest.raises(marram.Unsupported, match=r"\[cron\]"):
+            worker.schedule(jobs, "a", 1, cron="* * * * *")

@@ -1,0 +1,44 @@
+"""Each of the two releases loads the views, locks, queues and codecs that the other has pickled."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+
+from tests.upgrade.releases import NEW, Release, released
+
+_DUMP = """
+import pickle, sys, marram
+with marram.open(sys.argv[1], shared=True) as db:
+    view, jobs = db.typed(tuple[str, int], list[int], prefix="view/"), db.queue("jobs", str)
+    with view.watch(timeout=5) as watch:
+        view["a", 1] = [2]
+        event = next(iter(watch))
+    jobs.put("job")
+    codecs = marram.PlainCodec(), marram.Codec(str.encode, bytes.decode)
+    everything = view, event, jobs, jobs.counts(), jobs.entries(), db.lock("lock"), codecs
+    sys.stdout.buffer.write(pickle.dumps(everything))
+"""
+
+_LOAD = """
+import pickle, sys
+view, event, jobs, counts, entries, lock, (plain, text) = pickle.load(sys.stdin.buffer)
+with lock:
+    print(view[event.key], jobs.take().value, counts.ready, entries[0].value)
+print(plain.decode(plain.encode({1: (2,)})), text.encode("text"))
+"""
+
+
+def run(release: Release, program: str, *arguments: str, given: bytes = b"") -> bytes:
+    command = [release.python, "-c", program, *arguments]
+    return subprocess.check_output(command, input=given, env=release.environment(), timeout=100)
+
+
+@pytest.mark.parametrize("is_upgrade", [True, False])
+def test_a_release_loads_the_pickles_of_the_other(tmp_path, is_upgrade):
+    writer, reader = (released(), NEW) if is_upgrade else (NEW, released())
+
+    printed = run(reader, _LOAD, given=run(writer, _DUMP, str(tmp_path / "data")))
+
+    assert printed.splitlines() == [b"[2] job 1 job", b"{1: (2,)} b'text'"]
