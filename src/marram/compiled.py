@@ -46,6 +46,7 @@ MODULES: Final = (
     "marram.api.embedded.conditional",
     "marram.api.embedded.db",
     "marram.api.embedded.key_methods",
+    "marram.api.embedded.shields",
     "marram.api.embedded.snapshot",
     "marram.api.embedded.transaction",
     "marram.api.handles.conditional",

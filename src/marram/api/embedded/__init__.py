@@ -2,6 +2,7 @@
 
 db.py               marram.open() and DB
 key_methods.py      DB's get(), put() and delete(): the hot path, a C type when compiled
+shields.py          keeps signal handlers out of calls; which call needs which shield
 conditional.py      DB's commit_if(); compiled
 snapshot.py         the reader of a snapshot, and the scans
 transaction.py      the commits of batches and transactions; the write lock

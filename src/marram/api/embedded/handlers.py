@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from marram.api.embedded.key_methods import Wait, signal_safe
+from marram.api.embedded.key_methods import Wait
+from marram.api.embedded.shields import shielded_read
 from marram.commands import hash_deadlines, hashes, lists, sets, sorted_sets
 from marram.commands.call import Call
 from marram.commands.spec import CommandError
@@ -53,7 +54,7 @@ class Handlers:
         env: Env = self._store.env
         return env
 
-    @signal_safe
+    @shielded_read
     def run(self, call: Call[T]) -> T:
         """Return the value of a call. Raises WrongType, the call's own errors, and as db.put()."""
         if not call.commands:

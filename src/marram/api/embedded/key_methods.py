@@ -10,7 +10,7 @@ batch is committed.
 Rule ttl-from-turn: a time to live becomes a deadline under the store's lock, after the write has
 waited for its turn. Otherwise a wait for an exclusive transaction would use that time up.
 
-Not here: all other methods (db.py).
+Not here: all other methods (db.py), and keeping signal handlers out of these (shields.py).
 Threading: every method from any thread.
 """
 
@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
+from functools import partial
+from typing import Any, TypeVar, overload
 
 from marram.api.handles.acks import Acks
 from marram.errors import Behind, InvalidArgument, Moved, Reentered, StoreFailed, StoreFull
@@ -35,9 +35,7 @@ from marram.foundation.coding.batch import delete_of, put_of
 from marram.foundation.coding.entry import Stored, deadline_of, string_of
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
-from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
-from marram.foundation.env.uninterrupted import shielded
 from marram.foundation.native.fork_mark import mark
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
@@ -45,13 +43,7 @@ from marram.storage.store.store import Store
 from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.writer import Writer
 
-if False:  # seen by the compiler only
-    import cython
-else:
-    from marram.foundation import interpreted as cython
-
 T = TypeVar("T")
-P = ParamSpec("P")
 
 _fork = mark  # HOT: compiled, a variable of C
 
@@ -61,16 +53,6 @@ Wait = Callable[[int], None]
 For threads this is Store.wait(), which blocks. AsyncDB passes a function that only notes the
 number, and awaits the commit afterwards (aio_db.py).
 """
-
-
-class _OfStore(Protocol):
-    _store: Store
-
-    @property
-    def _env(self) -> Env: ...
-
-
-S = TypeVar("S", bound=_OfStore)
 
 
 class KeyMethods:
@@ -215,83 +197,6 @@ class KeyMethods:
         with suppress(StoreFull, StoreFailed, Reentered, Moved):
             self._wait(self._store.expire_key(self._keyspace, key))
         return default
-
-
-def briefly(
-    method: Callable[Concatenate[S, P], T], *, writes: bool = True
-) -> Callable[Concatenate[S, P], T]:
-    """Like signal_safe(), for a method that takes microseconds unless it has to wait.
-
-    Interpreted, it needs no helper thread while the store is idle (env/deferred_signals.py).
-    """
-    if cython.compiled:
-        return signal_safe(method)
-    from marram.foundation.env import deferred_signals
-
-    @wraps(method)
-    def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
-        store, work = self._store, partial(method, self, *args, **kwargs)
-        run, group_commit = store.env.uninterrupted, store.group_commit
-        if run is not uninterrupted.run or (writes and group_commit.sync_each):
-            return run(work)
-        return deferred_signals.run(work, store.writer.is_quick if writes else group_commit.is_idle)
-
-    return call  # type: ignore[return-value]  # mypy gives `self` a name
-
-
-def briefly_if_plain(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
-    """Like briefly(), for a method that needs no shield on either engine when it is compiled."""
-    return method if cython.compiled else briefly(method)
-
-
-def _shield() -> None:
-    """Keep signal handlers from interrupting the interpreted methods (env/uninterrupted.py).
-
-    Compiled methods need no shield, because handlers don't run in C code. Nor does get() on the
-    memory engine, which takes no lock and changes nothing, so it stays fast; nor a get() of a
-    committed string in the lsm engine's memtable.
-    """
-    get_shielded = briefly(KeyMethods._get, writes=False)
-
-    @wraps(KeyMethods.get)
-    def get(self: KeyMethods, key: bytes, default: Any = None, *, at_least: Any = None) -> Any:
-        if at_least is not None:
-            self._check_reached(at_least)
-        if type(self._writer.engine) is MemoryEngine:
-            return self._get(key, default)
-        committed = self._positions.committed
-        value = self._store.engine.recent(self._keyspace, key) if type(key) is bytes else None
-        if type(value) is bytes and self._positions.last == committed:
-            if self._writer.usage is not None:
-                self._writer.usage.touch(key)
-            return value
-        return get_shielded(self, key, default)
-
-    KeyMethods.get = get  # type: ignore
-    KeyMethods.put = briefly(KeyMethods.put)  # type: ignore
-    KeyMethods.delete = briefly(KeyMethods.delete)  # type: ignore
-
-
-if not cython.compiled:
-    _shield()
-
-
-def signal_safe(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
-    """Shield a method that reads under the store's lock from signal handlers.
-
-    Compiled, it needs no shield on the memory engine, where it runs in C throughout. The lsm engine
-    may have to open a table, which runs Python code.
-    """
-    call_shielded = shielded(method)
-    if not cython.compiled:
-        return call_shielded
-
-    @wraps(method)
-    def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
-        in_memory = type(self._store.engine) is MemoryEngine
-        return (method if in_memory else call_shielded)(self, *args, **kwargs)
-
-    return call  # type: ignore[return-value]  # mypy gives `self` a name
 
 
 def newest_entry(writer: Writer, keyspace: int, key: bytes) -> Stored | None:

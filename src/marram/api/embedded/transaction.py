@@ -21,7 +21,8 @@ from collections.abc import Callable, Mapping
 from typing import Self
 
 from marram.api.embedded.conditional import changes_for
-from marram.api.embedded.key_methods import KeyMethods, signal_safe
+from marram.api.embedded.key_methods import KeyMethods
+from marram.api.embedded.shields import shielded_read
 from marram.api.embedded.snapshot import SnapshotReader
 from marram.api.handles.acks import Acks
 from marram.api.handles.conditional import Values
@@ -111,7 +112,7 @@ class TransactionReader(SnapshotReader):
         entry = self._seen(key)
         return entry if entry is None or isinstance(entry, bytes) else string_of(entry)
 
-    @signal_safe
+    @shielded_read
     def commit(self, done: ReadsAndWrites) -> None:
         if not done.writes:
             return

@@ -1,4 +1,4 @@
-"""Running a brief call on the main thread itself, with the signal handler deferred until its end.
+"""Running a short call on the main thread itself, with the signal handler deferred until its end.
 
 uninterrupted.run() costs two switches between threads, which is more than a put takes. run() here
 gives the same guarantee without them. It replaces the program's signal handler with a stand-in that
@@ -18,7 +18,7 @@ has just taken it. The handler then waits for that one step, as it does in compi
 Only the main thread can install a handler, so none appears during the call. CPython runs handlers
 at the start of a function, after a call, and at a backward jump: never between two assignments.
 
-Not here: which calls are brief (api/embedded/key_methods.py).
+Not here: which calls take this way (api/embedded/shields.py).
 Threading: run() from any thread. On any thread but the main one it is a plain call.
 """
 

@@ -16,7 +16,8 @@ Rule threads-import-nothing: no thread of marram's imports a module, so neither 
 runs here. A fork, or an exception from a signal handler, can leave an import's lock taken for ever.
 So the caller's thread first loads whatever the other thread will need.
 
-Not here: the quicker way for brief calls (deferred_signals.py).
+Not here: the quicker way for short calls (deferred_signals.py), and which call needs which shield
+(api/embedded/shields.py).
 Threading: run() from any thread. On any thread but the main one it is a plain call.
 """
 
