@@ -38,17 +38,17 @@ from marram.api.client.leader import LOST, Member, Route
 from marram.api.client.refusals import Redirected, refusal
 from marram.api.client.run_sync import Timeouts
 from marram.api.client.shards import Shards, cover_all_slots, slots_in, uncovered_slots_error
+from marram.api.handles.watch import after_as_text
 from marram.errors import (
     ConnectionLost,
     Error,
     InvalidArgument,
-    InvalidType,
     LogGone,
     ProtocolError,
     Unsupported,
 )
 from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
-from marram.foundation.coding.position import NamedPosition, PartPosition, Position
+from marram.foundation.coding.position import PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
@@ -600,12 +600,7 @@ def places_of(after: str | Position | None) -> Places | None:
         return None
     if isinstance(after, PartPosition):
         raise Unsupported("this position covers one shard, not all; start from db.position")
-    if isinstance(after, NamedPosition):
-        after = after.text
-    elif isinstance(after, tuple) and len(after) == 2:
-        after = "{}-{}".format(*after)
-    if not isinstance(after, str):
-        raise InvalidType(f"after must be an event's position, not {after!r}")
+    after = after_as_text(after)
     places = {}
     for part in after.split(","):
         name, colon, place = part.rpartition(":")
