@@ -36,7 +36,7 @@ from marram.lab.bench.programs import Marram, Running
 from marram.storage.bucket.archive import BLOCK, Archive, Copy, block_name, segment_name
 from marram.storage.bucket.copies import Contents, write_contents
 from marram.storage.bucket.segment import End, Segment, pack
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from marram.storage.store.opening import open_store
 
 URL = "s3://bucket/measured"

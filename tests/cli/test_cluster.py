@@ -24,8 +24,8 @@ from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import OK
 from marram.server.app import Server
-from marram.storage.store.history.rollback import truncate
 from marram.storage.store.opening import open_store
+from marram.storage.store.replica.rollback import truncate
 from tests.cli.running import Cli
 from tests.depth import DEPTH
 from tests.e2e.cluster import until

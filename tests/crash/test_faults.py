@@ -10,7 +10,7 @@ import pytest
 
 import marram
 from marram.errors import Error, OutcomeUnknown, StoreFailed, StoreFull
-from marram.storage.store.history.install import Installation
+from marram.storage.store.replica.install import Installation
 from tests.crash.history import DIRECTORY, VARIANTS, History, check_recovered, options_of
 from tests.depth import SEED
 from tests.simulated.faulty import Fault, FaultyEnv

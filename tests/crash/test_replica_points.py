@@ -14,10 +14,10 @@ import pytest
 
 from marram.api.embedded.db import DB
 from marram.foundation.coding.batch import put_of
-from marram.storage.store.history.diverged import save_diverged
-from marram.storage.store.history.history import Mark
-from marram.storage.store.history.install import Installation
-from marram.storage.store.history.rollback import truncate
+from marram.storage.store.history import Mark
+from marram.storage.store.replica.diverged import save_diverged
+from marram.storage.store.replica.install import Installation
+from marram.storage.store.replica.rollback import truncate
 from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS
 from tests.depth import SEED

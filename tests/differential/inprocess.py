@@ -21,10 +21,10 @@ from marram.foundation.protocol.resp_client import ReplyParser
 from marram.server.control.table import lookup
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.store.expiry import Expiry
+from marram.storage.store.keyspace_reader import KeyspaceReader
 from marram.storage.store.opening import open_store
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
-from marram.storage.store.removal.expiry import Expiry
-from marram.storage.store.removal.random_numbers import Random
+from marram.storage.store.room.random_numbers import Random
 from marram.storage.store.write.writer import Writer
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.parts import make_writer

@@ -18,9 +18,9 @@ from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.server.commit import SHORT_NS, Committer, PendingReplies
 from marram.server.replication.sockets import EventLoopHooks
+from marram.storage.store.commit.positions import LogPositions
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store
-from marram.storage.store.write.positions import LogPositions
 from tests.server.serving import GatedEnv
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv

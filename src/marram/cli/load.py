@@ -55,7 +55,7 @@ from marram.storage.interchange.json_records import (
 )
 from marram.storage.interchange.records import NeedsOptions, listed, unique_slices
 from marram.storage.interchange.text_stream import PIECE_BYTES, open_text
-from marram.storage.store.write.group import BATCH_BYTES_MAX
+from marram.storage.store.commit.group import BATCH_BYTES_MAX
 
 _GC_THRESHOLD = 50_000
 _SHOWN_SKIPS = 20

@@ -26,7 +26,7 @@ from marram.foundation.knobs import knob
 from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb import payload_of
 from marram.storage.store.clock import store_time
-from marram.storage.store.write.group import BATCH_BYTES_MAX
+from marram.storage.store.commit.group import BATCH_BYTES_MAX
 
 if TYPE_CHECKING:
     from marram.api.client.calls import Call

@@ -20,7 +20,7 @@ from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import check_size, string_entry
 from marram.foundation.coding.batch import Batch, Change, patch, put
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _BAD_TYPE: Final = (
     "ERR Invalid bitfield type. Use something like i16 u8. "

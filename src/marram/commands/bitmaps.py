@@ -20,7 +20,7 @@ from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, put
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"

@@ -3,7 +3,7 @@ cimport cython
 from marram.commands.spec cimport integer
 from marram.foundation.coding.batch cimport Put, delete, put_of
 from marram.foundation.coding.entry cimport deadline_of, string_of
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 @cython.final
 cdef class _Parsed:

@@ -27,7 +27,7 @@ from marram.foundation.arguments import LOCK_WAIT_MAX_MS
 from marram.foundation.coding.batch import Batch, Change, delete, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _CHECKS: Final = {b"IFEQ": 2, b"IFNE": 2, b"IFXX": 1, b"IFNX": 1}
 """Each kind of check, and its number of arguments besides the keyword."""

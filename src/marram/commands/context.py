@@ -17,7 +17,7 @@ from marram.commands.spec import Args
 from marram.commands.steps import Wait
 from marram.foundation.coding.batch import Batch, Change
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 Attempt = Callable[[KeyspaceReader, Args], Reply | Batch]
 """Tries some of a blocking command's keys. A null reply means that there is nothing yet."""

@@ -4,7 +4,7 @@ from marram.foundation.coding.batch cimport put_of
 from marram.foundation.coding.entry cimport deadline_of, string_of
 from marram.commands.spec cimport integer
 from marram.foundation.native.digits cimport decimal
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef long long _MIN
 cdef long long _MAX

@@ -19,7 +19,7 @@ from marram.commands.values import string_entry
 from marram.foundation.coding.batch import Batch, put, put_of
 from marram.foundation.coding.entry import deadline_of, string_of
 from marram.foundation.native.digits import decimal
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _MIN: Final = -(2**63)
 _MAX: Final = 2**63 - 1

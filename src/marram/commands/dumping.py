@@ -30,7 +30,7 @@ from marram.foundation.protocol.replies import OK, Reply
 from marram.storage.interchange.rdb import payload_of
 from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherType, value_of
 from marram.storage.store.clock import store_time
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 
 def dump(reader: KeyspaceReader, args: Args) -> Reply:

@@ -1,6 +1,6 @@
 from marram.foundation.coding.batch cimport Batch, delete_of, edit_of
 from marram.foundation.native.elements cimport Table, step
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cpdef add(KeyspaceReader reader, bytes key, int type_, int kind, items)
 cpdef take(KeyspaceReader reader, bytes key, int type_, int kind, items, Py_ssize_t left)

@@ -27,7 +27,7 @@ from marram.foundation.coding.streams import STREAM
 from marram.foundation.native.elements import Table, step
 from marram.foundation.protocol.replies import Reply
 from marram.foundation.thresholds import Thresholds
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 _ONE: Final = (1, 1, 1)

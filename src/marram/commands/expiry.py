@@ -18,7 +18,7 @@ from marram.foundation.coding.batch import Batch, delete_of, expire
 from marram.foundation.coding.entry import MAX_MS, deadline_of
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.clock import store_time, wall_time
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _MIN_MS: Final = -MAX_MS - 1
 

@@ -32,7 +32,7 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.entry import is_string, string_of
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 DEFAULT_LIMIT: Final = 1000
 _MAX_LIMIT: Final = 100_000

@@ -34,7 +34,7 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, SORTED_SET, SortedSet
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText, Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 # Members fetched at a time, so that a search with ANY can stop early.

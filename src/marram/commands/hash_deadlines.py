@@ -33,7 +33,7 @@ from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash,
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.clock import store_time, wall_time
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _LATEST_MS: Final = 2**46 - 1  # as in Redis
 _NO_FIELD, _NO_DEADLINE = -2, -1

@@ -6,7 +6,7 @@ from marram.commands.elements cimport adding, by_presence, taking
 from marram.commands.spec cimport integer
 from marram.foundation.native.digits cimport decimal
 from marram.foundation.native.elements cimport step
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef Hash _EMPTY
 

@@ -35,7 +35,7 @@ from marram.foundation.native.bulks import ARRAY, MAP
 from marram.foundation.native.digits import decimal
 from marram.foundation.native.elements import NAMES, VALUES, step
 from marram.foundation.protocol.replies import OK, Pairs, Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _LISTED_MAX: Final = 512  # HSCAN returns a hash of up to this many fields in one call
 _MIN, _MAX = -(2**63), 2**63 - 1

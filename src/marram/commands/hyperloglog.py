@@ -29,7 +29,7 @@ from marram.foundation.coding.batch import Batch, Change, patch
 from marram.foundation.coding.entry import Entry
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _NO_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 _DAMAGED: Final = "INVALIDOBJ Corrupted HLL object detected"

@@ -1,4 +1,4 @@
 from marram.foundation.coding.batch cimport delete, delete_of
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cpdef delete_keys(KeyspaceReader reader, args)

@@ -31,7 +31,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.entry import Entry, Pause, flat, is_large
 from marram.foundation.coding.live import TYPE_NAMES, live_in
 from marram.foundation.protocol.replies import OK, Reply, Simple
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 SAME_OBJECT: Final = "ERR source and destination objects are the same"
 BAD_KEYSPACE: Final = "ERR DB index is out of range"

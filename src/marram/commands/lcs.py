@@ -25,7 +25,7 @@ from marram.commands.spec import SYNTAX, Args, CommandError, integer
 from marram.commands.values import MAX_STRING_BYTES
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _CELL_BYTES: Final = 4
 

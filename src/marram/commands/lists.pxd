@@ -4,7 +4,7 @@ from marram.foundation.coding.batch cimport Batch, edit_of
 from marram.foundation.coding.collections cimport List
 from marram.commands.elements cimport add, adding, span, take, taking
 from marram.commands.spec cimport integer
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef bytes _FIRST
 cdef bytes _LAST

@@ -40,7 +40,7 @@ from marram.foundation.coding.collections import (
 from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _SIDES: Final = (b"LEFT", b"RIGHT")
 _NO_RANK: Final = (

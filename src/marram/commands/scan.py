@@ -23,7 +23,7 @@ from marram.commands.keys import prefix_stop
 from marram.commands.spec import SYNTAX, Args, CommandError, integer, parse_cursor
 from marram.foundation.coding.live import TYPE_NAMES
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _CURSOR_MAX: Final = 2**63 - 1
 _DEFAULT_COUNT: Final = 10

@@ -3,7 +3,7 @@ cimport cython
 from marram.foundation.coding.collections cimport Set
 from marram.commands.elements cimport add, adding, by_presence, take, taking
 from marram.commands.spec cimport integer
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef Set _EMPTY
 

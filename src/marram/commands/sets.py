@@ -31,7 +31,7 @@ from marram.foundation.coding.collections import ADD, REMOVE, SET, Set
 from marram.foundation.native.bulks import SET as AS_SET
 from marram.foundation.native.elements import NAMES
 from marram.foundation.protocol.replies import Reply, SetReply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _LISTED_MAX: Final = 128  # SSCAN returns a set of up to this many members in one call
 

@@ -26,7 +26,7 @@ from marram.foundation.coding.collections import ADD, SORTED_SET, Set, SortedSet
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.native.elements import Pair
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 
 def _scores_at(reader: KeyspaceReader, key: bytes) -> dict[bytes, float]:

@@ -6,7 +6,7 @@ from marram.commands.elements cimport adding, by_presence, span, taking
 from marram.commands.scores cimport Range, by_score, ends_of, limited, pairs_in, score_of
 from marram.commands.spec cimport integer
 from marram.foundation.native.elements cimport score_bytes
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef SortedSet _EMPTY
 

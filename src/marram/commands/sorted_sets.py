@@ -44,7 +44,7 @@ from marram.foundation.coding.collections import ADD, FEW, REMOVE, SORTED_SET, S
 from marram.foundation.native.elements import Pair, score_bytes
 from marram.foundation.protocol.replies import NULL_ARRAY, Pairs, Reply
 from marram.foundation.protocol.resp import format_double
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _LISTED_MAX: Final = FEW  # ZSCAN returns a sorted set of up to this many members in one call
 _NOT_A_NUMBER: Final = "ERR resulting score is not a number (NaN)"

@@ -26,7 +26,7 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import HASH, LIST, PUSH_TAIL, SET, SORTED_SET
 from marram.foundation.coding.entry import WrongType, is_string, string_of
 from marram.foundation.protocol.replies import Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _NO_NUMBER: Final = "ERR One or more scores can't be converted into double"
 _FIRST: Final = b""

@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef bint _COMPILED
 cdef Py_ssize_t _DIGITS_SHORT

@@ -39,7 +39,7 @@ from marram.errors import Error
 from marram.foundation.coding.batch import Change
 from marram.foundation.coding.entry import MAX_MS
 from marram.storage.store.clock import store_time
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 Args = Sequence[bytes]
 

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple, Protocol
 from marram.foundation.arguments import check_key, check_value
 from marram.foundation.coding.batch import Change, delete, put
 from marram.foundation.coding.position import Position
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 Row = tuple[bytes, bytes]
 Argument = bytes | int

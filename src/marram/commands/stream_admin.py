@@ -33,7 +33,7 @@ from marram.foundation.coding.streams import (
 )
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import OK, Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _NO_KEY: Final = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "

@@ -58,7 +58,7 @@ from marram.foundation.coding.streams import (
 from marram.foundation.native.digits import id_text, next_id
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey, Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _LONGEST_MS: Final = 2**53
 _COUNT_MAX: Final = 2**63 - 1  # the highest delivery count

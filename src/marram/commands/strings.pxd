@@ -2,7 +2,7 @@ cimport cython
 
 from marram.foundation.coding.batch cimport delete_of, put_of, puts_of
 from marram.commands.spec cimport Unit, deadline
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cdef dict _UNITS
 cdef dict _SPELLED

@@ -33,7 +33,7 @@ from marram.commands.values import check_size, overwrite, string_entry
 from marram.foundation.coding.batch import Batch, delete_of, expire, put_of, puts_of
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.protocol.replies import OK, Reply
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 # Compiled and interpreted code differ in a few places: foundation/interpreted.py explains how.
 if False:  # seen by the compiler only

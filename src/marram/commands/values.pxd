@@ -1,3 +1,3 @@
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 cpdef string_entry(KeyspaceReader reader, key)

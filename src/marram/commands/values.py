@@ -12,7 +12,7 @@ from typing import Final
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import Change, delete, patch, put
 from marram.foundation.coding.entry import TYPE_STRING, Entry, WrongType
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 MAX_STRING_BYTES: Final = 512 << 20
 """The longest string that a command may build; Redis's default for proto-max-bulk-len."""

@@ -1,9 +1,9 @@
 cimport cython
 
 from marram.foundation.native.sockets cimport SocketBatch
-from marram.storage.store.write.group_commit cimport GroupCommit
-from marram.storage.store.write.positions cimport LogPositions
-from marram.storage.store.write.wait_queue cimport Waiter
+from marram.storage.store.commit.group_commit cimport GroupCommit
+from marram.storage.store.commit.positions cimport LogPositions
+from marram.storage.store.commit.wait_queue cimport Waiter
 
 
 cdef class PendingReplies:

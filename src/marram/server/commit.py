@@ -42,7 +42,7 @@ numbered: a read notes `next_heartbeat`, and waits until `confirmed` has reached
 reads between two heartbeats wait for the same one. `next_heartbeat` is 0 on a server that does not
 lead a shard, and on a leader that is its shard's only voter.
 
-Not here: what is in a group, and the log (storage/store/write/group_commit.py).
+Not here: what is in a group, and the log (storage/store/commit/group_commit.py).
 Threading: the event loop's thread, except for _write_groups(), which is the sync thread.
 """
 
@@ -59,10 +59,10 @@ from marram.foundation.env.api import Env, Task
 from marram.foundation.knobs import knob
 from marram.foundation.native.sockets import SocketBatch
 from marram.server.logs import event
+from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.commit.positions import LogPositions
+from marram.storage.store.commit.wait_queue import Waiter
 from marram.storage.store.store import Store
-from marram.storage.store.write.group_commit import GroupCommit
-from marram.storage.store.write.positions import LogPositions
-from marram.storage.store.write.wait_queue import Waiter
 
 _logger = logging.getLogger("marram.server")
 

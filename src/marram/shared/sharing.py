@@ -64,7 +64,7 @@ from marram.shared.connect import (
 from marram.shared.local_host import LocalHost
 from marram.shared.uploads import NOT_UPLOADED
 from marram.storage.bucket.plan import BackupPlan, lack_text
-from marram.storage.store.checkpoint.catch_up import catch_up
+from marram.storage.store.catch_up import catch_up
 from marram.storage.store.store import Store
 from marram.version import __version__
 

@@ -13,8 +13,8 @@ from marram.api.client.aio_transport import DedicatedStream, SharedConnection
 from marram.api.client.feeds import Feeds
 from marram.api.client.run_sync import block_on
 from marram.api.client.thread_transport import DedicatedSocket, Pool
+from marram.storage.store.commit.wait_queue import ThreadListener
 from marram.storage.store.read.feed import Feed
-from marram.storage.store.write.wait_queue import ThreadListener
 from tests.api.client.faces import FACES, awaited, documented_rules, opened, url_of_user
 from tests.server.serving import DEADLINE_S, serving
 

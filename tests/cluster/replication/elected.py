@@ -44,7 +44,7 @@ from marram.cluster.replication.members import (
 from marram.cluster.replication.quorum import reached
 from marram.cluster.replication.replica import StoreState
 from marram.foundation.coding.batch import OWN_KEYSPACE, put
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from tests.cluster.replication.model_store import START
 from tests.cluster.replication.network import MS, Weather
 from tests.cluster.replication.shell import Node

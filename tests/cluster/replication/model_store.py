@@ -15,7 +15,7 @@ from typing import NamedTuple
 from marram.cluster.replication.effects import Row
 from marram.errors import LogGone
 from marram.foundation.coding.batch import DELETE, PUT, Batch, Change, batch_end, decode, encode
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 START = Mark(0, 0, 0)
 State = dict[tuple[int, bytes], tuple[bytes, int, int]]

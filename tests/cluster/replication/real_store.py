@@ -12,11 +12,11 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
-from marram.storage.store.history.diverged import save_diverged
-from marram.storage.store.history.history import Mark
-from marram.storage.store.history.install import Installation
-from marram.storage.store.history.rollback import truncate
+from marram.storage.store.history import Mark
 from marram.storage.store.opening import open_store
+from marram.storage.store.replica.diverged import save_diverged
+from marram.storage.store.replica.install import Installation
+from marram.storage.store.replica.rollback import truncate
 from marram.storage.store.store import Store
 from tests.cluster.replication.model_store import State
 from tests.simulated.disk import MemoryEnv

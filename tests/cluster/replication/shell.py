@@ -19,7 +19,7 @@ from marram.cluster.replication.primary import FeedOptions, Host, UpstreamStatus
 from marram.cluster.replication.replica import FollowerOptions, State, StoreState
 from marram.errors import LogGone
 from marram.foundation.coding.batch import Batch
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from tests.cluster.replication.model_store import Frame
 from tests.cluster.replication.network import MS, End, connect
 

@@ -47,7 +47,7 @@ from marram.foundation.protocol.frames import (
     encode_error,
     encode_request,
 )
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from tests.cluster.replication.wire import ONE_OF_EACH, messages
 from tests.depth import SEED, deep
 

@@ -45,7 +45,7 @@ from marram.cluster.replication.primary import (
     encode_rows,
 )
 from marram.foundation.coding.batch import encode, put
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from tests.cluster.replication.model_store import Frame
 from tests.cluster.replication.wire import messages, proof_of
 from tests.depth import deep

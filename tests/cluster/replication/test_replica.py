@@ -36,7 +36,7 @@ from marram.cluster.replication.messages import (
 )
 from marram.cluster.replication.replica import Follower, FollowerOptions, State, StoreState
 from marram.foundation.coding.batch import delete, encode, put
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from tests.cluster.replication.wire import messages, proof_of
 from tests.depth import deep
 

@@ -27,7 +27,7 @@ from marram.cluster.replication.messages import (
     SnapshotEnd,
     Welcome,
 )
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 ONE_OF_EACH: list[Message] = [
     Login(b"p" * 32, b"s" * 16, b"n" * 16, 3, Mark(2, 99, 7), 40, 50, 1 << 20, "host:7381"),

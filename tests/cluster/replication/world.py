@@ -28,7 +28,7 @@ from marram.cluster.replication.primary import ReplicaFeed
 from marram.cluster.replication.replica import Follower
 from marram.foundation.coding.batch import delete, encode, put
 from marram.foundation.options import Options
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from tests.cluster.replication.model_store import START, Disk, ModelStore
 from tests.cluster.replication.network import MS, Loop, Network, Weather
 from tests.cluster.replication.real_store import RealStore

@@ -45,7 +45,7 @@ def decodings(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
         return original(entry, type_, since, pause)
 
     original = live.decoded
-    for module in ("marram.foundation.coding.live", "marram.storage.store.read.keyspace_reader"):
+    for module in ("marram.foundation.coding.live", "marram.storage.store.keyspace_reader"):
         monkeypatch.setattr(f"{module}.decoded", decoded)
     return found
 

@@ -8,12 +8,12 @@ from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.log.format import LogHeader
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import StoreClock
-from marram.storage.store.removal.eviction import Eviction
-from marram.storage.store.removal.expiry import Expiry
-from marram.storage.store.room.reserve import DiskReserve
+from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.commit.positions import LogPositions
+from marram.storage.store.disk.reserve import DiskReserve
+from marram.storage.store.expiry import Expiry
+from marram.storage.store.room.eviction import Eviction
 from marram.storage.store.room.room import Room
-from marram.storage.store.write.group_commit import GroupCommit
-from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.writer import Writer
 from tests.simulated.disk import MemoryEnv
 

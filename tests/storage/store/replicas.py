@@ -14,8 +14,8 @@ from marram.storage.engines.contract import Origin
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
 from marram.storage.store import opening
-from marram.storage.store.history.history import Mark
-from marram.storage.store.history.install import Installation
+from marram.storage.store.history import Mark
+from marram.storage.store.replica.install import Installation
 from marram.storage.store.store import Store
 from tests.crash.history import options_of
 from tests.simulated.disk import MemoryEnv

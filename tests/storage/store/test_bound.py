@@ -1,4 +1,4 @@
-"""write/positions.py with a bound: durable here, and committed where replicas have it as well."""
+"""commit/positions.py with a bound: durable here, and committed where replicas have it as well."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import marram
 from marram.errors import OutcomeUnknown, StoreFailed
 from marram.foundation.coding.batch import put_of
 from marram.foundation.native.marks import Marks
-from marram.storage.store.write.uncommitted import ReplicatingKeys
+from marram.storage.store.commit.uncommitted import ReplicatingKeys
 from tests.crash.history import VARIANTS, options_of
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv

@@ -22,8 +22,8 @@ from marram.storage.log.figures import Figures
 from marram.storage.log.format import LOG
 from marram.storage.log.reader import FrameReader, LogReader
 from marram.storage.log.tail import Frame, LogScan
-from marram.storage.store.write.group import SHARED_BYTES
-from marram.storage.store.write.wait_queue import Waiter, WaitQueue
+from marram.storage.store.commit.group import SHARED_BYTES
+from marram.storage.store.commit.wait_queue import Waiter, WaitQueue
 from marram.storage.store.write.writer import Writer
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv

@@ -1,4 +1,4 @@
-"""storage/store/history/diverged.py: what a deposed primary has alone is kept in a file."""
+"""storage/store/replica/diverged.py: what a deposed primary has alone is kept in a file."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from marram.errors import Corruption
 from marram.foundation.coding.batch import put_of
 from marram.foundation.env import layout
 from marram.storage.log.reader import LogReader, read_header
-from marram.storage.store.history.diverged import save_diverged
+from marram.storage.store.replica.diverged import save_diverged
 from marram.storage.tools.verify import verify_directory
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import (

@@ -1,4 +1,4 @@
-"""removal/eviction.py and key_usage.py: the bound holds, and whose turn it is goes."""
+"""room/eviction.py and key_usage.py: the bound holds, and whose turn it is goes."""
 
 from __future__ import annotations
 
@@ -16,9 +16,8 @@ from marram.foundation.coding.batch import put_of
 from marram.foundation.coding.queue_keys import QUEUES
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.options import EVICTIONS
-from marram.storage.store.removal import eviction
-from marram.storage.store.removal.key_usage import FREQUENCY_NEW, KeyUsage
-from marram.storage.store.room import room
+from marram.storage.store.room import eviction, room
+from marram.storage.store.room.key_usage import FREQUENCY_NEW, KeyUsage
 from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put, read_all

@@ -1,4 +1,4 @@
-"""Removing fields of hashes that are past their deadlines (store/removal/expiry.py)."""
+"""Removing fields of hashes that are past their deadlines (store/expiry.py)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 import marram
 from marram.foundation.options import ENGINES
 from marram.server.control.table import lookup
-from marram.storage.store.removal.expiry import PAID_KEYS
+from marram.storage.store.expiry import PAID_KEYS
 from tests.simulated.disk import MemoryEnv
 
 

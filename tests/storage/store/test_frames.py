@@ -26,8 +26,8 @@ from marram.foundation.coding.position import Position
 from marram.storage.log.format import FILE_HEADER_SIZE
 from marram.storage.log.reader import LogReader, read_header
 from marram.storage.log.tail import Frame
-from marram.storage.store.history.frames import batches_of as taken_apart
 from marram.storage.store.store import Store
+from marram.storage.store.write.frames import batches_of as taken_apart
 from tests.crash.history import VARIANTS, History, options_of
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv

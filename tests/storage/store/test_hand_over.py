@@ -28,7 +28,7 @@ from marram.api.embedded.worker import Worker
 from marram.errors import Closed, Conflict, InvalidArgument, Moved, Reentered
 from marram.foundation.coding.event import Scope
 from marram.foundation.options import ENGINES
-from marram.storage.store.write.wait_queue import ThreadListener
+from marram.storage.store.commit.wait_queue import ThreadListener
 from tests.system import open_files
 
 PATIENCE_S = 30

@@ -1,4 +1,4 @@
-"""history/history.py: which logs there are, what they come to, reading on from any position."""
+"""history.py: which logs there are, what they come to, reading on from any position."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from marram.foundation.env.api import File
 from marram.foundation.options import Options
 from marram.storage.log.format import FRAME_MAGIC
 from marram.storage.store import opening, recovery
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.convert import convert
 from marram.storage.tools.verify import verify_directory

@@ -21,8 +21,8 @@ from marram.errors import (
 )
 from marram.foundation.coding.batch import Batch, put_of, swap
 from marram.foundation.coding.batch import put as put_change
-from marram.storage.store.history.history import Mark
-from marram.storage.store.history.install import Installation
+from marram.storage.store.history import Mark
+from marram.storage.store.replica.install import Installation
 from marram.storage.store.store import Store
 from marram.storage.tools.verify import verify_directory
 from tests.crash.history import VARIANTS, options_of

@@ -1,12 +1,12 @@
-"""store/read/keyspace_reader.py: what handlers draw by chance."""
+"""store/keyspace_reader.py: what handlers draw by chance."""
 
 from __future__ import annotations
 
 from collections import Counter
 
 from marram.storage.engines.memory.engine import MemoryEngine
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
-from marram.storage.store.removal.random_numbers import Random
+from marram.storage.store.keyspace_reader import KeyspaceReader
+from marram.storage.store.room.random_numbers import Random
 from tests.storage.store.parts import make_writer
 
 

@@ -1,4 +1,4 @@
-"""room/policy.py: the table in its header, and the division of the disk."""
+"""room/policy.py: the table in its header, and the division of the disk (disk/shares.py)."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import pytest
 
 from marram.errors import StoreFull
 from marram.storage.engines.contract import Sizes
+from marram.storage.store.disk.shares import Disk
 from marram.storage.store.room.policy import (
     Admit,
-    Disk,
     Evict,
     Figures,
     LimitReached,

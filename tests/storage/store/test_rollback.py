@@ -12,8 +12,8 @@ from marram.api.embedded.db import DB
 from marram.errors import InvalidArgument, LogGone, OutcomeUnknown, StoreFailed, StoreFull
 from marram.foundation.coding.batch import Batch, expire, patch, put_of, swap
 from marram.storage.log.reader import LogReader, read_header
-from marram.storage.store.history.history import Mark
-from marram.storage.store.history.rollback import truncate
+from marram.storage.store.history import Mark
+from marram.storage.store.replica.rollback import truncate
 from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS
 from tests.simulated.disk import MemoryEnv

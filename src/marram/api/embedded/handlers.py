@@ -26,7 +26,7 @@ from marram.foundation.coding.batch import Batch, Change, changes_of
 from marram.foundation.env.api import Env
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.protocol.replies import ErrorReply, NullArray, Pairs, loose
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 from marram.storage.store.store import Store
 
 T = TypeVar("T")

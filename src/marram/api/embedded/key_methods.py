@@ -39,8 +39,8 @@ from marram.foundation.env.api import Env
 from marram.foundation.native.fork_mark import mark
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
+from marram.storage.store.commit.positions import LogPositions
 from marram.storage.store.store import Store
-from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.writer import Writer
 
 T = TypeVar("T")
@@ -221,7 +221,7 @@ def committed_entry(
     """
     positions: LogPositions = store.positions
     if positions.stepwise > committed:
-        # The entry may come from a half-applied batch (store/write/positions.py), so read it again.
+        # The entry may come from a half-applied batch (commit/positions.py), so read it again.
         entry, position = store.env.uninterrupted(partial(_read_locked, store, keyspace, key))
     else:
         position = positions.committed_at(key)

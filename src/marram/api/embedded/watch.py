@@ -22,9 +22,9 @@ from marram.errors import Error, LogGone, Moved, StoreFull
 from marram.foundation.coding.event import Event, FeedPosition, Scope
 from marram.foundation.env.forks import notice_fork
 from marram.foundation.knobs import knob
+from marram.storage.store.commit.wait_queue import CommitListener, ThreadListener
 from marram.storage.store.read.feed import Feed
 from marram.storage.store.store import Store
-from marram.storage.store.write.wait_queue import CommitListener, ThreadListener
 
 AT_ONCE: Final = knob("embedded.watch.at_once", 1000)
 """The most events that are read from the feed at once."""

@@ -1,6 +1,6 @@
 """The command diverged: list, show or replay the writes that a former leader rolled back.
 
-Owns its arguments and output. Not here: writing the files (storage/store/history/diverged.py).
+Owns its arguments and output. Not here: writing the files (storage/store/replica/diverged.py).
 
 Threading: the main thread.
 """

@@ -42,7 +42,7 @@ from marram.server.node.context import Context
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
-from marram.storage.store.checkpoint.catch_up import catch_up
+from marram.storage.store.catch_up import catch_up
 from marram.storage.store.opening import open_store
 
 CONNECT_TIMEOUT_S = 10.0

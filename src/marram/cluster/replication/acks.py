@@ -23,7 +23,7 @@ far the bound is.
 
 Acknowledgements belong to one leadership: a node gets a new AckRules whenever it begins to lead.
 
-Not here: durability on this node (store/write/group_commit.py); how acknowledgements arrive
+Not here: durability on this node (store/commit/group_commit.py); how acknowledgements arrive
 (primary.py).
 Threading: one thread.
 """

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from marram.cluster.replication.messages import Batches, FromReplica, FromUpstream, Hello
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 Row = tuple[int, bytes, bytes, int, int]
 """(keyspace, key, value, deadline in ms or 0, type): one row of a store's snapshot."""
@@ -177,7 +177,7 @@ class SaveDiverged:
 class RollBack:
     """Roll back the batches after this position, then rolled_back(), or failed().
 
-    They are saved to a file first, as by SaveDiverged. See storage/store/history/rollback.py.
+    They are saved to a file first, as by SaveDiverged. See storage/store/replica/rollback.py.
     """
 
     after: int
@@ -210,7 +210,7 @@ class FollowTime:
 
 @dataclass(frozen=True, slots=True)
 class BeginInstall:
-    """Begin to write the store's next generation from a snapshot at `mark` (history/install.py)."""
+    """Begin to write the store's next generation from a snapshot at `mark` (replica/install.py)."""
 
     store_id: bytes
     epoch: int

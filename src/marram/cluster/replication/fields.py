@@ -24,7 +24,7 @@ from marram.cluster.replication.messages import (
     ROUTE_MAX,
     TEXT_BYTES_MAX,
 )
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 _NO_INDEX: Final = 255
 

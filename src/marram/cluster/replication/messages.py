@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 VERSION: Final = 1
 """The only version of the protocol that this module speaks."""

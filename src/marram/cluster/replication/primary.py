@@ -80,7 +80,7 @@ from marram.cluster.replication.messages import (
 )
 from marram.foundation.coding.batch import PUT, Change, batch_end, encode
 from marram.foundation.coding.checksum import crc32
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 _MS_NS: Final = 1_000_000
 

@@ -89,7 +89,7 @@ from marram.cluster.replication.messages import (
 )
 from marram.foundation.coding.batch import PUT, decode
 from marram.foundation.coding.checksum import crc32
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 _MS_NS: Final = 1_000_000
 _NEEDS_OPERATOR: Final = frozenset(

@@ -4,18 +4,18 @@
     version        the active generation, in decimal
     newVersion     written and synced first, then renamed over version
     checkpoint.N   the state that generation N starts from (engines/sstable)
-    newLogfile     a new log that replaces the end of the old one (history/rollback.py)
+    newLogfile     a new log that replaces the end of the old one (replica/rollback.py)
     logfile.N      the log after checkpoint.N (storage/log); older ones are kept for replicas
     tables/N.sst   sorted tables of the lsm engine (engines/sstable)
-    tables/N.blob  its large values (engines/lsm/blob.py)
+    tables/N.blob  its large values (engines/lsm/files/blob.py)
     role           the upstream that this replica follows, if any (server/replication/record.py)
     member         this node's identity in its shard, and its vote (server/replication/record.py)
     upgrade/       an earlier release's files, converted to the current formats (earlier/upgrade.py)
     copying        marks an unfinished copy, which is not a store yet (store/directory.py)
-    reserve        holds disk space for the steps that free space (store/room/reserve.py)
+    reserve        holds disk space for the steps that free space (store/disk/reserve.py)
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
     compression    how new checkpoints and tables are compressed (storage/store/compression.py)
-    diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/history/diverged.py)
+    diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/replica/diverged.py)
     owner.sock, owner.lock, owner.log  files of the process that shares the store (marram/shared)
     owner.backup   where the processes that share the store back it up (shared/backup_plans.py)
     owner.touches  counters that show other processes when a key has changed (key_versions.py)

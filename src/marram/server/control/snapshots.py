@@ -56,8 +56,8 @@ from marram.foundation.protocol.replies import OK, Reply
 from marram.server.node.context import Context
 from marram.server.node.session import OpenSnapshot
 from marram.storage.store.clock import wall_time
+from marram.storage.store.keyspace_reader import KeyspaceReader
 from marram.storage.store.read.counting import Counted, keys_among, type_number
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
 CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"

@@ -23,7 +23,7 @@ from marram.foundation.protocol.replies import NULL_ARRAY, Reply
 from marram.server.control import snapshots
 from marram.server.node.context import Context
 from marram.server.node.deferred import Answer
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 _STEPS: Final = {
     step.name: (step, family.ROOT) for family in (queue_steps, lock_steps) for step in family.STEPS

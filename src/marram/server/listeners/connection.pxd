@@ -2,7 +2,7 @@ cimport cython
 from marram.server.node.node cimport Node, Traffic
 from marram.server.node.session cimport Session
 from marram.server.commit cimport Committer, PendingReplies
-from marram.storage.store.write.positions cimport LogPositions
+from marram.storage.store.commit.positions cimport LogPositions
 
 
 cdef class Connection(PendingReplies):

@@ -8,7 +8,7 @@ from marram.server.listeners.connection cimport Connection
 from marram.server.node.node cimport Node
 from marram.server.node.session cimport Session
 from marram.storage.store.clock cimport ask
-from marram.storage.store.write.positions cimport LogPositions
+from marram.storage.store.commit.positions cimport LogPositions
 
 cdef object Deferred
 cdef int _READ

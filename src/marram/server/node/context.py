@@ -17,7 +17,7 @@ from marram.foundation.protocol.replies import Push
 from marram.server.node.deferred import Answer
 from marram.server.node.node import Node
 from marram.server.node.session import Session
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 
 class Context:

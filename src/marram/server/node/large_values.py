@@ -1,6 +1,6 @@
 """Does the long work on large collections in the background, so that other clients are served.
 
-A handler that meets such work raises Postponed (storage/store/read/keyspace_reader.py). Its client
+A handler that meets such work raises Postponed (storage/store/keyspace_reader.py). Its client
 then waits, a thread does the work a slice at a time, and the command runs again from the start,
 with all checks.
 
@@ -35,8 +35,8 @@ from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.node.state import NodeState
 from marram.server.node.work import Work
+from marram.storage.store.keyspace_reader import KeyspaceReader, Postponed
 from marram.storage.store.read.counting import Counted, count, count_at_once
-from marram.storage.store.read.keyspace_reader import KeyspaceReader, Postponed
 
 
 class AtOnce:

@@ -4,7 +4,7 @@ from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
 from marram.server.node.state cimport Execution, NodeState
 from marram.storage.store.clock cimport ask
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 from marram.storage.store.write.writer cimport Writer
 
 

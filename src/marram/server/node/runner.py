@@ -41,7 +41,7 @@ from marram.server.node.session import Session
 from marram.server.node.settings import Settings
 from marram.server.node.state import NodeState
 from marram.storage.store.clock import ask
-from marram.storage.store.read.keyspace_reader import KeyspaceReader, Postponed
+from marram.storage.store.keyspace_reader import KeyspaceReader, Postponed
 from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")

@@ -1,5 +1,5 @@
 from marram.server.node.rows cimport Row
-from marram.storage.store.read.keyspace_reader cimport KeyspaceReader
+from marram.storage.store.keyspace_reader cimport KeyspaceReader
 
 
 cdef class Session:

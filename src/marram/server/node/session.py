@@ -35,7 +35,7 @@ from marram.server.node.access.rights import User
 from marram.server.node.deferred import Deferred
 from marram.server.node.rows import Row
 from marram.storage.engines.contract import Pin
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
+from marram.storage.store.keyspace_reader import KeyspaceReader
 
 Push = Callable[[Reply, int], None]
 """push(message, position): send it, in order with the replies, once `position` is committed."""

@@ -32,7 +32,7 @@ from marram.server.replication.address import read_addresses
 from marram.server.replication.hooks import LinkTransport
 from marram.storage.engines.contract import Pin
 from marram.storage.log.tail import Frame
-from marram.storage.store.history.history import LogTail, Mark
+from marram.storage.store.history import LogTail, Mark
 from marram.storage.tools.restore import is_newly_restored
 
 _logger = logging.getLogger("marram.server.node")

@@ -20,7 +20,7 @@ from marram.server.node.work import Work
 from marram.server.replication.hooks import NoServer, ServerHooks
 from marram.server.replication.secrets import Secrets
 from marram.storage.log.tail import Frame
-from marram.storage.store.history.frames import batches_of
+from marram.storage.store.write.frames import batches_of
 
 
 class ReplicationState:

@@ -44,10 +44,10 @@ from marram.server.replication.hooks import LinkTransport
 from marram.server.replication.state import ReplicationState
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
-from marram.storage.store.history.diverged import save_diverged
-from marram.storage.store.history.history import Mark
-from marram.storage.store.history.install import Installation
-from marram.storage.store.history.rollback import truncate
+from marram.storage.store.history import Mark
+from marram.storage.store.replica.diverged import save_diverged
+from marram.storage.store.replica.install import Installation
+from marram.storage.store.replica.rollback import truncate
 
 _logger = logging.getLogger("marram.server.node")
 

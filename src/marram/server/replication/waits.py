@@ -18,7 +18,7 @@ from marram.server.node.session import AckRequest, Session
 from marram.server.node.work import Work
 from marram.server.replication.ack_levels import too_few
 from marram.server.replication.role import ServerRole
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 
 class Waits:

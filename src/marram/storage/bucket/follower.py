@@ -17,7 +17,7 @@ from marram.foundation.env.api import Env
 from marram.storage.bucket.archive import STALE_NS, Archive
 from marram.storage.bucket.segment import End, Segment
 from marram.storage.log.tail import chain_within, rest_of
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 
 class Follower:

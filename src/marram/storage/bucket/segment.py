@@ -29,7 +29,7 @@ from marram.storage.log.format import (
 from marram.storage.log.reader import mark_before
 from marram.storage.log.tail import Frame, LogScan
 from marram.storage.log.writer import FrameWriter
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 
 # size of the log u64, series u64, ahead ms i64, token; a checksum u32 follows
 _PREFIX: Final = struct.Struct("<QQq8s")

@@ -53,7 +53,7 @@ from marram.storage.engines.choice import LSM
 from marram.storage.engines.contract import Progress
 from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
-from marram.storage.store.history.history import Mark
+from marram.storage.store.history import Mark
 from marram.storage.store.store import Store
 from marram.storage.tools.series import LONG_LOG, PROBE, RENEW_MS, is_series
 

@@ -452,7 +452,7 @@ def ends_before(file: FrameSource, header: LogHeader, following: LogHeader) -> b
     """Whether a log ends where `following`, the next log's header, says that it does.
 
     This reads only the mark at the log's end. A log that was rolled back
-    (store/history/rollback.py) may have none, and is then read whole.
+    (store/replica/rollback.py) may have none, and is then read whole.
     Raises Corruption, OSError.
     """
     end = following.previous_end

@@ -6,7 +6,7 @@ completely, so there is no torn tail to consider: any bad frame is Corruption.
 * A frame is returned only if both checksums match and it continues the sequence.
 * Nothing beyond the limit is read. One read takes what the caller expects to need, or one frame.
 
-Not here: which logs there are, and how far each one reaches (store/history/history.py).
+Not here: which logs there are, and how far each one reaches (store/history.py).
 Threading: one thread at a time; the file may grow meanwhile.
 """
 

@@ -19,7 +19,7 @@ may use all of it.
 * If the file or its directory was removed, moved or replaced, writes fail within LOOK_MS, by the
   frames' timestamps. Recovery would never find what is written to such a file.
 
-Not here: the order of commits (store/write/group_commit.py), and when to start the next log.
+Not here: the order of commits (store/commit/group_commit.py), and when to start the next log.
 Threading: one thread at a time calls write(). Another may call reserve() meanwhile, and any thread
 may call sync().
 """

@@ -1,19 +1,31 @@
 """The durable store: one directory, one owner, one order of batches.
 
-opening.py      opens a directory, and passes in its engine and eviction; start reading here
-store.py        Store: builds the parts of an open store, and closes them
-access.py       its compiled half: positions, reads, snapshots and writes
-write/          the write path and group commit
-read/           readers, counts and the change feed
-clock.py        the clock that deadlines are measured by
-removal/        expiry and eviction
-room/           whether a write may go in: the memory limit, and room on the disk
-checkpoint/     checkpoints and log files
-recovery.py     from the files to a map
-creation.py     writes the first generation of a new store
-directory.py    creates and empties a store's directory
-compression.py  the file that remembers how blocks are compressed
-stats.py        the shapes of its statistics
-history/        what replication needs
-earlier/        stores of earlier releases
+Each file or folder imports only those that are listed after it.
+
+What is done with an open store
+    replica/            takes over a full copy, or rolls the log back
+    read/               counts and the change feed
+    catch_up.py         finishes the checkpoint and the compactions that are due at an opening
+
+Opening
+    opening.py          opens a directory, and passes in its engine and eviction; start reading here
+    creation.py         writes the first generation of a new store
+    directory.py        creates and empties a store's directory
+    earlier/            stores of earlier releases
+    compression.py      the file that remembers how blocks are compressed
+
+The store and its parts
+    store.py            Store: builds the parts of an open store, and closes them
+    access.py           its compiled half: positions, reads, snapshots and writes
+    keyspace_reader.py  what command handlers read
+    write/              the one way to change a store
+    room/               whether a write may go in, and eviction
+    checkpoint/         checkpoints and log files
+    disk/               the disk space that is reserved for freeing space
+    expiry.py           deletes expired keys
+    history.py          the logs that are kept for replicas and feeds, and reading them
+    commit/             group commit, and how far batches have got
+    recovery.py         from the files to a map
+    clock.py            the clock that deadlines are measured by
+    stats.py            the shapes of its statistics
 """

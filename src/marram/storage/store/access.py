@@ -27,14 +27,14 @@ from marram.storage.engines.engine import Engine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
 from marram.storage.store.clock import StoreClock
-from marram.storage.store.history.history import Mark, mark_of
-from marram.storage.store.read.keyspace_reader import KeyspaceReader
-from marram.storage.store.removal.expiry import Expiry
-from marram.storage.store.removal.random_numbers import Random
+from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.commit.positions import LogPositions
+from marram.storage.store.expiry import Expiry
+from marram.storage.store.history import Mark, mark_of
+from marram.storage.store.keyspace_reader import KeyspaceReader
 from marram.storage.store.room.policy import Rules
+from marram.storage.store.room.random_numbers import Random
 from marram.storage.store.room.room import Room
-from marram.storage.store.write.group_commit import GroupCommit
-from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.writer import Writer
 
 

@@ -23,7 +23,7 @@ from marram.storage.store.creation import create_store
 from marram.storage.store.directory import prepare_directory
 from marram.storage.store.earlier.upgrade import readable, upgrade
 from marram.storage.store.recovery import is_store, recover
-from marram.storage.store.removal.eviction import Eviction
+from marram.storage.store.room.eviction import Eviction
 from marram.storage.store.store import Store
 
 

@@ -42,16 +42,16 @@ from marram.storage.store.checkpoint.generations import Generations
 from marram.storage.store.checkpoint.log_files import LogFiles
 from marram.storage.store.checkpoint.retention import Retention
 from marram.storage.store.clock import StoreClock, watch_clocks
-from marram.storage.store.history.history import History
+from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.commit.positions import LogPositions
+from marram.storage.store.disk.reserve import DiskReserve
+from marram.storage.store.expiry import Expiry
+from marram.storage.store.history import History
 from marram.storage.store.recovery import Recovered
-from marram.storage.store.removal.expiry import Expiry
 from marram.storage.store.room.pace import Pace
 from marram.storage.store.room.policy import rules_of
-from marram.storage.store.room.reserve import DiskReserve
 from marram.storage.store.room.room import Room, Victims
-from marram.storage.store.write.group_commit import GroupCommit
 from marram.storage.store.write.invalidation import version_writer_for
-from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.writer import Writer
 
 if TYPE_CHECKING:

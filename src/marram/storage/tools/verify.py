@@ -340,7 +340,7 @@ class _WatchedFile(FileWrapper):
 
 
 def _read_diverged(file: File) -> None:
-    """Check a file of diverged batches (store/history/diverged.py). Raises Corruption."""
+    """Check a file of diverged batches (store/replica/diverged.py). Raises Corruption."""
     header = read_header(file)
     if header is None:
         raise Corruption("the log's header is missing", file.path, 0)

@@ -11,14 +11,19 @@ from hypothesis import strategies as st
 
 from marram.errors import Corruption
 from marram.foundation.env.layout import blob_path, tables_path
-from marram.storage.engines.lsm.blob import (
+from marram.storage.engines.lsm.files.blob import (
     POINTER,
     POINTER_SIZE,
     Blob,
     BlobWriter,
     pointer_of,
 )
-from marram.storage.engines.lsm.blobs import BlobCollector, BlobReferences, OpenBlobs, separated
+from marram.storage.engines.lsm.files.blobs import (
+    BlobCollector,
+    BlobReferences,
+    OpenBlobs,
+    separated,
+)
 from marram.storage.engines.lsm.versions.meta import BLOB_FOOTER_SIZE as FOOTER_SIZE
 from marram.storage.engines.lsm.versions.meta import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow

@@ -19,14 +19,14 @@ from marram.errors import Corruption, InvalidArgument, StoreFull
 from marram.foundation.coding.batch import KEYSPACES, PUT
 from marram.foundation.coding.entry import Entry
 from marram.foundation.env.layout import blob_number, blob_path, table_path, tables_path
-from marram.storage.engines.lsm.blob import (
-    is_pointer,
-    pointer_of,
-)
 from marram.storage.engines.lsm.compaction.merge import MergeResult, Task
 from marram.storage.engines.lsm.compaction.options import LevelOptions
 from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range
 from marram.storage.engines.lsm.engine import LsmEngine
+from marram.storage.engines.lsm.files.blob import (
+    is_pointer,
+    pointer_of,
+)
 from marram.storage.engines.lsm.verify import check_listed
 from marram.storage.engines.lsm.versions import manifest
 from marram.storage.engines.lsm.versions.edit import decode_edit, encode_edit

@@ -7,7 +7,7 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from marram.storage.engines.lsm.compaction.coverage import Coverage, clip, stored_stop
+from marram.storage.engines.lsm.ranges.coverage import Coverage, clip, stored_stop
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion, decode_ranges, encode_ranges
 from tests.depth import deep

@@ -14,13 +14,13 @@ from marram.foundation.coding.entry import Entry, Stored
 from marram.foundation.env import layout
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
+from marram.storage.engines.lsm.files.new_files import NewFiles, NewTable, table_options
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable, RangeSet
 from marram.storage.engines.lsm.versions import manifest
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import LAST_LEVEL
 from marram.storage.engines.lsm.write.flush import flush
 from marram.storage.engines.lsm.write.loading import write_store
-from marram.storage.engines.lsm.write.new_files import NewFiles, NewTable, table_options
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table

@@ -5,13 +5,13 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from marram.storage.engines.lsm.compaction.coverage import Coverage
 from marram.storage.engines.lsm.memtable.memtable import (
     DELETED,
     KEY_OVERHEAD,
     Memtable,
     RangeSet,
 )
+from marram.storage.engines.lsm.ranges.coverage import Coverage
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 

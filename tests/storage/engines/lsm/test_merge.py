@@ -24,8 +24,8 @@ from marram.storage.engines.lsm.compaction.merge import (
     numbers_needed,
     run,
 )
+from marram.storage.engines.lsm.files.table_meta import check_table, finish_table
 from marram.storage.engines.lsm.versions.meta import TableMeta
-from marram.storage.engines.lsm.write.table_meta import check_table, finish_table
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table

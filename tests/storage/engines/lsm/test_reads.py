@@ -15,9 +15,9 @@ from marram.api.embedded.db import DB
 from marram.compiled import state
 from marram.errors import InvalidType
 from marram.foundation.coding.batch import Batch, delete_range, put
+from marram.storage.engines.lsm.editor import Expired
 from marram.storage.engines.lsm.engine import LsmEngine
 from marram.storage.engines.lsm.read.tables import Tables
-from marram.storage.engines.lsm.versions.editor import Expired
 from marram.storage.engines.lsm.versions.version import VersionEdit
 from marram.storage.engines.sstable.writer import TableOptions
 from tests.simulated.disk import MemoryEnv

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from marram.errors import InvalidArgument
 from marram.storage.engines.lsm.compaction.survivors import Retention, compact, kept_ranges
+from marram.storage.engines.lsm.files.window import CopiedWindow, RowWindow
 from marram.storage.engines.lsm.read.chain import Chain, Part
 from marram.storage.engines.lsm.versions.version import stop_after
-from marram.storage.engines.lsm.write.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import (
     TOMBSTONE,
     DataBlock,

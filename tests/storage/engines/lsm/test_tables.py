@@ -14,7 +14,7 @@ from marram.errors import Corruption
 from marram.foundation.coding.batch import delete_range
 from marram.foundation.coding.entry import Entry
 from marram.storage.engines.lsm.memtable.memtable import DELETED, stored_of
-from marram.storage.engines.lsm.read.key_ranges import NO_KEYS
+from marram.storage.engines.lsm.ranges.key_ranges import NO_KEYS
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.files import check_files, remove_orphans
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit

@@ -1,4 +1,4 @@
-"""engines/lsm/write/window.py: a copied window does what one in columns does."""
+"""engines/lsm/files/window.py: a copied window does what one in columns does."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import random
 
 import pytest
 
+from marram.storage.engines.lsm.files.window import CopiedWindow, RowWindow
 from marram.storage.engines.lsm.read.chain import Chain
-from marram.storage.engines.lsm.write.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import NUMBERED_SIZE, DataBlock, VersionRow, encode_rows
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 from tests.simulated.disk import MemoryEnv

@@ -26,7 +26,7 @@ from marram.storage.engines.lsm.compaction import merge, worker
 from marram.storage.engines.lsm.compaction.job import Boundary
 from marram.storage.engines.lsm.compaction.merge import Cancelled, MergeResult, MergeTask
 from marram.storage.engines.lsm.compaction.worker import MergeRunner, serve
-from marram.storage.engines.lsm.write.table_meta import check_table
+from marram.storage.engines.lsm.files.table_meta import check_table
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.test_merge import (

@@ -19,7 +19,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
 from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, is_move
 from marram.foundation.knobs import knob
-from marram.storage.store.history.history import LogTail
+from marram.storage.store.history import LogTail
 from marram.storage.store.store import Store
 
 RECENT_BYTES: Final = knob("node.live.recent_bytes", 4 << 20)

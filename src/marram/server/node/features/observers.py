@@ -4,8 +4,8 @@ Those are expired keys and hash fields, evicted keys, and batches from the prima
 replication calls this module just before it writes such a change. The event is passed on to
 keyspace notifications, client-side caches, WATCH and blocked commands.
 
-Not here: which keys are deleted (storage/store/removal/expiry.py,
-storage/store/removal/eviction.py).
+Not here: which keys are deleted (storage/store/expiry.py,
+storage/store/room/eviction.py).
 Threading: expired(), fields_expired() and evicted() are called under the store's lock, from any
 thread. The rest runs on the node's thread.
 """

@@ -7,7 +7,7 @@ wait_synced() always comes from a run that began after the request.
 Expired keys are deleted on the node's thread, in slices of EXPIRY_SLICE_MS, or of one batch if that
 takes longer. If more are due, the next slice follows after a pause twice as long, so expiry takes
 about a third of the time at most. In addition, each write that sets a deadline deletes two expired
-keys (storage/store/removal/expiry.py), so no write rate can outrun expiry.
+keys (storage/store/expiry.py), so no write rate can outrun expiry.
 
 Not here: the work itself (storage/store/), and holding writes back (stalls.py).
 Threading: the node's thread; the jobs in the threads of its Works.

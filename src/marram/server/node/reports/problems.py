@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 
 from marram.server.node.state import NodeState
 from marram.storage.engines.contract import ANY
-from marram.storage.store.removal.eviction import POLICIES
+from marram.storage.store.room.eviction import POLICIES
 from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")

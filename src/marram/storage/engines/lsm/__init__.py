@@ -13,33 +13,35 @@ tables of level 0 from the newest on, and one table on each deeper level. The fi
 the newest. A scan (snapshot.py) merges all of these sources instead. A snapshot holds on to its
 Tree, and a file stays for as long as a live version names it.
 
-The format of a table is in sstable/. The files here, in reading order:
+The format of a table is in sstable/. Each file or folder here imports only those that are listed
+after it. Start reading at map.py, space.py and batches.py.
 
 The engine
-    map.py            the memtables and tables, which all parts share; lookups
-    space.py          one keyspace, as the layers above see it
-    batches.py        applies batches, and takes snapshots
-    engine.py         opens and closes the parts, and decides when to flush
-    budget.py         divides the memory limit among memtables and caches
+    engine.py    opens and closes the parts, and decides when to flush
+    batches.py   applies batches, and takes snapshots
+    space.py     one keyspace, as the layers above see it
+    sampling.py  random keys, for eviction
+    stats.py     the engine's part of stats()
+    verify.py    checks the manifest, the tables and the blobs
 
-Its parts
-    memtable/         the writes since the last flush
-    versions/         which tables exist, and the manifest that records it
-    read/             lookups, snapshots and scans
-    write/            flushes, bulk loads and replacements
-    compaction/       choosing compactions, and running them
+Changing the tables
+    write/       flushes, bulk loads and replacements
+    recount.py   makes an unknown count exact, in pieces
+    compaction/  choosing compactions, and running them
+    editor.py    installs the results of flushes, compactions and replacements
 
-Large values
-    blob.py           the format of a blob, and of a pointer into one
-    blobs.py          moves values into blobs, to readers, and through merges
+The map
+    weights.py   the size of the live data, in a store with a limit
+    map.py       the memtables and tables, which all parts share; lookups
+    counts.py    exact counts of keys, without a read for each write
+    read/        lookups, snapshots and scans
+    memtable/    the writes since the last flush
 
-Counts, statistics and checks
-    counts.py         exact counts of keys, without a read for each write
-    recount.py        makes an unknown count exact, in pieces
-    weights.py        the size of the live data, in a store with a limit
-    sampling.py       random keys, for eviction
-    stats.py          the engine's part of stats()
-    verify.py         checks the manifest, the tables and the blobs
+What it is made of
+    files/       new tables, and the blobs that have the large values
+    versions/    which tables exist, and the manifest that records it
+    ranges/      ranges of keys, for range deletions
+    budget.py    divides the memory limit among memtables and caches
 
 Threading: reads from any thread, writes under the store's lock. Flushes and compactions run in the
 background; map.py has the order of the locks.

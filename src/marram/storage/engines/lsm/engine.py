@@ -42,14 +42,14 @@ from marram.storage.engines.lsm import counts, recount
 from marram.storage.engines.lsm.batches import BatchEngine
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compaction.compactor import Compactor
+from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import DELETED, MAX_RANGES, Memtable, Tree
-from marram.storage.engines.lsm.read.key_ranges import stored_range
+from marram.storage.engines.lsm.ranges.key_ranges import stored_range
 from marram.storage.engines.lsm.read.snapshot import LsmPin
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.stats import describe, memory_bytes
 from marram.storage.engines.lsm.versions import manifest
-from marram.storage.engines.lsm.versions.editor import TreeEditor
 from marram.storage.engines.lsm.versions.files import check_files, remove_orphans
 from marram.storage.engines.lsm.versions.manifest import Listing, LoadedManifest
 from marram.storage.engines.lsm.versions.version import LAST_LEVEL

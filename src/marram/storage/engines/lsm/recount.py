@@ -24,10 +24,10 @@ from marram.foundation.knobs import knob
 from marram.storage.engines.contract import CountingStep, Lock
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.compaction.compactor import Compactor
+from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import Memtable, Tree
 from marram.storage.engines.lsm.read.snapshot import LsmPin, count_rows
-from marram.storage.engines.lsm.versions.editor import TreeEditor
 
 FEW_UNSURE: Final = knob("lsm.census.few_unsure", 500)
 """Up to this many unsure keys are looked up at once. That takes about 2 ms."""

@@ -4,7 +4,7 @@ A sample picks among the rows of all memtables and tables with equal probability
 that are deleted. So a key that has older rows in the tables is picked more often. A keyspace with
 no more rows than the sample might draw is scanned instead: that finds every key, and costs less.
 
-Not here: choosing which key to evict (store/removal/eviction.py).
+Not here: choosing which key to evict (store/room/eviction.py).
 
 Threading: under the store's lock, or on the one thread that writes.
 """

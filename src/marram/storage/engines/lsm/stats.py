@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compaction.compactor import Compactor
+from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.read.cache import CacheStats
-from marram.storage.engines.lsm.versions.editor import TreeEditor
 
 if TYPE_CHECKING:
     from marram.storage.engines.stats import CacheFigures, LsmStats, PressureStats

@@ -10,11 +10,11 @@ from __future__ import annotations
 from marram.errors import Corruption
 from marram.foundation.env.api import Env, File
 from marram.storage.engines.contract import Origin
-from marram.storage.engines.lsm.blob import Blob
-from marram.storage.engines.lsm.blobs import BlobReferences
+from marram.storage.engines.lsm.files.blob import Blob
+from marram.storage.engines.lsm.files.blobs import BlobReferences
+from marram.storage.engines.lsm.files.table_meta import check_table
 from marram.storage.engines.lsm.versions import manifest
 from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
-from marram.storage.engines.lsm.write.table_meta import check_table
 from marram.storage.engines.sstable.reader import Table
 
 

@@ -33,7 +33,7 @@ from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS
 from marram.storage.engines.lsm import counts
-from marram.storage.engines.lsm.blob import is_pointed, pointer_of
+from marram.storage.engines.lsm.files.blob import is_pointed, pointer_of
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import DELETED
 from marram.storage.engines.lsm.read.snapshot import newest_rows

@@ -7,7 +7,7 @@ One case leaves a stale entry: a hash that was overwritten by a string may stay 
 time comes. So a key that is found here is checked against its current value.
 
 Not here: the fields' deadlines themselves, which are in the hash (coding/collections.py), and
-removing expired fields (store/removal/expiry.py).
+removing expired fields (store/expiry.py).
 Threading: under the store's lock. It is compiled for rule apply-stays-compiled.
 """
 

@@ -29,9 +29,9 @@ from marram.storage.engines.contract import TRANSIENT_ERRORS
 from marram.storage.log.format import FRAME_HEADER_SIZE, LogHeader
 from marram.storage.log.writer import LAST_RESERVE, LogWriter
 from marram.storage.store.clock import StoreClock
-from marram.storage.store.history.history import History
+from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.history import History
 from marram.storage.store.recovery import Recovered
-from marram.storage.store.write.group_commit import GroupCommit
 
 _EPOCH_LIMIT = 2**63
 _WRITING_WAIT_S = 0.001

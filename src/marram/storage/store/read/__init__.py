@@ -1,6 +1,5 @@
-"""Reading a store: its newest state, its counts, and its changes.
+"""Long reads of an open store, which keep no writer waiting.
 
-keyspace_reader.py  what command handlers read
-counting.py         counts keys, without keeping writers waiting
-feed.py             the change feed
+counting.py  counts and lists keys
+feed.py      the change feed
 """

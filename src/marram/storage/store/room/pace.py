@@ -9,7 +9,7 @@ cannot wait any more.
 A thread calls wait(). An event loop must not block, so it asks must_wait() and holds its writes
 back by itself (server/node/maintenance/stalls.py).
 
-Not here: running a checkpoint (checkpoint/checkpointer.py), and the thresholds (policy.py).
+Not here: running a checkpoint (checkpoint/checkpointer.py), and the thresholds (disk/shares.py).
 Threading: any thread; wait() without the store's lock.
 """
 
@@ -25,8 +25,8 @@ from marram.foundation.options import Options
 from marram.storage.store.checkpoint.checkpointer import Checkpointer
 from marram.storage.store.checkpoint.log_files import LogFiles
 from marram.storage.store.checkpoint.retention import Retention
-from marram.storage.store.room.reserve import DiskReserve
-from marram.storage.store.write.group_commit import GroupCommit
+from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.disk.reserve import DiskReserve
 
 LIMIT_KEY: Final = b"\0marram/limit"
 """The key in keyspace 0 under which a cache that evicts by itself stores its limit, in decimal.

@@ -6,7 +6,7 @@ from marram.foundation.coding.batch cimport adds_data
 from marram.foundation.coding.batch cimport Batch, Put
 from marram.storage.engines.engine cimport Engine
 from marram.storage.log.writer cimport LogWriter
-from marram.storage.store.write.group_commit cimport GroupCommit
+from marram.storage.store.commit.group_commit cimport GroupCommit
 
 
 @cython.locals(put=Put)

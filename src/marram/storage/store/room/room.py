@@ -14,7 +14,7 @@ snapshots see it as they see DEL. A replica evicts nothing by itself.
 A unit (EXEC, a script) is refused only if the store is over its limit when it begins, and nothing
 can be evicted. Its parts are never refused for the limit; what they have added is evicted after it.
 
-Not here: choosing victims (removal/eviction.py), and waiting (pace.py).
+Not here: choosing victims (room/eviction.py), and waiting (pace.py).
 Threading: under the store's lock, unless a method says otherwise.
 """
 
@@ -43,9 +43,11 @@ from marram.foundation.knobs import knob
 from marram.storage.engines.contract import TRANSIENT_ERRORS
 from marram.storage.engines.engine import LARGE_BYTES, Engine
 from marram.storage.log.writer import LAST_RESERVE, RESERVE, LogWriter
-from marram.storage.store.removal.expiry import Deleter, Expiry
-from marram.storage.store.removal.key_usage import KeyUsage
+from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.disk.reserve import NO_SPACE, DiskReserve
+from marram.storage.store.expiry import Deleter, Expiry
 from marram.storage.store.room.freeing import frees_room
+from marram.storage.store.room.key_usage import KeyUsage
 from marram.storage.store.room.pace import Pace
 from marram.storage.store.room.policy import (
     SCAN_FACTOR,
@@ -59,8 +61,6 @@ from marram.storage.store.room.policy import (
     judge,
     limit_error,
 )
-from marram.storage.store.room.reserve import NO_SPACE, DiskReserve
-from marram.storage.store.write.group_commit import GroupCommit
 
 if TYPE_CHECKING:
     from marram.storage.store.stats import EvictionStats
@@ -77,7 +77,7 @@ _OVERDRAWN_SPARE: Final = (RESERVE + LAST_RESERVE) // 2
 
 
 class Victims(Protocol):
-    """Chooses the keys to evict (removal/eviction.py).
+    """Chooses the keys to evict (room/eviction.py).
 
     usage: the scores of the keys; None if nothing needs them. served: as Store.served.
     """

@@ -1,11 +1,7 @@
-"""The write path: from a batch to its committed position.
+"""The write path: from a batch to its place in a commit group (commit/), and in the map.
 
 writer.py        numbers a batch, and applies it to the map
-positions.py     how far batches have got: open, in flight, replicating, committed
-group.py         a commit group: the batches that share a sync
-uncommitted.py   the keys of groups that wait for replicas
-group_commit.py  which thread writes and syncs the log
-wait_queue.py    the threads that sleep until their batches are committed
 write_lock.py    keeps other writers out during an exclusive transaction
 invalidation.py  invalidates the caches of processes that share the directory
+frames.py        checks the frames that come from a primary
 """

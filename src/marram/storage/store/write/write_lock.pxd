@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.storage.store.write.group_commit cimport GroupCommit
+from marram.storage.store.commit.group_commit cimport GroupCommit
 
 @cython.final
 cdef class Ticket:

@@ -26,7 +26,7 @@ from marram.errors import Forked, Locked
 from marram.foundation.arguments import WRITE_LOCKED
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
-from marram.storage.store.write.group_commit import GroupCommit
+from marram.storage.store.commit.group_commit import GroupCommit
 
 
 class Ticket:

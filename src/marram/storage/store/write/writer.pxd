@@ -6,10 +6,10 @@ from marram.foundation.coding.batch cimport Batch, Put, Single
 from marram.foundation.native.guard cimport Guard
 from marram.storage.engines.engine cimport Engine
 from marram.storage.store.room.room cimport Room
-from marram.storage.store.write.group cimport Group, Unit
-from marram.storage.store.write.group_commit cimport GroupCommit
-from marram.storage.store.removal.key_usage cimport KeyUsage
-from marram.storage.store.write.positions cimport LogPositions
+from marram.storage.store.commit.group cimport Group, Unit
+from marram.storage.store.commit.group_commit cimport GroupCommit
+from marram.storage.store.room.key_usage cimport KeyUsage
+from marram.storage.store.commit.positions cimport LogPositions
 
 cdef Py_ssize_t _LARGE_BYTES
 cdef long long _DEADLINES_PER_SWEEP

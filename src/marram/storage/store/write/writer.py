@@ -53,15 +53,15 @@ from marram.storage.engines.contract import SLICE_KEYS, Pin
 from marram.storage.engines.engine import LARGE_BYTES, Engine
 from marram.storage.log.format import FRAME_HEADER_SIZE
 from marram.storage.log.tail import Frame
-from marram.storage.store.history.frames import batches_of, check_follows
-from marram.storage.store.removal.expiry import PAID_KEYS, Expiry
-from marram.storage.store.removal.key_usage import KeyUsage
+from marram.storage.store.commit.group import Unit, check_size
+from marram.storage.store.commit.group_commit import GroupCommit
+from marram.storage.store.commit.positions import LogPositions
+from marram.storage.store.expiry import PAID_KEYS, Expiry
+from marram.storage.store.room.key_usage import KeyUsage
 from marram.storage.store.room.policy import NoRoomYet
 from marram.storage.store.room.room import Room
-from marram.storage.store.write.group import Unit, check_size
-from marram.storage.store.write.group_commit import GroupCommit
+from marram.storage.store.write.frames import batches_of, check_follows
 from marram.storage.store.write.invalidation import invalidate
-from marram.storage.store.write.positions import LogPositions
 from marram.storage.store.write.write_lock import WriteLock
 
 # These are C constants when compiled: no look-up by name.

@@ -7,7 +7,6 @@ picker.py     chooses the next job
 compactor.py  the background loop: pick, run, install
 merge.py      runs one merge, from table files to table files
 survivors.py  decides which rows of a merge survive
-coverage.py   finds the newest range deletion over a key
 worker.py     the helper process in which it runs
 idle.py       detects that the store is idle, to compact early
 """

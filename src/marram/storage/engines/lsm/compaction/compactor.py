@@ -53,11 +53,11 @@ from marram.storage.engines.lsm.compaction.merge import (
 from marram.storage.engines.lsm.compaction.options import LevelOptions
 from marram.storage.engines.lsm.compaction.picker import pick, pick_in_range, pick_when_idle
 from marram.storage.engines.lsm.compaction.worker import PROGRESS_MS, MergeRunner
+from marram.storage.engines.lsm.editor import TreeEditor
+from marram.storage.engines.lsm.files.new_files import remove_tables, table_options
 from marram.storage.engines.lsm.map import LsmMap
-from marram.storage.engines.lsm.versions.editor import TreeEditor
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
-from marram.storage.engines.lsm.write.new_files import remove_tables, table_options
 
 _logger = logging.getLogger("marram.lsm")
 

@@ -37,16 +37,16 @@ from marram.foundation.env.api import Env, File, Task
 from marram.foundation.env.layout import table_path
 from marram.foundation.env.wrappers import FileWrapper
 from marram.foundation.knobs import knob
-from marram.storage.engines.lsm.blob import BlobWriter
-from marram.storage.engines.lsm.blobs import BlobCollector, BlobReferences, OpenBlobs
-from marram.storage.engines.lsm.compaction.coverage import clip, stored_stop
+from marram.storage.engines.lsm.files.blob import BlobWriter
+from marram.storage.engines.lsm.files.blobs import BlobCollector, BlobReferences, OpenBlobs
+from marram.storage.engines.lsm.ranges.coverage import clip, stored_stop
 from marram.storage.engines.lsm.compaction.job import EXPIRED_KEYS_LIMIT, MERGE, Job, OutputCuts
 from marram.storage.engines.lsm.compaction.survivors import Retention, compact, kept_ranges
 from marram.storage.engines.lsm.read.chain import Part
 from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
-from marram.storage.engines.lsm.write.new_files import NewFiles, NewTable
-from marram.storage.engines.lsm.write.table_meta import check_table
-from marram.storage.engines.lsm.write.window import CopiedWindow, RowWindow
+from marram.storage.engines.lsm.files.new_files import NewFiles, NewTable
+from marram.storage.engines.lsm.files.table_meta import check_table
+from marram.storage.engines.lsm.files.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table

@@ -36,7 +36,6 @@ from dataclasses import replace
 
 from marram.errors import InvalidArgument
 from marram.foundation.knobs import knob
-from marram.storage.engines.lsm.compaction.coverage import stored_stop
 from marram.storage.engines.lsm.compaction.job import (
     DROP,
     EXPIRED_KEYS_LIMIT,
@@ -48,6 +47,7 @@ from marram.storage.engines.lsm.compaction.job import (
 )
 from marram.storage.engines.lsm.compaction.levels import Weights, shape_of
 from marram.storage.engines.lsm.compaction.options import LevelOptions
+from marram.storage.engines.lsm.ranges.coverage import stored_stop
 from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
 from marram.storage.engines.lsm.versions.version import LAST_LEVEL, Version
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, stored_key

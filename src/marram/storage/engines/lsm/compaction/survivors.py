@@ -33,11 +33,11 @@ from operator import itemgetter
 
 from marram.errors import InvalidArgument
 from marram.foundation.knobs import knob
-from marram.storage.engines.lsm.compaction.coverage import Coverage, stored_stop
 from marram.storage.engines.lsm.compaction.job import EXPIRED_KEYS_LIMIT
+from marram.storage.engines.lsm.files.window import CopiedWindow, RowWindow
+from marram.storage.engines.lsm.ranges.coverage import Coverage, stored_stop
 from marram.storage.engines.lsm.read.chain import Chain, Part
 from marram.storage.engines.lsm.versions.version import stop_after
-from marram.storage.engines.lsm.write.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 

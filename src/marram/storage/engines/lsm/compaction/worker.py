@@ -47,10 +47,10 @@ from marram.foundation.env.api import Channel, Child, Env
 from marram.storage.engines.lsm.compaction import merge
 from marram.storage.engines.lsm.compaction.job import Boundary, Job
 from marram.storage.engines.lsm.compaction.merge import Cancelled, MergeResult, MergeTask
+from marram.storage.engines.lsm.files.new_files import remove_tables
 from marram.storage.engines.lsm.versions.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import VersionEdit
-from marram.storage.engines.lsm.write.new_files import remove_tables
 from marram.storage.engines.sstable.writer import TableOptions
 from marram.version import __version__
 

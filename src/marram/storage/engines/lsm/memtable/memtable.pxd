@@ -2,7 +2,7 @@
 
 cimport cython
 
-from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges
+from marram.storage.engines.lsm.ranges.key_ranges cimport KeyRanges
 from marram.storage.engines.memory.space cimport Space
 from marram.storage.engines.lsm.versions.version cimport Version
 from marram.storage.engines.memory.pins cimport Pins

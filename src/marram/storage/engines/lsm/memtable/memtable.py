@@ -33,11 +33,11 @@ from marram.foundation.coding.entry import (
 )
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Rows
-from marram.storage.engines.lsm.compaction.coverage import Coverage
+from marram.storage.engines.lsm.files.window import RowWindow
 from marram.storage.engines.lsm.memtable.tally import Tally
-from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges
+from marram.storage.engines.lsm.ranges.coverage import Coverage
+from marram.storage.engines.lsm.ranges.key_ranges import NO_KEYS, KeyRanges
 from marram.storage.engines.lsm.versions.version import Version
-from marram.storage.engines.lsm.write.window import RowWindow
 from marram.storage.engines.memory.pins import Pins
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key

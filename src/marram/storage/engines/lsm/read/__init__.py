@@ -5,6 +5,5 @@ cache.py       the caches of blocks, rows and open tables
 kept_files.py  keeps the files of snapshots open after a hand-over
 snapshot.py    snapshots and range scans
 chain.py       the merging iterator of scans and compactions
-key_ranges.py  the ranges of keys that a scan leaves out
 emptied.py     remembers where scans found only tombstones
 """

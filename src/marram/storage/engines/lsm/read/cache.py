@@ -1,10 +1,10 @@
-"""The caches for reading tables: decoded blocks, single rows, open tables, and large collections.
+"""The caches for reading tables: decoded blocks, single rows, and open tables.
 
 Each cache stays within its capacity in bytes, by the sizes that blocks and tables report. The
-exceptions are the last table and the last collection, which are kept however large they are. A
-block of more than an eighth of the capacity is not cached: one large value would evict hundreds of
-others. The block cache may borrow what the table cache doesn't use of three quarters of its
-capacity. The last quarter stays free for blobs.
+exception is the last table, which is kept however large it is. A block of more than an eighth of
+the capacity is not cached: one large value would evict hundreds of others. The block cache may
+borrow what the table cache doesn't use of three quarters of its capacity. The last quarter stays
+free for blobs.
 
 Blocks and tables are evicted by CLOCK, so a hit takes no lock. An entry that was hit since the hand
 last passed it is spared once. Entries that were never hit are evicted in the order in which they
@@ -43,10 +43,8 @@ from typing import Any, NamedTuple
 
 from marram.errors import Closed, Corruption, InvalidArgument
 from marram.foundation.coding.entry import Stored
-from marram.foundation.coding.live import DECODED
 from marram.foundation.env.api import FileSource
 from marram.foundation.env.forks import freed_lock
-from marram.storage.engines.lsm.blob import pointer_of
 from marram.storage.engines.sstable.block import CacheEntry, DataBlock
 from marram.storage.engines.sstable.reader import BlockStore, Table, table_of
 from marram.storage.engines.sstable.reader import block_id as block_id_of
@@ -453,57 +451,3 @@ def _cost(entry: CacheEntry) -> int:
 def _row_cost(row: bytes, entry: Stored) -> int:
     """Return the bytes that a cached row takes."""
     return len(row) + len(entry if isinstance(entry, bytes) else entry.value) + _ROW_BYTES
-
-
-class LargeCollections:
-    """A cache of large collections that are in blobs, each as bytes or as a live object.
-
-    Its keys are the encoded pointers. A blob never changes, so an entry is never out of date. An
-    EDIT leaves the object as it is, and changes a copy in the memtable.
-
-    The least recently used ones are dropped above `capacity_bytes`, by their encoded size; but the
-    last one stays however large it is. Each step is one operation on a dict, so no lock is needed.
-    """
-
-    def __init__(self, capacity_bytes: int = 0) -> None:
-        self._capacity_bytes = capacity_bytes
-        self._values: dict[bytes, Any] = {}  # by pointer; the most recently used one last
-
-    @property
-    def memory_bytes(self) -> int:
-        """About how much memory they take."""
-        values = self._values.copy().values()
-        return sum(len(value) * (1 if type(value) is bytes else DECODED) for value in values)
-
-    def get(self, pointer: bytes) -> Any:
-        """Return the collection, or None."""
-        value = self._values.pop(pointer, None)
-        if value is not None:
-            self._values[pointer] = value
-        return value
-
-    def put(self, pointer: bytes, value: Any) -> None:
-        """Add a collection."""
-        self._values.pop(pointer, None)
-        size_bytes = len(value)
-        for other, kept in reversed(self._values.copy().items()):
-            size_bytes += len(kept)
-            if size_bytes > self._capacity_bytes:
-                self._values.pop(other, None)
-        self._values[pointer] = value
-
-    def replace(self, value: Any, live: Any) -> bool:
-        """Swap a cached value for its live form; None drops it. Return whether it was here."""
-        for pointer, kept in self._values.copy().items():
-            if kept is value:
-                self._values.pop(pointer, None)
-                if live is not None:
-                    self._values[pointer] = live
-                return True
-        return False
-
-    def drop(self, blob: int | None) -> None:
-        """Drop the collections of one blob, or of all."""
-        for pointer in self._values.copy():
-            if blob is None or pointer_of(pointer).blob == blob:
-                self._values.pop(pointer, None)

@@ -3,7 +3,7 @@
 cimport cython
 
 from marram.storage.engines.lsm.read.emptied cimport TombstoneRuns
-from marram.storage.engines.lsm.write.window cimport CopiedWindow, RowWindow
+from marram.storage.engines.lsm.files.window cimport CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block cimport DataBlock
 from marram.storage.engines.sstable.frozen cimport FrozenRowsBuilder
 from marram.foundation.coding.raw cimport order, view

@@ -25,9 +25,9 @@ from collections.abc import Iterator
 from marram.foundation.coding.entry import Stored
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Rows
+from marram.storage.engines.lsm.files.window import CopiedWindow, RowWindow
 from marram.storage.engines.lsm.memtable.memtable import DELETED, is_visible, stored_of
 from marram.storage.engines.lsm.read.emptied import TombstoneRuns
-from marram.storage.engines.lsm.write.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import DataBlock, VersionRow
 from marram.storage.engines.sstable.frozen import FrozenRowsBuilder
 

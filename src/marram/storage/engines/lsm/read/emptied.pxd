@@ -2,7 +2,7 @@
 
 cimport cython
 
-from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges
+from marram.storage.engines.lsm.ranges.key_ranges cimport KeyRanges
 
 @cython.final
 cdef class TombstoneRuns:

@@ -23,7 +23,12 @@ from __future__ import annotations
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS
 from marram.storage.engines.lsm.memtable.memtable import DELETED, Memtable
-from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges, plain_range, stored_range
+from marram.storage.engines.lsm.ranges.key_ranges import (
+    NO_KEYS,
+    KeyRanges,
+    plain_range,
+    stored_range,
+)
 from marram.storage.engines.memory.space import Space
 
 LONG_RUN = knob("lsm.emptied.long_run", 64)

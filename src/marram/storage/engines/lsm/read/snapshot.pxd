@@ -4,7 +4,7 @@ cimport cython
 
 from marram.storage.engines.lsm.read.chain cimport Chain
 from marram.storage.engines.lsm.read.emptied cimport TombstoneRuns
-from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges, plain_range, stored_range
+from marram.storage.engines.lsm.ranges.key_ranges cimport KeyRanges, plain_range, stored_range
 from marram.storage.engines.lsm.memtable.memtable cimport Memtable, RangeSet, Tree
 from marram.storage.engines.memory.space cimport Space
 from marram.storage.engines.lsm.read.tables cimport Tables

@@ -22,7 +22,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.coding.entry import Entry, Stored
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Rows
-from marram.storage.engines.lsm.blob import POINTER
+from marram.storage.engines.lsm.files.blob import POINTER
 from marram.storage.engines.lsm.memtable.memtable import (
     DELETED,
     NEWEST,
@@ -30,9 +30,14 @@ from marram.storage.engines.lsm.memtable.memtable import (
     RangeSet,
     Tree,
 )
+from marram.storage.engines.lsm.ranges.key_ranges import (
+    NO_KEYS,
+    KeyRanges,
+    plain_range,
+    stored_range,
+)
 from marram.storage.engines.lsm.read.chain import Chain, Part
 from marram.storage.engines.lsm.read.emptied import LONG_RUN, TombstoneRuns, remember
-from marram.storage.engines.lsm.read.key_ranges import NO_KEYS, KeyRanges, plain_range, stored_range
 from marram.storage.engines.lsm.read.tables import Tables
 from marram.storage.engines.lsm.versions.version import Version
 from marram.storage.engines.memory.rows import SpaceRows

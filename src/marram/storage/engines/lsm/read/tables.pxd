@@ -3,7 +3,7 @@
 cimport cython
 
 from marram.storage.engines.lsm.read.cache cimport BlockCache, RowCache, TableCache
-from marram.storage.engines.lsm.read.key_ranges cimport KeyRanges
+from marram.storage.engines.lsm.ranges.key_ranges cimport KeyRanges
 from marram.storage.engines.lsm.versions.version cimport Level, Version
 from marram.storage.engines.sstable.block cimport stored_key
 from marram.storage.engines.sstable.filter cimport probe_of

@@ -32,23 +32,23 @@ from marram.foundation.env.api import Env, FileSource
 from marram.foundation.env.forks import freed_lock
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import Rows
-from marram.storage.engines.lsm.blob import is_pointed
-from marram.storage.engines.lsm.blobs import OpenBlobs
-from marram.storage.engines.lsm.compaction.coverage import clip
+from marram.storage.engines.lsm.files.blob import is_pointed
+from marram.storage.engines.lsm.files.blobs import OpenBlobs
+from marram.storage.engines.lsm.files.large_collections import LargeCollections
+from marram.storage.engines.lsm.files.table_meta import check_table
 from marram.storage.engines.lsm.memtable.memtable import DELETED, stored_of
+from marram.storage.engines.lsm.ranges.coverage import clip
+from marram.storage.engines.lsm.ranges.key_ranges import KeyRanges
 from marram.storage.engines.lsm.read.cache import (
     BlockCache,
     CacheStats,
-    LargeCollections,
     RowCache,
     TableCache,
 )
 from marram.storage.engines.lsm.read.chain import Part
 from marram.storage.engines.lsm.read.kept_files import KeptFiles
-from marram.storage.engines.lsm.read.key_ranges import KeyRanges
 from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
 from marram.storage.engines.lsm.versions.version import Version, stop_after
-from marram.storage.engines.lsm.write.table_meta import check_table
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import Probe, probe_of
 from marram.storage.engines.sstable.ranges import RangeDeletion

@@ -1,6 +1,6 @@
 """What the manifest records of a table and of a blob, so that neither has to be opened.
 
-Not here: which tables exist (version.py), and describing a new table (write/table_meta.py).
+Not here: which tables exist (version.py), and describing a new table (files/table_meta.py).
 Threading: frozen values.
 """
 

@@ -26,10 +26,10 @@ from marram.foundation.coding.entry import Stored, is_large
 from marram.foundation.knobs import knob
 from marram.foundation.native.packed import INLINE_BYTES
 from marram.storage.engines.contract import SLICE_KEYS, Lock, Rows
-from marram.storage.engines.lsm.blob import is_pointer
+from marram.storage.engines.lsm.files.blob import is_pointer
+from marram.storage.engines.lsm.files.new_files import NewTable
 from marram.storage.engines.lsm.memtable.memtable import NEWEST, Memtable, window_of
 from marram.storage.engines.lsm.versions.meta import TableMeta
-from marram.storage.engines.lsm.write.new_files import NewTable
 from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies, frozen_strings
 from marram.storage.engines.sstable.ranges import RangeDeletion

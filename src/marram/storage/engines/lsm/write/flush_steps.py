@@ -26,15 +26,15 @@ from marram.foundation.knobs import knob
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.engines.lsm.compaction.compactor import Compactor
 from marram.storage.engines.lsm.counts import exact_or_none
+from marram.storage.engines.lsm.editor import TreeEditor
+from marram.storage.engines.lsm.files.new_files import NewTable
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import Memtable
 from marram.storage.engines.lsm.recount import look_up_unsure
-from marram.storage.engines.lsm.versions.editor import TreeEditor
 from marram.storage.engines.lsm.versions.manifest import Listing, new_manifest
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import VersionEdit
 from marram.storage.engines.lsm.write.flush import flush
-from marram.storage.engines.lsm.write.new_files import NewTable
 
 _logger = logging.getLogger("marram.lsm")
 

@@ -20,11 +20,11 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compaction.options import LevelOptions
+from marram.storage.engines.lsm.files.new_files import NewFiles, NewTable, table_options
+from marram.storage.engines.lsm.files.window import RowWindow
 from marram.storage.engines.lsm.versions.manifest import Listing, write_manifest
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import LAST_LEVEL, Version, VersionEdit
-from marram.storage.engines.lsm.write.new_files import NewFiles, NewTable, table_options
-from marram.storage.engines.lsm.write.window import RowWindow
 from marram.storage.engines.sstable.block import Row
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 
 from marram.foundation.coding.batch import KEYSPACES
 from marram.storage.engines.contract import EngineContext, Origin
-from marram.storage.engines.lsm.versions.editor import TreeEditor
+from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.versions.manifest import Listing, Manifest, new_manifest
 from marram.storage.engines.lsm.versions.version import Version
 from marram.storage.engines.lsm.write.loading import BulkLoader

@@ -11,7 +11,7 @@ file `reserve`, which contains nothing, and only those steps shorten it (rule fr
 The file is not synced, and a store opens without it. If it is empty, it was lent when the last run
 ended, and the free space is its own.
 
-Not here: how large it is (policy.py), and the room that the log keeps for deletions within its own
+Not here: how large it is (shares.py), and the room that the log keeps for deletions within its own
 file (log/writer.py).
 Threading: any thread, also under the store's lock: nothing waits for that lock in here.
 """
@@ -27,7 +27,7 @@ from typing import Final
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.storage.engines.engine import Engine
-from marram.storage.store.room.policy import COPIES, LEFT_FREE_BYTES, LOW_BYTES, PIECE_BYTES, Disk
+from marram.storage.store.disk.shares import COPIES, LEFT_FREE_BYTES, LOW_BYTES, PIECE_BYTES, Disk
 
 NO_SPACE: Final = (ENOSPC, EDQUOT)
 """The errors of a full disk. Freeing space does not help against other TRANSIENT_ERRORS."""

@@ -41,8 +41,8 @@ from marram.storage.log.format import LogHeader
 from marram.storage.log.reader import FrameSource
 from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
 from marram.storage.log.writer import LogWriter
-from marram.storage.store.write.group import Point
-from marram.storage.store.write.positions import LogPositions
+from marram.storage.store.commit.group import Point
+from marram.storage.store.commit.positions import LogPositions
 
 if TYPE_CHECKING:
     from marram.storage.store.stats import HistoryStats

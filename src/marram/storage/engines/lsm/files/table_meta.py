@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.env.api import Env
-from marram.storage.engines.lsm.compaction.coverage import stored_stop
+from marram.storage.engines.lsm.ranges.coverage import stored_stop
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import stop_after
 from marram.storage.engines.sstable.block import stored_key

@@ -5,7 +5,7 @@ from marram.foundation.coding.batch cimport join
 from marram.foundation.coding.batch cimport Batch, Single
 from marram.foundation.native.marks cimport Marks
 from marram.storage.log.writer cimport LogWriter
-from marram.storage.store.write.group cimport Group, Pending, Unit, new_group
+from marram.storage.store.commit.group cimport Group, Pending, Unit, new_group
 
 cdef int64_t _OWN_TIME
 

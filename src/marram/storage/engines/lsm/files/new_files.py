@@ -14,11 +14,11 @@ from dataclasses import replace
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.options import Options
-from marram.storage.engines.lsm.blob import BlobWriter
-from marram.storage.engines.lsm.blobs import BlobReferences, separated
+from marram.storage.engines.lsm.files.blob import BlobWriter
+from marram.storage.engines.lsm.files.blobs import BlobReferences, separated
+from marram.storage.engines.lsm.files.table_meta import finish_table
+from marram.storage.engines.lsm.files.window import RowWindow
 from marram.storage.engines.lsm.versions.meta import TableMeta
-from marram.storage.engines.lsm.write.table_meta import finish_table
-from marram.storage.engines.lsm.write.window import RowWindow
 from marram.storage.engines.sstable.frozen import LARGE_BYTES
 from marram.storage.engines.sstable.output import TableOutput
 from marram.storage.engines.sstable.ranges import RangeDeletion

@@ -10,7 +10,8 @@ A blob is read only while a version that names it is held, so its file exists
 
 Values are not cached. Each would evict blocks of some hundred rows, and the operating system caches
 the blob's pages anyway. The exception is large collections, of which a command usually needs one
-element: they stay in memory after their flush, and after they were read (cache.py).
+element: they stay in memory after their flush, and after they were read
+(large_collections.py).
 
 Not here: a blob's bytes (blob.py), and choosing the blobs to collect (picker.py).
 Threading: OpenBlobs from any thread; each of the others belongs to one thread.
@@ -28,7 +29,7 @@ from marram.foundation.env.api import File, FileSource
 from marram.foundation.env.forks import freed_lock
 from marram.foundation.env.layout import blob_path
 from marram.storage.engines.contract import Rows
-from marram.storage.engines.lsm.blob import (
+from marram.storage.engines.lsm.files.blob import (
     POINTER,
     READ_BYTES,
     Blob,
@@ -38,7 +39,7 @@ from marram.storage.engines.lsm.blob import (
     is_pointer,
     pointer_of,
 )
-from marram.storage.engines.lsm.read.cache import LargeCollections
+from marram.storage.engines.lsm.files.large_collections import LargeCollections
 from marram.storage.engines.lsm.versions.meta import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 

@@ -15,7 +15,7 @@ the last sync began more than `sync_within_ns` ago.
 
 After a failed write or sync it is unknown what the disk has, so nothing becomes durable again (P4).
 
-Not here: what may be written (writer.py), the groups (positions.py), the log's bytes (log/).
+Not here: what may be written (write/), the groups (positions.py), the log's bytes (log/).
 Threading: any thread. The methods take the store's lock themselves, unless they say otherwise.
 """
 
@@ -31,9 +31,9 @@ from marram.foundation.native.guard import Guard
 from marram.storage.log.figures import Figures
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import StoreClock, ask
-from marram.storage.store.write.group import Group
-from marram.storage.store.write.positions import LogPositions
-from marram.storage.store.write.wait_queue import Waiter, WaitQueue, describe
+from marram.storage.store.commit.group import Group
+from marram.storage.store.commit.positions import LogPositions
+from marram.storage.store.commit.wait_queue import Waiter, WaitQueue, describe
 
 # Batches that are longer on average are written without joining them.
 _PIECE_BYTES = knob("store.group_commit.piece_bytes", 4096)

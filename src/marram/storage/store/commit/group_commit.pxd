@@ -4,9 +4,9 @@ from libc.stdint cimport int64_t
 from marram.foundation.native.guard cimport Guard
 from marram.storage.log.writer cimport LogWriter
 from marram.storage.store.clock cimport StoreClock, ask
-from marram.storage.store.write.group cimport Group, Pending
-from marram.storage.store.write.positions cimport LogPositions
-from marram.storage.store.write.wait_queue cimport Waiter, WaitQueue
+from marram.storage.store.commit.group cimport Group, Pending
+from marram.storage.store.commit.positions cimport LogPositions
+from marram.storage.store.commit.wait_queue cimport Waiter, WaitQueue
 
 
 @cython.final

@@ -21,7 +21,7 @@ from __future__ import annotations
 from typing import Final
 
 from marram.foundation.coding.batch import EDIT, EXPIRE, PATCH, PUT, Batch, Delete, Puts, Single
-from marram.storage.store.removal.random_numbers import Random
+from marram.storage.store.room.random_numbers import Random
 
 if False:  # seen by the compiler only
     import cython

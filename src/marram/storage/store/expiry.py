@@ -25,7 +25,7 @@ from marram.foundation.knobs import knob
 from marram.foundation.native.elements import step
 from marram.storage.engines.contract import DueFields, Space
 from marram.storage.engines.engine import Engine
-from marram.storage.store.write.group_commit import GroupCommit
+from marram.storage.store.commit.group_commit import GroupCommit
 
 PAID_KEYS: Final = knob("store.expiry.paid_keys", 64)
 """How many deletions writers pay for before a batch makes them: one by one they cost far more."""

@@ -1,6 +1,6 @@
 # The types of eviction.py.
 
-from marram.storage.store.removal.key_usage cimport KeyUsage
+from marram.storage.store.room.key_usage cimport KeyUsage
 
 
 cdef class Eviction:

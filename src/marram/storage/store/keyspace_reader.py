@@ -38,9 +38,9 @@ from marram.storage.engines.contract import Lock
 from marram.storage.engines.engine import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
-from marram.storage.store.removal.key_usage import KeyUsage
-from marram.storage.store.removal.random_numbers import Random
-from marram.storage.store.write.positions import LogPositions
+from marram.storage.store.commit.positions import LogPositions
+from marram.storage.store.room.key_usage import KeyUsage
+from marram.storage.store.room.random_numbers import Random
 from marram.storage.store.write.writer import Writer
 
 _HASH = HASH  # a C constant when compiled: no look-up by name

@@ -21,7 +21,7 @@ Lock-free readers can also see a half-applied batch, if that changes a key more 
 `stepwise` is the newest such batch, and is set before the map changes; a reader that overlapped it
 reads again under the lock.
 
-Not here: what may be written (writer.py), and writing to the log (group_commit.py).
+Not here: what may be written (write/), and writing to the log (group_commit.py).
 Threading: changed under the store's lock. The numbers and committed_at() are read without it.
 """
 
@@ -31,8 +31,8 @@ from marram.foundation.coding.batch import Batch, Single, join
 from marram.foundation.native.marks import Marks
 from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
-from marram.storage.store.write.group import OWN_TIME, Group, Point, Unit, new_group
-from marram.storage.store.write.uncommitted import ReplicatingKeys
+from marram.storage.store.commit.group import OWN_TIME, Group, Point, Unit, new_group
+from marram.storage.store.commit.uncommitted import ReplicatingKeys
 
 _OWN_TIME = OWN_TIME  # a C constant when compiled: no look-up by name
 

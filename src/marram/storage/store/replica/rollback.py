@@ -27,8 +27,8 @@ from marram.storage.log.format import LogHeader
 from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
-from marram.storage.store.history.diverged import save_diverged
 from marram.storage.store.recovery import continue_log, log_headers, replay_logs
+from marram.storage.store.replica.diverged import save_diverged
 from marram.storage.store.store import Store
 from marram.storage.store.write.invalidation import invalidating_all
 

@@ -2,10 +2,10 @@ cimport cython
 
 from marram.foundation.coding.collections cimport Hash, remaining
 from marram.foundation.coding.entry cimport entry_of, is_expired
-from marram.storage.store.removal.random_numbers cimport Random
-from marram.storage.store.write.positions cimport LogPositions
+from marram.storage.store.room.random_numbers cimport Random
+from marram.storage.store.commit.positions cimport LogPositions
 from marram.storage.store.write.writer cimport Writer
-from marram.storage.store.removal.key_usage cimport KeyUsage
+from marram.storage.store.room.key_usage cimport KeyUsage
 from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
 

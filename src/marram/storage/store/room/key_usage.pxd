@@ -4,7 +4,7 @@ cimport cython
 
 from marram.foundation.coding.batch cimport Batch, Delete, Puts, Single
 from marram.foundation.coding.raw cimport doubled, free_numbers, zeros
-from marram.storage.store.removal.random_numbers cimport Random
+from marram.storage.store.room.random_numbers cimport Random
 
 
 cdef unsigned long long _NEW

@@ -24,13 +24,13 @@ from marram.foundation.env.forks import freed_lock
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Lock
 from marram.storage.engines.lsm import counts
+from marram.storage.engines.lsm.files.new_files import NewFiles, remove_tables, table_options
 from marram.storage.engines.lsm.map import LsmMap
 from marram.storage.engines.lsm.memtable.memtable import Tree
 from marram.storage.engines.lsm.versions.manifest import Listing, LoadedManifest, Manifest, Record
 from marram.storage.engines.lsm.versions.meta import TableMeta
 from marram.storage.engines.lsm.versions.version import Version, VersionEdit
 from marram.storage.engines.lsm.weights import Weights
-from marram.storage.engines.lsm.write.new_files import NewFiles, remove_tables, table_options
 
 
 class Expired(NamedTuple):

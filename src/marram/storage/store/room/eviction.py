@@ -8,7 +8,7 @@ evicted.
 With `evict_together`, the keys that are equal up to the end of their {tag} are one item. It has the
 score of its most used key, and all its keys are deleted in one batch, however many they are.
 
-Not here: the keys' scores (key_usage.py), and when and how much to evict (room/).
+Not here: the keys' scores (key_usage.py), and when and how much to evict (room.py).
 Threading: under the store's lock.
 """
 
@@ -23,10 +23,10 @@ from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import ANY, VOLATILE, Space
 from marram.storage.engines.engine import Engine
-from marram.storage.store.removal.key_usage import KeyUsage
-from marram.storage.store.removal.random_numbers import Random
 from marram.storage.store.room.freeing import QUEUES
+from marram.storage.store.room.key_usage import KeyUsage
 from marram.storage.store.room.policy import Evict, Rules
+from marram.storage.store.room.random_numbers import Random
 
 FEW: Final = knob("store.eviction.few", 1000)
 

@@ -1,0 +1,8 @@
+"""Group commit: from a numbered batch to its committed position.
+
+positions.py     how far batches have got: open, in flight, replicating, committed
+group.py         a commit group: the batches that share a sync
+uncommitted.py   the keys of groups that wait for replicas
+group_commit.py  which thread writes and syncs the log
+wait_queue.py    the threads that sleep until their batches are committed
+"""
