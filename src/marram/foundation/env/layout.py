@@ -32,7 +32,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from marram.errors import Corruption
-from marram.foundation.env.api import Env, File
+from marram.foundation.env.api import Env, File, FileSource
 from marram.foundation.knobs import knob
 
 LOCK = "LOCK"
@@ -219,6 +219,14 @@ def read_number(env: Env, directory: str, name: str) -> int:
     if _decimal(digits) is None or not text.endswith(b"\n") or text == b"-0\n":
         raise Corruption(f"the number is {text!r}", path, 0)
     return int(text)
+
+
+def open_required(env: FileSource, path: str) -> File:
+    """Open a file that the store must have, to read it. Raises Corruption if it is missing."""
+    try:
+        return env.open(path)
+    except FileNotFoundError:
+        raise Corruption("the file is missing", path) from None
 
 
 def read_start(env: Env, path: str) -> bytes:

@@ -37,7 +37,7 @@ def engine_of(env: Env, directory: str, generation: int) -> str:
     Raises Corruption if the file is missing, or is of neither; UnsupportedFormat, OSError.
     """
     path = layout.checkpoint_path(directory, generation)
-    file = checkpoint.open_checkpoint(env, path)
+    file = layout.open_required(env, path)
     try:
         data = file.read(FILE_HEADER_SIZE, 0)
     finally:

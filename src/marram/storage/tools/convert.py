@@ -20,7 +20,7 @@ import contextlib
 from dataclasses import replace
 from typing import NamedTuple
 
-from marram.errors import Corruption, InvalidArgument, NotAStore
+from marram.errors import InvalidArgument, NotAStore
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
@@ -115,10 +115,7 @@ def _read(env: Env, directory: str, note: CloseNote | None) -> tuple[Engine, Ori
     """Recover a store without writing to it; return its engine, its position and its epoch."""
     generation = layout.read_version(env, directory)
     numbers = layout.numbered(env.list_dir(directory))["logfile"]
-    logs = [number for number in numbers if number >= generation]
-    if not logs or logs[0] != generation:
-        raise Corruption("the file is missing", layout.log_path(directory, generation))
-    headers, _ = recovery.log_headers(env, directory, logs)
+    headers = recovery.generation_headers(env, directory, generation, numbers)
     store_id = headers[0].store_id
     engine, origin = engines.load(env, directory, generation, store_id, Options())
     try:

@@ -20,8 +20,8 @@ from marram.compiled import state
 from marram.errors import Closed, Corruption, Error, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import flat_values
-from marram.foundation.env.api import Env, File
-from marram.foundation.env.layout import checkpoint_path
+from marram.foundation.env.api import Env
+from marram.foundation.env.layout import checkpoint_path, open_required
 from marram.foundation.knobs import knob
 from marram.storage.engines.contract import SLICE_KEYS, EngineContext, Lock, Origin, Progress
 from marram.storage.engines.memory.old_versions import Link
@@ -252,20 +252,12 @@ def _slices_of(
                     progress(min(done, total), max(done, total))
 
 
-def open_checkpoint(env: Env, path: str) -> File:
-    """Open a checkpoint for reading. Raises Corruption if it is missing."""
-    try:
-        return env.open(path)
-    except FileNotFoundError:
-        raise Corruption("the file is missing", path) from None
-
-
 def load_checkpoint(
     env: Env, directory: str, generation: int, store_id: bytes, spaces: list[Space]
 ) -> Origin:
     """Fill empty spaces from checkpoint.N. Raises Corruption, UnsupportedFormat."""
     path = checkpoint_path(directory, generation)
-    file = open_checkpoint(env, path)
+    file = open_required(env, path)
     try:
         table = Table.open(file, generation, store_id)
         origin = origin_of(table, path, store_id)

@@ -32,21 +32,21 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
-from marram.errors import Corruption, InvalidArgument
+from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env, File, Task
-from marram.foundation.env.layout import table_path
+from marram.foundation.env.layout import open_required, table_path
 from marram.foundation.env.wrappers import FileWrapper
 from marram.foundation.knobs import knob
-from marram.storage.engines.lsm.files.blob import BlobWriter
-from marram.storage.engines.lsm.files.blobs import BlobCollector, BlobReferences, OpenBlobs
-from marram.storage.engines.lsm.ranges.coverage import clip, stored_stop
 from marram.storage.engines.lsm.compaction.job import EXPIRED_KEYS_LIMIT, MERGE, Job, OutputCuts
 from marram.storage.engines.lsm.compaction.survivors import Retention, compact, kept_ranges
-from marram.storage.engines.lsm.read.chain import Part
-from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
+from marram.storage.engines.lsm.files.blob import BlobWriter
+from marram.storage.engines.lsm.files.blobs import BlobCollector, BlobReferences, OpenBlobs
 from marram.storage.engines.lsm.files.new_files import NewFiles, NewTable
 from marram.storage.engines.lsm.files.table_meta import check_table
 from marram.storage.engines.lsm.files.window import CopiedWindow, RowWindow
+from marram.storage.engines.lsm.ranges.coverage import clip, stored_stop
+from marram.storage.engines.lsm.read.chain import Part
+from marram.storage.engines.lsm.versions.meta import BlobRef, TableMeta
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table
@@ -386,10 +386,7 @@ class _Merge:
     def _open(self, meta: TableMeta) -> Table:
         """Open an input, and check it against its description. Raises Corruption."""
         path = table_path(self._task.directory, meta.number)
-        try:
-            file = _MeteredFile(self._env.open(path), self._pace)
-        except FileNotFoundError:
-            raise Corruption("the file is missing", path) from None
+        file = _MeteredFile(open_required(self._env, path), self._pace)
         try:
             table = Table.open(file, meta.number, self._task.store_id)
             check_table(table, meta, path)

@@ -27,7 +27,7 @@ from marram.errors import Closed, Corruption
 from marram.foundation.coding.entry import LARGE_COLLECTION_BYTES, Entry, Stored, entry_of, stored
 from marram.foundation.env.api import File, FileSource
 from marram.foundation.env.forks import freed_lock
-from marram.foundation.env.layout import blob_path
+from marram.foundation.env.layout import blob_path, open_required
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.files.blob import (
     POINTER,
@@ -211,10 +211,7 @@ class OpenBlobs:
 
     def _open(self, ref: BlobRef) -> Blob:
         path = blob_path(self._directory, ref.number)
-        try:
-            file = self._wrapped(self._env.open(path))
-        except FileNotFoundError:
-            raise Corruption("the file is missing", path) from None
+        file = self._wrapped(open_required(self._env, path))
         try:
             return Blob(file, ref, self._store_id)
         except BaseException:

@@ -41,10 +41,11 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, NamedTuple
 
-from marram.errors import Closed, Corruption, InvalidArgument
+from marram.errors import Closed, InvalidArgument
 from marram.foundation.coding.entry import Stored
 from marram.foundation.env.api import FileSource
 from marram.foundation.env.forks import freed_lock
+from marram.foundation.env.layout import open_required
 from marram.storage.engines.sstable.block import CacheEntry, DataBlock
 from marram.storage.engines.sstable.reader import BlockStore, Table, table_of
 from marram.storage.engines.sstable.reader import block_id as block_id_of
@@ -362,10 +363,7 @@ class TableCache:
 
     def _open(self, number: int) -> Table:
         path = self._path_of(number)
-        try:
-            file = self._env.open(path)
-        except FileNotFoundError:
-            raise Corruption("the file is missing", path) from None
+        file = open_required(self._env, path)
         try:
             table = Table.open(file, number, self._store_id, blocks=self._block_cache)
             self._check_table(table)

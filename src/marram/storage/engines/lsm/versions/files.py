@@ -25,10 +25,7 @@ def check_files(env: Env, directory: str, version: Version) -> None:
         (layout.blob_path(directory, ref.number), ref.size_bytes) for ref in version.blobs.values()
     ]
     for path, size_bytes in expected:
-        try:
-            file = env.open(path)
-        except FileNotFoundError:
-            raise Corruption("the file is missing", path) from None
+        file = layout.open_required(env, path)
         try:
             size = file.size()
         finally:

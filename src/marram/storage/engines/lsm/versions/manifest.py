@@ -33,8 +33,8 @@ from typing import NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, StoreFailed, StoreFull, UnsupportedFormat
 from marram.foundation.coding.batch import DATABASES, KEYSPACES, OWN_KEYSPACE
-from marram.foundation.env.api import Env, File
-from marram.foundation.env.layout import checkpoint_path
+from marram.foundation.env.api import Env
+from marram.foundation.env.layout import checkpoint_path, open_required
 from marram.storage.engines.contract import TRANSIENT_ERRORS, EngineContext, Origin
 from marram.storage.engines.lsm.versions.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.versions.version import Counts, Version, VersionEdit
@@ -110,7 +110,7 @@ def load(env: Env, directory: str, number: int, store_id: bytes) -> LoadedManife
     Raises Corruption (with file and offset), UnsupportedFormat, OSError.
     """
     path = checkpoint_path(directory, number)
-    file = _open(env, path)
+    file = open_required(env, path)
     try:
         header = read_header(file, MANIFEST)
         if header is None:
@@ -452,10 +452,3 @@ def _header_of(number: int, origin: Origin) -> LogHeader:
         origin.time_ms,
         origin.chain,
     )
-
-
-def _open(env: Env, path: str) -> File:
-    try:
-        return env.open(path)
-    except FileNotFoundError:
-        raise Corruption("the file is missing", path) from None
