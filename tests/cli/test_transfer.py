@@ -16,8 +16,8 @@ from marram.api.client import ack_levels
 from marram.api.client.blocking import _BlockingSource
 from marram.cli import load, sink, transfer
 from marram.foundation.protocol.replies import OK
+from marram.server.control import info
 from marram.server.node.features.feeds import Feeds
-from marram.server.node.reports import info
 from marram.storage.interchange.dump import dump_lines, read_rows
 from tests.cli.running import Cli
 from tests.server.serving import serving, wire

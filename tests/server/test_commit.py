@@ -17,7 +17,7 @@ from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
 from marram.server.commit import SHORT_NS, Committer, PendingReplies
-from marram.server.replication.sockets import EventLoopHooks
+from marram.server.listeners.links import EventLoopHooks
 from marram.storage.store.commit.positions import LogPositions
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store

@@ -11,7 +11,7 @@ import pytest
 
 import marram
 from marram.server.app import Server
-from marram.server.recent import COLUMNS
+from marram.server.listeners.recent import COLUMNS
 from tests.server.serving import DEADLINE_S, Running, serving
 from tests.server.test_http import Answer, Web
 

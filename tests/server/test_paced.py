@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from marram.server.listeners.paced import LONG_WRITE_BYTES, Paced
-from marram.server.replication import sockets
+from marram.server.listeners import links
+from marram.server.sockets.paced import LONG_WRITE_BYTES, Paced
 
 LONG = Random(1).randbytes(LONG_WRITE_BYTES + 1)
 
@@ -101,11 +101,11 @@ def test_the_backlog_is_dropped_when_the_peer_leaves(run, is_closed):
 
 
 def test_a_closing_link_sends_all_of_a_long_write_and_nothing_later(run, monkeypatch):
-    monkeypatch.setattr(sockets, "CLOSE_GRACE_S", 600)
+    monkeypatch.setattr(links, "CLOSE_GRACE_S", 600)
 
     async def work(writer, _, theirs):
         loop = asyncio.get_running_loop()
-        link = sockets.Link(SimpleNamespace(loop=loop, links=set()))
+        link = links.Link(SimpleNamespace(loop=loop, links=set()))
         link.connection_made(writer.transport)
         for data in (b"before", LONG, b"after"):
             link.write(data)

@@ -1,6 +1,6 @@
 """The command doctor: health checks of a server or a store's directory, with advice.
 
-A server's figures come from INFO (server/node/reports/info.py). A directory is inspected without
+A server's figures come from INFO (server/control/info.py). A directory is inspected without
 opening the store (storage/tools/machine.py). If programs share it, its owner is asked like a
 server.
 

@@ -4,7 +4,7 @@ A blocking command (BLPOP, BZPOPMIN, XREAD BLOCK) describes what it waits for as
 control handler passes that to BlockingContext.wait_for(); a data handler raises MustWait with it.
 
 Not here: the waiting itself (server/node/features/blocked.py), and the full context that the
-server's own commands use (server/node/context.py).
+server's own commands use (server/control/context.py).
 Threading: the thread that owns the store, which is the server's event loop.
 """
 

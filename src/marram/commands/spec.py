@@ -14,7 +14,7 @@ command may return changes too, as PFCOUNT does to cache its result; they are dr
 is not accepting writes. A handler that has to block the client raises context.MustWait.
 
 A control handler deals with sessions, configuration or administration. It gets a Context
-(server/node/context.py), through which it reaches the node:
+(server/control/context.py), through which it reaches the node:
 
     run(context, args) -> reply
 

@@ -21,7 +21,7 @@ If replicas must have the write first, a durable group is not committed yet, and
                                  replication/acks.py, which computes how far enough replicas have
                                  got
     c  GroupCommit.set_bound()   moves `committed` up to there
-    d  Committer.advance()       is called through replication/sockets.py, and does step 4
+    d  Committer.advance()       is called through listeners/links.py, and does step 4
 
 Each connection's replies are released in the order of its requests. Once the log has failed, every
 reply that waits, or would wait, for an uncommitted position becomes an "outcome unknown" error.

@@ -28,8 +28,8 @@ from prometheus_client.core import (
 
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.env.api import Env
+from marram.server.assembly import Node
 from marram.server.listeners.connection import ConnectionRegistry
-from marram.server.node.node import Node
 from marram.server.node.reports.problems import REASONS
 from marram.server.node.reports.process import usage
 from marram.server.node.rows import Row

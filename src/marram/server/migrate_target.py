@@ -1,6 +1,6 @@
 """A blocking RESP connection to another server: the target of MIGRATE.
 
-Not here: the commands that are sent (node/features/migrate_command.py).
+Not here: the commands that are sent (node/copying/migrate_command.py).
 Threading: one thread at a time. The calls block, so not the event loop's.
 """
 

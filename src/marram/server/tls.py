@@ -12,7 +12,7 @@ because only the context that created a session knows it.
 Every refused handshake is logged, with the reason. A client that does not speak TLS at all gets an
 error in its own protocol, in plain text, that says so.
 
-Not here: users and their permissions (node/access/users.py).
+Not here: users and their permissions (node/features/users.py).
 Threading: the event loop's thread; gRPC calls pairs() from its own threads.
 """
 

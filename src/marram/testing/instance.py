@@ -23,10 +23,10 @@ from collections import deque
 from typing import Final
 
 from marram.foundation.options import Options
+from marram.server.assembly import Node
+from marram.server.control.context import Context
 from marram.server.control.table import TABLE
-from marram.server.node.context import Context
 from marram.server.node.maintenance.upkeep import EXPIRY_KEYS
-from marram.server.node.node import Node
 from marram.server.node.settings import Settings
 from marram.storage.store.opening import open_store
 from marram.storage.store.store import Store

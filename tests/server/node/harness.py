@@ -17,10 +17,10 @@ from typing import Any
 
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply
+from marram.server.assembly import Node
+from marram.server.control.context import Context
 from marram.server.control.table import TABLE
-from marram.server.node.context import Context
 from marram.server.node.deferred import Deferred
-from marram.server.node.node import Node
 from marram.server.node.session import Session
 from marram.server.node.settings import Settings
 from marram.storage.store.opening import open_store

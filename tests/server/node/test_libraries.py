@@ -1,4 +1,4 @@
-"""Libraries of functions: kept like data, and gone with it (server/node/features/libraries.py)."""
+"""Libraries of functions: kept like data, and gone with it (server/node/units/libraries.py)."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import OK, Reply
-from marram.server.node.features import migrate_command
+from marram.server.node.copying import migrate_command
 from tests.server.node.harness import Client, World
 
 MIGRATE = ("MIGRATE", "target", 1, "", 0, 1000, "KEYS", "a", "b")

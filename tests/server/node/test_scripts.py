@@ -1,4 +1,4 @@
-"""What scripts may do, and how it is logged (server/node/features/scripts.py)."""
+"""What scripts may do, and how it is logged (server/node/units/scripts.py)."""
 
 from __future__ import annotations
 

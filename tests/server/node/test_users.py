@@ -12,7 +12,8 @@ from marram.foundation.coding.batch import OWN_KEYSPACE, put
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.env.layout import write_new
 from marram.foundation.protocol.replies import OK
-from marram.server.node.access import rights, users
+from marram.server.node.access import rights
+from marram.server.node.features import users
 from marram.server.node.settings import Settings
 from tests.depth import SEED
 from tests.server.node.harness import PENDING, Client, World

@@ -1,6 +1,6 @@
 """Parses the reply of INFO into statistics with the names that DB.stats() uses.
 
-Not here: which fields INFO has (server/node/reports/info.py).
+Not here: which fields INFO has (server/control/info.py).
 Threading: pure functions.
 """
 

@@ -37,10 +37,10 @@ from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply, Push, Reply
 from marram.foundation.protocol.resp import encode
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
+from marram.server.assembly import Node
+from marram.server.control.context import Context
 from marram.server.control.table import TABLE
-from marram.server.node.context import Context
 from marram.server.node.deferred import Deferred
-from marram.server.node.node import Node
 from marram.server.node.settings import Settings
 from marram.storage.store.catch_up import catch_up
 from marram.storage.store.opening import open_store

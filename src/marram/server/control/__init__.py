@@ -1,10 +1,11 @@
 """The control commands, which act on a session or on the node, and the table of all commands.
 
 Each file has the handlers of one family and their rows. A handler is run(context, args)
-(server/node/context.py): it parses the arguments, calls a part of the node, and builds the reply.
-The commands on data are in commands/, and need no server.
+(context.py): it parses the arguments, calls a part of the node, and builds the reply. The commands
+on data are in commands/, and need no server.
 
     table.py           every command by name; start reading here
+    context.py         the first argument of a handler
     connection.py      HELLO, AUTH, PING, SELECT, RESET, QUIT
     clients.py         CLIENT
     tracking.py        CLIENT TRACKING
@@ -19,6 +20,7 @@ The commands on data are in commands/, and need no server.
     read_ahead.py      GETAHEAD
     changes.py         CHANGES
     server.py          INFO, CONFIG, SAVE, COMPACT, BACKUP, SHUTDOWN
+    info.py            the fields of INFO
     diagnostics.py     SLOWLOG, LATENCY, MEMORY, MONITOR, DEBUG
     absent.py          MODULE, which has nothing to list
     copying.py         SYNC, MIGRATE

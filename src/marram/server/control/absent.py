@@ -13,7 +13,7 @@ from marram.commands.grammar import row
 from marram.commands.spec import Args, Command, Support
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import Reply
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 
 
 def _module_list(context: Context, args: Args) -> Reply:

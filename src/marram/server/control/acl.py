@@ -1,7 +1,7 @@
 """ACL: users and their permissions, as in Redis 7.
 
 Not here: what the rules mean (server/node/access/rights.py), and storing users
-(server/node/access/users.py).
+(server/node/features/users.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -14,9 +14,9 @@ from marram.commands.grammar import row
 from marram.commands.spec import Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import OK, Reply
+from marram.server.control.context import Context
 from marram.server.node.access.categories import CATEGORIES, categories
 from marram.server.node.access.rights import Denied, Selector
-from marram.server.node.context import Context
 
 _PASSWORD_BITS: Final = 256
 _PASSWORD_BITS_MAX: Final = 4096

@@ -23,8 +23,8 @@ from marram.foundation.coding.event import Scope, read_feed_position
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import Slots
 from marram.server.control.cluster import slots_in
+from marram.server.control.context import Context
 from marram.server.control.replication import timeout_of
-from marram.server.node.context import Context
 from marram.server.node.deferred import Answer
 from marram.server.node.features.feeds import ChangesRequest
 

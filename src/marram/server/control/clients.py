@@ -18,7 +18,7 @@ from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, i
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Verbatim
 from marram.server.control import tracking
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 from marram.server.node.session import Session
 
 _BAD_ID: Final = "ERR client-id should be greater than 0"

@@ -20,7 +20,7 @@ from marram.commands.subcommands import container
 from marram.foundation.coding.slots import SLOTS, Slots, slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, Reply, wire_to_text
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
 from marram.server.replication import figures
 from marram.server.replication.descriptions import GroupMember, ShardMembers

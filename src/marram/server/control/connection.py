@@ -3,7 +3,7 @@
 Replies and errors are those of Redis 7.0.
 
 Not here: CLIENT (clients.py), COMMAND (introspection.py), and checking a password
-(server/node/access/logins.py).
+(server/node/features/logins.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -17,7 +17,7 @@ from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
 from marram.foundation.protocol.replies import OK, PONG, RESET, Reply
 from marram.server.control import clients, introspection
 from marram.server.control.clients import valid_name
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
 from marram.server.node.settings import COMPATIBLE_VERSION
 

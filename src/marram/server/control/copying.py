@@ -3,8 +3,8 @@
 `redis-cli --rdb` announces its capabilities with REPLCONF, sends SYNC, and gets an RDB file. No
 stream of commands follows the file, because marram's replicas use another protocol.
 
-Not here: sending the data (server/node/features/rdb_sync.py,
-server/node/features/migrate_command.py).
+Not here: sending the data (server/node/copying/rdb_sync.py,
+server/node/copying/migrate_command.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -17,10 +17,10 @@ from typing import Final
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, KeySpec, Support, integer
 from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Simple
-from marram.server.node.context import Context
+from marram.server.control.context import Context
+from marram.server.node.copying.migrate_command import MigrateRequest
+from marram.server.node.copying.rdb_sync import EOF_MARK, FUNCTIONS, NO_KEYS
 from marram.server.node.deferred import Answer
-from marram.server.node.features.migrate_command import MigrateRequest
-from marram.server.node.features.rdb_sync import EOF_MARK, FUNCTIONS, NO_KEYS
 
 _REPLICA: Final = b"replica"  # a sync option: the client is a Redis that wants to be a replica
 

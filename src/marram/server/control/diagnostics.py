@@ -29,9 +29,9 @@ from marram.foundation.protocol.replies import (
     Verbatim,
     wire_to_text,
 )
-from marram.server.node.context import Context
+from marram.server.control import info
+from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
-from marram.server.node.reports import info
 from marram.server.node.reports.process import usage
 
 # -- SLOWLOG ---------------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """FUNCTION, FCALL and FCALL_RO.
 
-Not here: storing the libraries, and running their functions (server/node/features/libraries.py).
+Not here: storing the libraries, and running their functions (server/node/units/libraries.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -14,9 +14,9 @@ from marram.commands.grammar import row
 from marram.commands.spec import Args, Command, CommandError
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import OK, Reply, SetReply, Simple
+from marram.server.control.context import Context
 from marram.server.control.scripting import script_row
-from marram.server.node.context import Context
-from marram.server.node.features.scripts import count_keys
+from marram.server.node.units.scripts import count_keys
 
 _ENGINE: Final = b"LUA"
 _POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")

@@ -27,8 +27,8 @@ from marram.commands.spec import (
 )
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import Reply, SetReply, Simple
+from marram.server.control.context import Context
 from marram.server.node.access.categories import categories
-from marram.server.node.context import Context
 
 
 def find(context: Context, name: bytes) -> Command | None:

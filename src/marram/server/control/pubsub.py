@@ -3,7 +3,7 @@
 A change of subscriptions has no reply. It is acknowledged by one push message for each channel, in
 order with the replies. Inside EXEC these messages are the command's element of EXEC's array.
 
-Not here: the subscriptions, and delivering messages (server/node/features/pubsub.py).
+Not here: the subscriptions, and delivering messages (server/node/pubsub.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -18,8 +18,8 @@ from marram.commands.grammar import row
 from marram.commands.spec import Args, ChannelArgs, Command
 from marram.commands.subcommands import container, unfitting
 from marram.foundation.protocol.replies import NO_REPLY, Push, Reply
-from marram.server.node.context import Context
-from marram.server.node.features.pubsub import Channels
+from marram.server.control.context import Context
+from marram.server.node.pubsub import Channels
 from marram.server.node.session import Session
 
 

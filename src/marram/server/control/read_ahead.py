@@ -25,7 +25,7 @@ from marram.commands.spec import Args, Support
 from marram.foundation.env.shared_values import RING_BYTES
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 from marram.storage.engines.contract import Space
 from marram.storage.store.store import Store
 

@@ -17,7 +17,7 @@ from typing import Final
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.foundation.protocol.replies import OK, Reply
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
 from marram.server.replication import figures
 

@@ -1,1 +1,1 @@
-from marram.server.node.features.scripts cimport count_keys
+from marram.server.node.units.scripts cimport count_keys

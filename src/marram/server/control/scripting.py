@@ -1,6 +1,6 @@
 """EVAL, EVALSHA, their read-only forms, and SCRIPT.
 
-Not here: caching and running scripts (server/node/features/scripts.py).
+Not here: caching and running scripts (server/node/units/scripts.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -14,8 +14,8 @@ from marram.commands.grammar import row
 from marram.commands.spec import Args, Command, CommandError, Support
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import OK, Reply
-from marram.server.node.context import Context
-from marram.server.node.features.scripts import count_keys
+from marram.server.control.context import Context
+from marram.server.node.units.scripts import count_keys
 
 
 def _eval(context: Context, args: Args) -> Reply:

@@ -3,7 +3,7 @@
 SAVE, BGSAVE and BGREWRITEAOF make a checkpoint. Acknowledged writes are durable without them.
 
 Not here: SLOWLOG, LATENCY, MEMORY, MONITOR and DEBUG (diagnostics.py), INFO's text
-(server/node/reports/info.py), and CONFIG's parameters (server/node/parameters.py).
+(server/control/info.py), and CONFIG's parameters (server/node/parameters.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -17,10 +17,9 @@ from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
 from marram.commands.subcommands import container
 from marram.foundation.protocol.replies import NO_REPLY, OK, Reply, Simple, Verbatim
-from marram.server.control import absent, diagnostics
-from marram.server.node.context import Context
+from marram.server.control import absent, diagnostics, info
+from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
-from marram.server.node.reports import info
 from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.storage.store.read.counting import Counted, count_at_once
 from marram.version import __version__

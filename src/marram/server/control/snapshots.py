@@ -53,7 +53,7 @@ from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.native.bulks import add_pairs
 from marram.foundation.protocol.replies import OK, Reply
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 from marram.server.node.session import OpenSnapshot
 from marram.storage.store.clock import wall_time
 from marram.storage.store.keyspace_reader import KeyspaceReader

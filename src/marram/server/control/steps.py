@@ -21,7 +21,7 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.protocol.replies import NULL_ARRAY, Reply
 from marram.server.control import snapshots
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
 from marram.storage.store.keyspace_reader import KeyspaceReader
 

@@ -12,7 +12,7 @@ from typing import Final
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, integer
 from marram.foundation.protocol.replies import OK, Reply, SetReply
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 from marram.server.node.features.tracking import TrackingOptions
 
 _OTHER_MODE: Final = (

@@ -1,7 +1,7 @@
 """MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 Not here: queueing commands, and running the queue as one batch
-(server/node/features/transactions.py).
+(server/node/units/transactions.py).
 Threading: control handlers, which run on the node's thread.
 """
 
@@ -14,7 +14,7 @@ from marram.commands.grammar import row
 from marram.commands.spec import Args, Command
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.protocol.replies import OK, Reply
-from marram.server.node.context import Context
+from marram.server.control.context import Context
 
 _KEYSPACES: Final = {b"%d" % number: number for number in range(DATABASES)}
 

@@ -5,12 +5,10 @@ RESP and the framed protocol have clients that stay connected:
     resp.py         RESP: the path of nearly all requests, from socket to socket
     connection.py   what both protocols share: reply order, back-pressure, limits, timeouts
     frames.py       the framed protocol; replicas and cluster nodes also connect through it
+    links.py        the sockets to those servers
     local.py        RESP on a Unix socket, for the owner of a shared directory
     loopback.py     the same on a loopback port, where there are no Unix sockets
     while_busy.py   answers other clients while a script blocks the event loop
-    transport.py    what a connection needs of its transport, and a transport of its connection
-    paced.py        sends long writes in pieces, where the transport is one of asyncio's
-    socket_info.py     a socket's options and addresses, and whether its client is still connected
 
 HTTP and gRPC have independent requests:
 
@@ -20,5 +18,6 @@ HTTP and gRPC have independent requests:
     operations.py   the checks, puts and deletes of a batch
     feed.py         the change feed, for streaming responses
     http/           the HTTP API and the web console
+    recent.py       samples of the last half hour, for the web console
     grpc.py         the service of marram.proto
 """

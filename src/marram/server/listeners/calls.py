@@ -25,14 +25,14 @@ from typing import Any, Final
 
 from marram.errors import OutcomeUnknown
 from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.server.assembly import Node
 from marram.server.commit import Committer
 from marram.server.listeners.ack_headers import PRIMARY, AckHeaders
 from marram.server.listeners.refused import Refused
-from marram.server.node.access.logins import WRONG
 from marram.server.node.access.rights import User
-from marram.server.node.access.users import no_permission
 from marram.server.node.deferred import Deferred
-from marram.server.node.node import Node
+from marram.server.node.features.logins import WRONG
+from marram.server.node.features.users import no_permission
 from marram.server.node.session import AckRequest, Session
 from marram.server.shard.routing import OWN_CLIENT
 

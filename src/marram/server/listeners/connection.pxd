@@ -1,5 +1,5 @@
 cimport cython
-from marram.server.node.node cimport Node, Traffic
+from marram.server.assembly cimport Node, Traffic
 from marram.server.node.session cimport Session
 from marram.server.commit cimport Committer, PendingReplies
 from marram.storage.store.commit.positions cimport LogPositions

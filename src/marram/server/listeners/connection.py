@@ -70,15 +70,15 @@ from typing import Any, Final
 
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import Reply
+from marram.server.assembly import Node
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
-from marram.server.listeners.socket_info import address_of, cork, is_connected, keep_alive
-from marram.server.listeners.transport import Transport
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
-from marram.server.node.node import Node
 from marram.server.node.session import Buffers, Session
 from marram.server.node.settings import OutputLimit
+from marram.server.sockets.socket_info import address_of, cork, is_connected, keep_alive
+from marram.server.sockets.transport import Transport
 
 _logger = logging.getLogger("marram.server")
 

@@ -26,7 +26,7 @@ from marram.foundation.env.greeting import GREETING_BYTES, Secrets
 from marram.foundation.protocol.resp import RespLimits
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.local import LocalConnection
-from marram.server.listeners.transport import Transport
+from marram.server.sockets.transport import Transport
 
 GRACE_S: Final = 2.0
 STRANGERS_MAX: Final = 32

@@ -5,7 +5,7 @@ from marram.foundation.native.sockets cimport Polled, SocketBatch, pause, ready,
 from marram.foundation.protocol.resp cimport RequestParser, encode_into
 from marram.server.commit cimport Committer
 from marram.server.listeners.connection cimport Connection
-from marram.server.node.node cimport Node
+from marram.server.assembly cimport Node
 from marram.server.node.session cimport Session
 from marram.storage.store.clock cimport ask
 from marram.storage.store.commit.positions cimport LogPositions

@@ -69,10 +69,10 @@ from marram.server.listeners.connection import (
     Connection,
     ConnectionRegistry,
 )
-from marram.server.listeners.transport import Transport
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.settings import OutputLimit
+from marram.server.sockets.transport import Transport
 from marram.storage.store.clock import ask
 
 _logger = logging.getLogger("marram.server")

@@ -9,6 +9,6 @@
 
 Lua itself comes from the package lupa, in the extra `scripts`; foundation/native/lua.py binds it.
 
-Not here: the cache of scripts, and running their commands (server/node/features/scripts.py).
+Not here: the cache of scripts, and running their commands (server/node/units/scripts.py).
 Threading: the caller's thread; one script at a time.
 """

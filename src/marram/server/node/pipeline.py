@@ -41,23 +41,23 @@ from marram.commands.spec import CommandError, Support
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
-from marram.server.node.access.logins import Logins
-from marram.server.node.access.users import no_permission
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.features.feeds import Feeds
-from marram.server.node.features.libraries import Libraries
+from marram.server.node.features.logins import Logins
 from marram.server.node.features.observers import Observers
-from marram.server.node.features.pubsub import Channels
-from marram.server.node.features.scripts import Scripts
 from marram.server.node.features.snapshots import Snapshots
-from marram.server.node.features.transactions import Transactions, exec_abort
+from marram.server.node.features.users import no_permission
 from marram.server.node.loop import Loop
 from marram.server.node.maintenance.upkeep import Upkeep
+from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
 from marram.server.node.runner import Runner
 from marram.server.node.session import Push, Session
 from marram.server.node.settings import Settings
 from marram.server.node.state import CLOSED, OUT_OF_MEMORY
+from marram.server.node.units.libraries import Libraries
+from marram.server.node.units.scripts import Scripts
+from marram.server.node.units.transactions import Transactions, exec_abort
 from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")

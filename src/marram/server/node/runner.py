@@ -25,11 +25,11 @@ from marram.foundation.coding.batch import PATCH, PUT, Batch, Change, changes_of
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import ErrorReply, Reply
-from marram.server.node.access.users import Users, no_longer_permitted
 from marram.server.node.deferred import Answer, Deferred
 from marram.server.node.features.blocked import BlockedCommands
 from marram.server.node.features.notifications import Notices
 from marram.server.node.features.tracking import Tracking
+from marram.server.node.features.users import Users, no_longer_permitted
 from marram.server.node.features.watches import Watches
 from marram.server.node.large_values import AtOnce, LargeValues
 from marram.server.node.loop import Loop

@@ -3,7 +3,7 @@
 A node is built in layers. Each is a subclass of the one below, so that compiled code reaches all of
 their fields and methods in C. A part is given the lowest layer that has what it needs:
 
-    Node       (node.py)       creates the parts; ticks, settings and statistics
+    Node       (assembly.py)   creates the parts; ticks, settings and statistics
     Pipeline   (pipeline.py)   opens sessions, and checks their requests; for replication
     Runner     (runner.py)     runs a handler, and writes its batch; for EXEC, scripts and MIGRATE
     NodeState                  for all other parts
@@ -30,8 +30,8 @@ from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.access.rights import User
 from marram.server.node.clients import Clients
 from marram.server.node.deferred import Deferred
-from marram.server.node.features.pubsub import Channels
 from marram.server.node.loop import Loop
+from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row, Rows
 from marram.server.node.session import Session, own_session
 from marram.server.node.settings import Settings
@@ -107,7 +107,7 @@ class NodeState:
     """The node belongs to a shard, so some slots may be served elsewhere."""
 
     execution: Execution | None
-    """The EXEC or script that is running (features/transactions.py)."""
+    """The EXEC or script that is running (units/transactions.py)."""
 
     script_caller: Session | None
     """The session whose script is running. `session` is the script's own meanwhile."""

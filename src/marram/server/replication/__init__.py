@@ -4,7 +4,6 @@ role.py                 ServerRole: a node's role, its links, and what it refuse
 replication.py          Replication: that role, and how a shard changes it
 state.py                what all links share
 hooks.py                what it needs of the server around it
-sockets.py              those hooks, on asyncio's sockets
 replica_connection.py   the link to a replica, at its upstream
 upstream_connection.py  the link to the upstream, at a replica
 bucket_link.py          the link to a primary's backups, at a replica

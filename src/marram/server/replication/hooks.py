@@ -1,9 +1,9 @@
 """What replication needs of the server around the node, and what the server reports back.
 
-A node has no sockets, and does not drive its own commits. The server provides both: sockets.py
-implements ServerHooks and LinkTransport, and the Committer (server/commit.py) is the ReplyGate.
-Tests implement all three on a simulated network. The server passes the events of a socket that it
-has opened to an UpstreamEnd or a PeerEnd.
+A node has no sockets, and does not drive its own commits. The server provides both:
+listeners/links.py implements ServerHooks and LinkTransport, and the Committer (server/commit.py) is
+the ReplyGate. Tests implement all three on a simulated network. The server passes the events of a
+socket that it has opened to an UpstreamEnd or a PeerEnd.
 
 Threading: the thread that owns the node.
 """

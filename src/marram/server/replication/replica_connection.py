@@ -25,11 +25,11 @@ from marram.cluster.replication.primary import Phase, ReplicaFeed, UpstreamStatu
 from marram.errors import Error, LogGone
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.frames import encode_error, encode_ok
-from marram.server.listeners.paced import LONG_WRITE_BYTES
 from marram.server.node.state import NodeState
 from marram.server.node.work import Work
 from marram.server.replication.address import read_addresses
 from marram.server.replication.hooks import LinkTransport
+from marram.server.sockets.paced import LONG_WRITE_BYTES
 from marram.storage.engines.contract import Pin
 from marram.storage.log.tail import Frame
 from marram.storage.store.history import LogTail, Mark

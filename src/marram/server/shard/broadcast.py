@@ -4,7 +4,7 @@ PUBLISH is sent to the other members of this shard, and to one member of each ot
 passes it on. SPUBLISH stays within the shard. A node that does not read its connection misses
 messages once UNSENT_MAX bytes are waiting for it.
 
-Not here: subscribers, which each node keeps for itself (node/features/pubsub.py); holding a message
+Not here: subscribers, which each node keeps for itself (node/pubsub.py); holding a message
 back until its position is committed (outbox.py).
 Threading: the thread that owns the node.
 """

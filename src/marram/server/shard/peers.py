@@ -6,7 +6,7 @@ exchange node and shard ids. The Hello is a request of the framed protocol, with
 Until the other end has proved the password, nothing that it says is believed, and no message of the
 shard is sent to it. A connection whose handshake takes longer than MEET_S is closed.
 
-Not here: what the messages do (membership.py, mesh.py); the socket (sockets.py).
+Not here: what the messages do (membership.py, mesh.py); the socket (listeners/links.py).
 Threading: the thread that owns the node.
 """
 

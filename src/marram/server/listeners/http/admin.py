@@ -1,6 +1,6 @@
 """The routes for operators: health checks, statistics and maintenance.
 
-Not here: collecting the statistics (server/app.py, metrics.py, server/recent.py).
+Not here: collecting the statistics (server/app.py, metrics.py, server/listeners/recent.py).
 Threading: the event loop's thread.
 """
 
@@ -24,8 +24,8 @@ from marram.server.listeners.http.route import (
     closed_object,
     query_parameter,
 )
+from marram.server.listeners.recent import COLUMNS, EVERY_S
 from marram.server.listeners.refused import Refused
-from marram.server.recent import COLUMNS, EVERY_S
 
 routes: Final = Routes()
 

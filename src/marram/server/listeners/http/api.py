@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from starlette.requests import Request
 
+from marram.server.assembly import Node
 from marram.server.commit import Committer
 from marram.server.config import ServerConfig
 from marram.server.listeners.calls import Call, Calls
@@ -24,9 +25,8 @@ from marram.server.listeners.http.bodies import Limits, read_nothing
 from marram.server.listeners.http.json_steps import PIECE, Document, Steps
 from marram.server.listeners.http.listener import CONNECTED
 from marram.server.listeners.http.replies import JSON, POSITION_HEADER
+from marram.server.listeners.recent import Recent
 from marram.server.listeners.refused import Refused, bad_request
-from marram.server.node.node import Node
-from marram.server.recent import Recent
 from marram.storage.store.store import Store
 
 T = TypeVar("T")

@@ -35,8 +35,8 @@ from uvicorn.protocols.http.httptools_impl import (
 )
 
 from marram.server.config import ServerConfig
-from marram.server.listeners.socket_info import is_connected
 from marram.server.logs import event
+from marram.server.sockets.socket_info import is_connected
 from marram.server.tls import Tls
 
 _logger = logging.getLogger("marram.server")

@@ -1,7 +1,5 @@
-"""Who a client is, and what it may do.
+"""Passwords and rights, as values. The users that have them are in features/users.py.
 
-logins.py      AUTH
-users.py       the ACL users, and ACL LOG
 rights.py      what a user may do
 categories.py  the categories of a command, and the rights that it needs
 passwords.py   the digests of the server's password

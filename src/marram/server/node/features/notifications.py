@@ -33,7 +33,7 @@ from marram.foundation.coding.collections import HASH, LIST, SET, SORTED_SET, UN
 from marram.foundation.coding.entry import TYPE_STRING, entry_of
 from marram.foundation.coding.streams import STREAM
 from marram.foundation.native.elements import read_steps
-from marram.server.node.features.pubsub import Channels
+from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row
 from marram.server.node.state import NodeState
 

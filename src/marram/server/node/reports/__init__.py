@@ -1,7 +1,6 @@
 """What a node tells its operator.
 
 problems.py  what is wrong, since when, and what to do
-info.py      INFO
 process.py   the memory and CPU usage of the process
 slowlog.py   SLOWLOG, and the redaction of passwords
 latency.py   LATENCY

@@ -1,7 +1,7 @@
 """Context: the first argument of a control handler, run(context, args).
 
-A data handler sees only a KeyspaceReader. A control handler (server/control/) also needs the
-session that sent the command, and the parts of the node: it reaches them as `context.session` and
+A data handler sees only a KeyspaceReader. A control handler also needs the session that sent the
+command, and the parts of the node: it reaches them as `context.session` and
 `context.node.users`, for example. The methods here are shorthands that act for that session.
 
 Threading: the node's thread.
@@ -14,8 +14,8 @@ from marram.commands.scan import ScanCursors
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES, Change
 from marram.foundation.protocol.replies import Push
+from marram.server.assembly import Node
 from marram.server.node.deferred import Answer
-from marram.server.node.node import Node
 from marram.server.node.session import Session
 from marram.storage.store.keyspace_reader import KeyspaceReader
 

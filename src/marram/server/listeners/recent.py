@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+from marram.server.assembly import Node
 from marram.server.listeners.connection import ConnectionRegistry
-from marram.server.node.node import Node
 from marram.server.node.reports.process import usage
 from marram.storage.log.figures import Figures
 from marram.storage.store.stats import StoreStats

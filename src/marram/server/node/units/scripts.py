@@ -27,13 +27,13 @@ from marram.commands.spec import NOT_AN_INTEGER, CommandError, integer
 from marram.errors import Error
 from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
 from marram.server.lua.runtime import FLAGS, Host, Lua, ScriptError
-from marram.server.node.access.users import no_permission_in_script
 from marram.server.node.deferred import Deferred
-from marram.server.node.features.transactions import Transactions
+from marram.server.node.features.users import no_permission_in_script
 from marram.server.node.rows import Row
 from marram.server.node.runner import Runner
 from marram.server.node.session import Session, own_session
 from marram.server.node.settings import COMPATIBLE_VERSION
+from marram.server.node.units.transactions import Transactions
 from marram.storage.store.clock import ask
 
 _SHA1_DIGITS: Final = 40

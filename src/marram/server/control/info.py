@@ -16,20 +16,18 @@ import platform
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.native.elements import unfreed
+from marram.server.assembly import Node
 from marram.server.node.parameters import policy_name
 from marram.server.node.reports.process import usage
+from marram.server.node.rows import Row
 from marram.server.node.settings import COMPATIBLE_VERSION
 from marram.server.replication import figures
 from marram.storage.tools import machine
 from marram.version import __version__
-
-if TYPE_CHECKING:
-    from marram.server.node.node import Node
-    from marram.server.node.rows import Row
 
 Fields = dict[str, Any]
 

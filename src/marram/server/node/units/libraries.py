@@ -32,9 +32,9 @@ from marram.server.lua.runtime import (
     Lua,
     ScriptError,
 )
-from marram.server.node.features.scripts import Running, Scripts
 from marram.server.node.runner import Runner
 from marram.server.node.settings import COMPATIBLE_VERSION
+from marram.server.node.units.scripts import Running, Scripts
 from marram.storage.engines.contract import Pin
 from marram.storage.interchange.rdb import libraries_payload
 from marram.storage.interchange.rdb_reading import BadFooter, libraries_of

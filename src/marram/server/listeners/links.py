@@ -22,15 +22,15 @@ from marram.cluster.replication.encoding import decode_hello
 from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
+from marram.server.assembly import Node
 from marram.server.commit import Committer
-from marram.server.listeners.paced import Paced, paced
-from marram.server.listeners.socket_info import keep_alive
-from marram.server.listeners.transport import Receiver, Transport
-from marram.server.node.node import Node
 from marram.server.replication.address import join_address
 from marram.server.replication.hooks import Mismatch, PeerEnd, ReplyGate, UpstreamEnd
 from marram.server.replication.replica_connection import ReplicaConnection
 from marram.server.shard.peers import Peer
+from marram.server.sockets.paced import Paced, paced
+from marram.server.sockets.socket_info import keep_alive
+from marram.server.sockets.transport import Receiver, Transport
 
 if TYPE_CHECKING:
     from marram.server.listeners.connection import ConnectionRegistry

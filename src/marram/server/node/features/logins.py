@@ -18,9 +18,9 @@ from typing import Final
 
 from marram.foundation.protocol.replies import ErrorReply, Reply
 from marram.server.node.access.rights import Denied, User
-from marram.server.node.access.users import Users
 from marram.server.node.clients import Settle
 from marram.server.node.deferred import Answer, Deferred
+from marram.server.node.features.users import Users
 from marram.server.node.loop import Loop
 from marram.server.node.session import Session
 

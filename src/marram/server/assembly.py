@@ -2,10 +2,10 @@
 
 This module creates the parts and connects them. It does the periodic work in tick(), and informs
 the parts of changed settings. Sessions and their commands are the job of its base classes, which
-state.py lists.
+node/state.py lists.
 
-Not here: the work of the parts (__init__.py lists them), and sockets or the event loop, which the
-server provides (server/app.py).
+Not here: the work of the parts (node/, replication/, shard/), and sockets or the event loop, which
+the server provides (app.py).
 Threading: the node's thread, which is the only one that writes to the store. Background work
 returns to it through Loop.call_soon_threadsafe().
 """
@@ -17,33 +17,33 @@ from typing import Final
 
 from marram.commands.spec import Command
 from marram.foundation.env.api import Env
-from marram.server.node.access.logins import Logins
 from marram.server.node.access.passwords import RANDOM_BYTES, Password
-from marram.server.node.access.users import Users
 from marram.server.node.clients import Clients
+from marram.server.node.copying.rdb_sync import Copies
 from marram.server.node.features.blocked import BlockedCommands
 from marram.server.node.features.feeds import Feeds
-from marram.server.node.features.libraries import Libraries
+from marram.server.node.features.logins import Logins
 from marram.server.node.features.notifications import Notices
 from marram.server.node.features.observers import Observers
-from marram.server.node.features.pubsub import Channels
-from marram.server.node.features.rdb_sync import Copies
-from marram.server.node.features.scripts import Scripts
 from marram.server.node.features.snapshots import Snapshots
 from marram.server.node.features.tracking import Tracking
-from marram.server.node.features.transactions import Transactions
+from marram.server.node.features.users import Users
 from marram.server.node.large_values import LargeValues
 from marram.server.node.loop import Loop
 from marram.server.node.maintenance.stalls import Stalls
 from marram.server.node.maintenance.upkeep import Upkeep
 from marram.server.node.parameters import Parameters
 from marram.server.node.pipeline import Pipeline
+from marram.server.node.pubsub import Channels
 from marram.server.node.reports.latency import Latency
 from marram.server.node.reports.monitor import Monitors
 from marram.server.node.reports.rates import Counts
 from marram.server.node.reports.slowlog import SlowLog
 from marram.server.node.rows import Rows
 from marram.server.node.settings import Settings
+from marram.server.node.units.libraries import Libraries
+from marram.server.node.units.scripts import Scripts
+from marram.server.node.units.transactions import Transactions
 from marram.server.replication.replication import Replication
 from marram.storage.store.store import Store
 

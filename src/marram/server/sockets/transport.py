@@ -3,8 +3,8 @@
 They are the parts of asyncio.Transport and asyncio.Protocol that the server uses, and their methods
 mean the same. The type checker holds every implementation to them.
 
-Not here: the transports (resp.py, paced.py, while_busy.py), and the receivers (connection.py,
-server/replication/sockets.py).
+Not here: the transports (paced.py, listeners/resp.py, listeners/while_busy.py), and the receivers
+(listeners/connection.py, listeners/links.py).
 Threading: the event loop's thread.
 """
 

@@ -14,7 +14,7 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-from marram.server.listeners.transport import SocketInfo
+from marram.server.sockets.transport import SocketInfo
 
 _HALF_CLOSED: Final = getattr(select, "POLLRDHUP", 0)  # macOS reports POLLHUP for that, too
 _KEEPIDLE: Final = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", 0)

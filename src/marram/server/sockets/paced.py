@@ -9,7 +9,7 @@ stands between such a transport and its protocol, and is to each what the other 
 * The protocol's writing is paused while there is a backlog, or the transport is full.
 * If the transport closes by itself, because the peer has left, the backlog is dropped.
 
-Not here: RESP without TLS on Linux, whose own transport does the same (resp.py).
+Not here: RESP without TLS on Linux, whose own transport does the same (listeners/resp.py).
 Threading: the event loop's thread.
 """
 
@@ -22,12 +22,12 @@ from contextlib import suppress
 from typing import Any, Final, cast
 
 from marram.foundation.knobs import knob
-from marram.server.listeners.transport import Receiver
+from marram.server.sockets.transport import Receiver
 
-LONG_WRITE_BYTES: Final = knob("listeners.paced.long_write_bytes", 4 << 20)
+LONG_WRITE_BYTES: Final = knob("sockets.paced.long_write_bytes", 4 << 20)
 """Above this, a write is sent in pieces."""
 
-_PIECE_BYTES: Final = knob("listeners.paced.piece_bytes", 512 << 10)  # in one turn of the loop
+_PIECE_BYTES: Final = knob("sockets.paced.piece_bytes", 512 << 10)  # in one turn of the loop
 
 
 def paced(factory: Callable[[], Receiver]) -> Callable[[], Paced]:

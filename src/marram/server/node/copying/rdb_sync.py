@@ -24,12 +24,12 @@ from marram.foundation.coding.entry import entry_of, flat
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import NO_REPLY, Unframed
+from marram.server.node.copying.migrate_command import MigrateRequest, Migration, Target
 from marram.server.node.deferred import Deferred
-from marram.server.node.features.libraries import Libraries
-from marram.server.node.features.migrate_command import MigrateRequest, Migration, Target
 from marram.server.node.runner import Runner
 from marram.server.node.session import Session
 from marram.server.node.state import NodeState
+from marram.server.node.units.libraries import Libraries
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
 from marram.storage.interchange.dump import Row

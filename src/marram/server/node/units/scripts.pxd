@@ -5,7 +5,7 @@ from marram.server.lua.runtime cimport Host, Lua
 from marram.server.node.runner cimport Runner
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
-from marram.server.node.features.transactions cimport Transactions
+from marram.server.node.units.transactions cimport Transactions
 from marram.server.node.state cimport Execution
 from marram.storage.store.clock cimport ask
 

@@ -1,0 +1,6 @@
+"""What the listeners, and the links between servers, need of a socket.
+
+transport.py    what a connection needs of its transport, and a transport of its connection
+paced.py        sends long writes in pieces, where the transport is one of asyncio's
+socket_info.py  a socket's options and addresses, and whether its client is still connected
+"""
