@@ -126,6 +126,7 @@ MODULES: Final = (
     "marram.shared.key_methods",
     "marram.storage.engines.engine",
     "marram.storage.engines.lsm.batches",
+    "marram.storage.engines.lsm.files.large_collections",
     "marram.storage.engines.lsm.files.window",
     "marram.storage.engines.lsm.map",
     "marram.storage.engines.lsm.memtable.memtable",

@@ -1,7 +1,7 @@
 """The cache of large collections that are in blobs. A command usually needs one element of them.
 
 Not here: reading them (blobs.py), and the caches for tables (read/cache.py).
-Threading: any thread may call anything.
+Threading: any thread may call anything. It is compiled for rule apply-stays-compiled.
 """
 
 from __future__ import annotations
