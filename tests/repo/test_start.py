@@ -66,6 +66,43 @@ with Cache(sys.argv[1], durability="none") as cache:
     assert not loaded & {"asyncio", "ssl", "urllib.parse", "marram.commands.spec"}
 
 
+@pytest.mark.slow
+def test_an_owner_imports_neither_shards_nor_elections_nor_the_links_of_replicas(tmp_path):
+    program = """
+import asyncio, sys
+from marram.foundation.env.processes import listen
+from marram.shared.owner import OFF, Server, ServerConfig
+
+async def serve():
+    config = ServerConfig(dir=sys.argv[1], http_port=OFF, frame_port=OFF, grpc_port=OFF)
+    server = Server(config, local=listen(sys.argv[1], "owner.sock"))
+    await server.start()
+    server.figures()
+    await server.stop()
+
+asyncio.run(serve())
+print(*sys.modules)
+"""
+    done = bare(program, tmp_path)
+    loaded = set(done.stdout.split())
+
+    assert "marram.server.replication.role" in loaded, done.stderr
+    unwanted = (
+        "marram.server.shard",
+        "marram.server.replication.admission",
+        "marram.server.replication.replica_connection",
+        "marram.server.replication.upstream_connection",
+    )
+    assert not [name for name in loaded if name.startswith(unwanted)]
+    # WAIT and the commit bound need these on every server.
+    assert {name for name in loaded if name.startswith("marram.cluster.")} == {
+        "marram.cluster.replication",
+        "marram.cluster.replication.acks",
+        "marram.cluster.replication.lag",
+        "marram.cluster.replication.quorum",
+    }
+
+
 def test_options_behave_as_a_frozen_dataclass():
     options = marram.Options("lsm", max_bytes=10)
 

@@ -19,7 +19,7 @@ from marram.foundation.protocol.replies import OK
 from marram.server.config import OFF
 from marram.server.listeners.http.shards import _relay
 from marram.server.listeners.refused import Refused
-from marram.server.replication.descriptions import GroupMember, ShardMembers
+from marram.server.shard.descriptions import GroupMember, ShardMembers
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S, Client, Running, serving
 from tests.server.test_tls import Office

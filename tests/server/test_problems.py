@@ -28,7 +28,7 @@ from marram.foundation.protocol.resp import RequestParser
 from marram.server.metrics import Metrics
 from marram.server.node.access.passwords import Password
 from marram.server.node.settings import ReplicationSettings, Settings
-from marram.server.replication import figures
+from marram.server.shard.figures import Figures
 from tests.cli.running import Cli
 from tests.depth import drawn
 from tests.repo.test_documents import ROOT
@@ -515,11 +515,11 @@ def test_the_problems_of_a_node_of_the_last_release_are_shown(
 ) -> None:
     shard.begin()
     node = membership(shard, "a")
-    groups = figures.status(node)["groups"]
+    groups = Figures(node).status()["groups"]
     reply = {"healthy": False, "problems": ["a sentence"], "groups": groups}
     for member in reply["groups"][0]["members"]:
         del member["following"]
-    monkeypatch.setattr(figures, "status", lambda membership: reply)
+    monkeypatch.setattr(Figures, "status", lambda membership: reply)
     for at in "ab":
         assert cli("cluster", "status", "--connect", f"{at}:7379").text.endswith("! a sentence\n")
         assert "shard: a sentence" in cli("doctor", "--connect", f"{at}:7379").text

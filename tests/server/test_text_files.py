@@ -50,9 +50,9 @@ def test_a_password_with_a_byte_order_mark_still_lets_in_those_who_send_the_mark
     with serving(tmp_path, password=config.password) as running, running.connect() as client:
         assert client.ask(b"AUTH", marked) == OK
         settings = running.call(lambda server: server.node.settings)
-    secret = settings.password.secret  # a server of 0.3 proves, and expects, the marked password
-    assert (secret.digest, settings.replication.password) == (
-        derive_secret(marked, secret.parameters),
+    kept = settings.password  # a server of 0.3 proves, and expects, the marked password
+    assert (kept.secret, settings.replication.password) == (
+        derive_secret(marked, kept.parameters),
         marked,
     )
 

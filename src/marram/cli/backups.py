@@ -306,7 +306,7 @@ def _slots_of_part(directory: str) -> int | None:
     """How many slots a store has, if it is one of several shards."""
     from marram.foundation.env import posix_env
     from marram.foundation.options import Options
-    from marram.server.shard.own_slots import part_held
+    from marram.server.replication.shard_copy import part_held
     from marram.storage.store.opening import open_store
 
     with closing(open_store(directory, posix_env(), Options(read_only=True))) as store:

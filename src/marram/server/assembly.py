@@ -13,7 +13,7 @@ returns to it through Loop.call_soon_threadsafe().
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from marram.commands.spec import Command
 from marram.foundation.env.api import Env
@@ -44,8 +44,12 @@ from marram.server.node.settings import Settings
 from marram.server.node.units.libraries import Libraries
 from marram.server.node.units.scripts import Scripts
 from marram.server.node.units.transactions import Transactions
+from marram.server.replication.record import read_ballot
 from marram.server.replication.replication import Replication
 from marram.storage.store.store import Store
+
+if TYPE_CHECKING:
+    from marram.server.shard.member_replication import MemberReplication
 
 _TIMED_BELOW_US: Final = 1000
 """Constant-time commands are all timed only if the slow log's threshold is below this."""
@@ -78,8 +82,8 @@ class Node(Pipeline):
         replication.hooks     connects to the primary, to replicas and to the other nodes
         replication.address   the addresses that this node announces to them
 
-    Replication sets `feeds.on_change`, and `is_member` once the node belongs to a shard. In a
-    cluster, the code in server/shard/ also sets:
+    Replication sets `feeds.on_change`. In a cluster, the code in server/shard/ sets `is_member`,
+    and:
 
         channels.tell_others, shard_channels.tell_others   forward messages to the other nodes
         clients.is_moving                                  holds commands back during a slot move
@@ -100,10 +104,15 @@ class Node(Pipeline):
         loop: Loop,
         commands: Iterable[Command],
         make_context: Callable[[Node], object],
+        cluster: str | None = None,
+        other_shard: str = "",
     ) -> None:
         """commands: the command table (server/control/table.py).
 
-        make_context: makes the first argument of its control handlers (context.py).
+        make_context: makes the first argument of its control handlers (control/context.py).
+        cluster: "new" to found a shard; "host:port" to join one; "" for what the file `member`
+        says; None to be in no cluster, whatever that says. other_shard: see Membership.
+        Raises Corruption, OSError for that file.
         """
         Pipeline.__init__(self, store, settings, env, loop, Rows(commands))
         self.on_shutdown = None
@@ -120,9 +129,11 @@ class Node(Pipeline):
         self.expired_before: tuple[int, int] = 0, 0  # keys, fields; at the last CONFIG RESETSTAT
         self._started_ns = env.monotonic_ns()
         self._password: Password | None = None  # the one that `users` was last given
-        self.replication: Replication = Replication(self, lambda: self.traffic.rejected_connections)
-        self.role = self.replication
         self._context = make_context(self)
+        self.member: MemberReplication | None = self._make_member(cluster, other_shard)
+        """`replication`, if this node is in a cluster."""
+        self.replication: Replication = self.member or Replication(self, self._count_rejected)
+        self.role = self.replication
         self._settings_changed()
         self._check_clocks()
         self.roles_changed()
@@ -155,6 +166,20 @@ class Node(Pipeline):
         self.scripts = Scripts(self, self.transactions, on_change)
         self.libraries = Libraries(self, self.scripts)
         self.copies: Copies = Copies(self, self.libraries)
+
+    def _make_member(self, cluster: str | None, other_shard: str) -> MemberReplication | None:
+        if cluster is None:
+            return None
+        ballot = read_ballot(self.store.env, self.store.directory)
+        if not cluster and ballot is None:
+            return None
+        # Imported here, so that other servers start without elections and shards.
+        from marram.server.shard.member_replication import MemberReplication
+
+        return MemberReplication(self, self._count_rejected, ballot, cluster, other_shard)
+
+    def _count_rejected(self) -> int:
+        return self.traffic.rejected_connections
 
     def _tracking_changed(self) -> None:
         self.observers.listen()

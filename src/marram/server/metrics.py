@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import (
@@ -33,13 +33,15 @@ from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.node.reports.problems import REASONS
 from marram.server.node.reports.process import usage
 from marram.server.node.rows import Row
-from marram.server.replication.figures import lags, members_of
+from marram.server.replication.figures import lags
 from marram.server.replication.figures import stats as replication_stats
-from marram.server.shard.membership import Membership
 from marram.storage.log.figures import Figures
 from marram.storage.store.store import Store
 from marram.storage.tools.machine import files
 from marram.version import __version__
+
+if TYPE_CHECKING:
+    from marram.server.shard.member_replication import MemberReplication
 
 _LONGEST: Final = 25  # the last bucket ends at 2^24 us, which is 17 s
 
@@ -236,9 +238,9 @@ class Metrics:
         yield _sync_histogram(group_commit.figures)
 
     def _about_replication(self) -> Iterator[Metric]:
-        part = self._node.replication
-        if part.membership is not None:
-            yield from _about_shard(part.membership)
+        part, member = self._node.replication, self._node.member
+        if member is not None:
+            yield from _about_shard(member)
         figures = replication_stats(part)
         yield _gauge("is_replica", "1 if the store is a replica.", part.is_replica)
         yield _gauge(
@@ -264,7 +266,7 @@ class Metrics:
             "Size of the batches that came from upstream.",
             figures["received_bytes"],
         )
-        behind = lags(part)
+        behind = lags(part) | ({} if member is None else member.figures.lags_of_unlinked())
         for name, help in _LAGS.items():
             family = GaugeMetricFamily(f"marram_replica_{name}", help, labels=["replica"])
             for address, lag in behind.items():
@@ -390,8 +392,8 @@ _CACHE_COUNTERS: Final = {
 }
 
 
-def _about_shard(membership: Membership) -> Iterator[Metric]:
-    members = members_of(membership)
+def _about_shard(member: MemberReplication) -> Iterator[Metric]:
+    membership, members = member.membership, member.figures.members()
     yield _gauge("group_leads", "1 if this node leads its shard, and serves.", membership.leads)
     yield _gauge("group_epoch", "The newest epoch known here.", membership.epoch)
     yield _gauge("group_members", "Voters and learners of the shard.", len(members))

@@ -31,8 +31,8 @@ from marram.server import banner, logs, systemd
 from marram.server.app import Server, StartFailed
 from marram.server.config import ServerConfig
 from marram.server.logs import event
+from marram.server.node.settings import UNAUTHENTICATED_MAX
 from marram.server.reload import Reloader, warn_of_padded_passwords
-from marram.server.replication.role import UNAUTHENTICATED_MAX
 from marram.storage.engines.choice import LSM
 
 _logger = logging.getLogger("marram.server")

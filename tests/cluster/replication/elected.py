@@ -34,7 +34,6 @@ from marram.cluster.replication.election import (
     StepDown,
 )
 from marram.cluster.replication.members import (
-    MEMBERS_KEY,
     Change,
     Kind,
     Members,
@@ -44,6 +43,7 @@ from marram.cluster.replication.members import (
 from marram.cluster.replication.quorum import reached
 from marram.cluster.replication.replica import StoreState
 from marram.foundation.coding.batch import OWN_KEYSPACE, put
+from marram.server.replication.shard_copy import MEMBERS_KEY
 from marram.storage.store.history import Mark
 from tests.cluster.replication.model_store import START
 from tests.cluster.replication.network import MS, Weather

@@ -16,8 +16,9 @@ from itertools import permutations
 from typing import Any
 
 from marram.cluster.replication.election import Effect, ElectionMessage, RequestVote, Role
-from marram.cluster.replication.members import MEMBERS_KEY, Kind, Members, Roster, decode
+from marram.cluster.replication.members import Kind, Members, Roster, decode
 from marram.foundation.coding.batch import OWN_KEYSPACE, put
+from marram.server.replication.shard_copy import MEMBERS_KEY
 from tests.cluster.replication.elected import GROUP_ID, ElectedWorld, Member
 from tests.cluster.replication.network import MS
 from tests.cluster.replication.shell import Node

@@ -13,9 +13,9 @@ from typing import Any
 from marram.cluster.replication import effects as fx
 from marram.cluster.replication.acks import AckRules, Level, Verdict
 from marram.cluster.replication.credentials import Secret
-from marram.cluster.replication.lag import Timeline
+from marram.cluster.replication.lag import Timeline, UpstreamStatus
 from marram.cluster.replication.messages import NO_STORE, Code, Hello
-from marram.cluster.replication.primary import FeedOptions, Host, UpstreamStatus, encode_rows
+from marram.cluster.replication.primary import FeedOptions, Host, encode_rows
 from marram.cluster.replication.replica import FollowerOptions, State, StoreState
 from marram.errors import LogGone
 from marram.foundation.coding.batch import Batch

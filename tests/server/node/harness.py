@@ -144,7 +144,13 @@ class World:
     """An env, a store, a node, and any number of clients."""
 
     def __init__(
-        self, *, settings: Settings | None = None, machine: MemoryEnv | None = None, **options: Any
+        self,
+        *,
+        settings: Settings | None = None,
+        machine: MemoryEnv | None = None,
+        cluster: str | None = None,
+        other_shard: str = "",
+        **options: Any,
     ) -> None:
         self.name = ""
         self.machine = machine or MemoryEnv()
@@ -152,7 +158,16 @@ class World:
         self.store = open_store("/data", self.env, Options(**{**defaults, **options}))
         self.loop = FakeLoop(self.machine)
         self.settings = settings or Settings()
-        self.node = Node(self.store, self.settings, self.env, self.loop, TABLE.values(), Context)
+        self.node = Node(
+            self.store,
+            self.settings,
+            self.env,
+            self.loop,
+            TABLE.values(),
+            Context,
+            cluster,
+            other_shard,
+        )
         self._clients = 0
 
     def client(self, protocol: int = 2) -> Client:

@@ -19,6 +19,7 @@ from marram.cluster.replication.encoding import decode_hello
 from marram.commands.spec import CommandError
 from marram.foundation.protocol.frames import FrameParser, Op, encode_error
 from marram.server.node.settings import ReplicationSettings, Settings
+from marram.server.replication.admission import accept
 from marram.server.replication.push import PUSH_S
 from marram.server.replication.upstream_connection import UpstreamConnection
 from marram.server.shard.peers import Peer
@@ -191,16 +192,22 @@ class Net:
         settings = settings or Settings(replication=ReplicationSettings(**replication))
         machine = machine or MemoryEnv(seed=ord(name))
         keep = {"replica_log_bytes": 1 << 30, **(options or {})}
-        world = World(settings=settings, machine=machine, **keep)
+        of, cluster, beside = (
+            f"{at}:{port_of(at)}" if len(at) == 1 else at for at in (of, cluster, beside)
+        )
+        world = World(
+            settings=settings, machine=machine, cluster=cluster, other_shard=beside, **keep
+        )
         world.name = name
         world.env.hostname = lambda: name  # type: ignore[method-assign]
         part = world.node.replication
-        part.node_id = name.encode().ljust(16, b".")
+        if world.node.member is None:
+            part.node_id = name.encode().ljust(16, b".")
         host = self.listens_on or name
         part.address = f"resp={host}:7379 http={host}:7380 frame={host}:{port_of(name)}"
         part.hooks = NetHooks(self, world)
         self.worlds[name] = world
-        part.open(*(f"{at}:{port_of(at)}" if len(at) == 1 else at for at in (of, cluster, beside)))
+        part.open(of)
         return world
 
     def restart(self, name: str, of: str = "", **replication: Any) -> World:
@@ -252,7 +259,6 @@ class Net:
             (request,) = parser.feed(data)
             if request.op is Op.MEET:
                 membership = world.node.replication.membership
-                assert membership is not None
                 peer = membership.mesh.accept(wire.peer.host.name)
                 wire.received = peer.received
                 wire.lost = lambda: peer.lost("the connection was closed")
@@ -260,7 +266,7 @@ class Net:
                 return
             assert request.op is Op.REPLICATE
             try:
-                link = world.node.replication.accept(request.value, wire, "peer:1")
+                link = accept(world.node.replication, request.value, wire, "peer:1")
             except CommandError as error:
                 wire.write(encode_error(str(error)))
                 wire.close()

@@ -17,9 +17,9 @@ from marram.cluster.replication.member_messages import Reception
 from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.frames import encode_ok
 from marram.foundation.protocol.replies import OK
-from marram.server.replication.problems import find_problems
 from marram.server.replication.record import write_ballot
 from marram.server.shard.peers import Peer
+from marram.server.shard.problems import find_problems
 from marram.server.shard.recover import recover
 from tests.depth import deep
 from tests.server.node.harness import PENDING
@@ -118,7 +118,7 @@ def test_a_member_without_room_for_the_epoch_redirects_and_follows_once_it_has_r
         assert not heir.is_followed_by(former.node_id)
         assert full.client().error("SET", "k", "v").startswith("MOVED")
         assert dismissals  # so that clients of Redis Sentinel look for the leader
-        problems = find_problems(former.replication, former, [])
+        problems = find_problems(former, [])
         assert "upstream_down" in [problem.reason for problem in problems]
     epoch = heir.epoch
     net.advance(2000)

@@ -13,9 +13,9 @@ from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply, Push
 from marram.foundation.protocol.resp import encode
 from marram.server.node.access.passwords import RANDOM_BYTES, Password, derive_secret
-from marram.server.node.settings import ReplicationSettings, Settings
+from marram.server.node.settings import UNAUTHENTICATED_MAX, ReplicationSettings, Settings
+from marram.server.replication.admission import accept
 from marram.server.replication.record import Record, read_record, write_record
-from marram.server.replication.role import UNAUTHENTICATED_MAX
 from tests.server.node.harness import PENDING, World
 from tests.server.node.replicas import Net, NetHooks, Wire, port_of, state, told
 
@@ -850,7 +850,7 @@ def test_a_password_that_changes_while_servers_run_counts_for_the_links_between_
 
 
 def test_the_secret_of_a_password_is_derived_with_our_costs_only() -> None:
-    parameters, digest = KEPT.secret.parameters, KEPT.secret.digest
+    parameters, digest = KEPT.parameters, KEPT.secret
     assert derive_secret(b"sesame", parameters) == digest
     for strange in (b"", b"scrypt$20$8$1$AAAA", parameters + b"$", parameters.replace(b"14", b"4")):
         with pytest.raises(InvalidArgument):
@@ -875,7 +875,7 @@ def test_connections_that_never_log_in_keep_no_replica_out(net: Net) -> None:
     for number, wire in enumerate(strangers):
         wire.peer = Wire(net, primary)
         hello = Hello(1, 1, b"n" * 16, b"%16d" % number)
-        primary.node.replication.accept(encode_hello(hello), wire, "stranger:1").hello(hello)
+        accept(primary.node.replication, encode_hello(hello), wire, "stranger:1").hello(hello)
     assert [wire.is_open for wire in strangers] == [False] * 5 + [True] * UNAUTHENTICATED_MAX
     settings = Settings(replication=ReplicationSettings(password=b"sesame"))
     replica = net.world("b", "a", settings=settings)

@@ -3,7 +3,7 @@
 The user, password and TLS settings that were given for one node are used for all of them. A node of
 the last release sends its problems only as sentences, and does not say which nodes follow it.
 
-Not here: finding the problems (server/replication/problems.py), and printing them (command.py).
+Not here: finding the problems (server/shard/problems.py), and printing them (command.py).
 Threading: the main thread.
 """
 

@@ -1,4 +1,4 @@
-"""How far a replica is behind: in positions, in bytes and in seconds.
+"""How far an upstream is, and how far a replica is behind: in positions, bytes and seconds.
 
 A Timeline samples when the log reached which sequence, and how many bytes that took. Between two
 samples, bytes and time are interpolated linearly. Batches before the first sample count as being as
@@ -19,6 +19,23 @@ from typing import Final, NamedTuple
 from marram.foundation.knobs import knob
 
 POINTS_MAX: Final = knob("replication.lag.points_max", 1024)
+
+
+class UpstreamStatus(NamedTuple):
+    """The upstream's positions and clock, which the shell passes in.
+
+    newest: its last durable sequence.
+    committed: the newest sequence that its readers see. That is the store's `committed`, capped by
+    AckRules.bound or, on a replica, by Follower.committed. The cap is needed because a store that
+    was just opened calls everything in its log committed.
+    time_ms: its store's clock.
+    ahead_ms: how far the primary's store clock is ahead of its wall clock.
+    """
+
+    newest: int
+    committed: int
+    time_ms: int
+    ahead_ms: int = 0
 
 
 class Lag(NamedTuple):

@@ -1,6 +1,6 @@
 """The members of a shard: voters and learners, and how they change (Raft's configuration).
 
-A shard keeps its members in its own log, as the value of MEMBERS_KEY: the *membership row*. Members
+A shard keeps its members in its own log, as the value of one key: the *membership row*. Members
 is the sets of node ids, Roster is the whole row.
 
 Rule joint-consensus: voters change in two steps. From enter() to leave(), every decision needs a
@@ -32,7 +32,6 @@ from typing import Any, Final
 
 from marram.errors import InvalidArgument
 
-MEMBERS_KEY: Final = b"members"
 VOTERS_MAX: Final = 7
 _REMOVED_MAX: Final = 64  # the row keeps the ids of so many removed nodes, the newest
 

@@ -32,7 +32,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Final, NamedTuple
+from typing import Final
 
 from marram.cluster.replication.agreement import Search
 from marram.cluster.replication.credentials import Handshake, Secret
@@ -54,7 +54,7 @@ from marram.cluster.replication.effects import (
     Send,
 )
 from marram.cluster.replication.flow import Throttle, Window
-from marram.cluster.replication.lag import Lag, Timeline
+from marram.cluster.replication.lag import Lag, Timeline, UpstreamStatus
 from marram.cluster.replication.messages import (
     NO_STORE,
     VERSION,
@@ -126,23 +126,6 @@ class FeedOptions:
     heartbeat_ns: int = 1_000 * _MS_NS
     silence_ns: int = 15_000 * _MS_NS
     wrong_password_ns: int = 1_000 * _MS_NS
-
-
-class UpstreamStatus(NamedTuple):
-    """The upstream's positions and clock, which the shell passes in.
-
-    newest: its last durable sequence.
-    committed: the newest sequence that its readers see. That is the store's `committed`, capped by
-    AckRules.bound or, on a replica, by Follower.committed. The cap is needed because a store that
-    was just opened calls everything in its log committed.
-    time_ms: its store's clock.
-    ahead_ms: how far the primary's store clock is ahead of its wall clock.
-    """
-
-    newest: int
-    committed: int
-    time_ms: int
-    ahead_ms: int = 0
 
 
 class Phase(Enum):

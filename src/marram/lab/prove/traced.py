@@ -30,8 +30,8 @@ from marram.cluster.replication.election import (
     VoteReply,
 )
 from marram.cluster.replication.messages import Ack, Ready
-from marram.server.replication.replication import Replication
 from marram.server.replication.upstream_connection import UpstreamConnection
+from marram.server.shard.member_replication import MemberReplication
 from marram.server.shard.membership import Membership
 
 
@@ -69,15 +69,14 @@ class _Tracer:
                 case StepDown():
                     self._write(member, "rest")
 
-    def committed(self, replication: Replication) -> None:
+    def committed(self, replication: MemberReplication) -> None:
         member = replication.membership
-        if member is not None and member.leads:
+        if member.leads:
             self._write(member, "commit", b"", replication.node.store.committed)
 
     def replied(self, link: UpstreamConnection, todo: list[effects.Effect]) -> None:
-        assert isinstance(link._replication, Replication)
+        assert isinstance(link._replication, MemberReplication)
         member = link._replication.membership
-        assert member is not None
         epoch = self._links.setdefault(link, member.epoch)
         for effect in todo:
             match effect:
@@ -102,7 +101,7 @@ if __name__ == "__main__":
     tracer = _Tracer()
     _before(Membership, "open", tracer.started)
     _before(Membership, "_step", tracer.stepped)
-    _before(Replication, "advanced", tracer.committed)
-    _before(Replication, "_committed_moved", tracer.committed)
+    _before(MemberReplication, "advanced", tracer.committed)
+    _before(MemberReplication, "_committed_moved", tracer.committed)
     _before(UpstreamConnection, "do", tracer.replied)
     main()

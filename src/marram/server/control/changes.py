@@ -88,9 +88,9 @@ def _changes(context: Context, args: Args) -> Answer:
     except ValueError as error:
         if not may_copy:
             raise CommandError(f"ERR {error}") from None
-    cluster = context.node.replication.membership
-    if cluster is not None and slots is not None and position is None:
-        cluster.shard.check_whole(slots)
+    member = context.node.member
+    if member is not None and slots is not None and position is None:
+        member.membership.shard.check_whole(slots)
     flags = None if slots is None else slots.flags
     scope = Scope(context.session.keyspace, prefix, flags, moves)
     request = ChangesRequest(scope, after, position, may_copy, count, wait_ms)

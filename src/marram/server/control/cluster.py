@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from marram.commands.grammar import row
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Support, integer
@@ -22,20 +22,31 @@ from marram.foundation.knobs import knob
 from marram.foundation.protocol.replies import OK, Reply, wire_to_text
 from marram.server.control.context import Context
 from marram.server.node.deferred import Answer
-from marram.server.replication import figures
-from marram.server.replication.descriptions import GroupMember, ShardMembers
-from marram.server.shard.membership import Membership
+
+if TYPE_CHECKING:  # a server outside a cluster has these commands too, and does not import shard/
+    from marram.server.shard.descriptions import GroupMember, ShardMembers
+    from marram.server.shard.figures import Figures
+    from marram.server.shard.member_replication import MemberReplication
+    from marram.server.shard.membership import Membership
 
 _SLICE: Final = knob("commands.cluster.slice", 1000)
 MASTER_NAME: Final = b"mymaster"
 """The name that Sentinel clients ask for by default. Any other name works too."""
 
 
-def _cluster(context: Context) -> Membership:
-    cluster = context.node.replication.membership
-    if cluster is None:
+def _member(context: Context) -> MemberReplication:
+    member = context.node.member
+    if member is None:
         raise CommandError("ERR This instance has cluster support disabled")
-    return cluster
+    return member
+
+
+def _cluster(context: Context) -> Membership:
+    return _member(context).membership
+
+
+def _figures(context: Context) -> Figures:
+    return _member(context).figures
 
 
 def _digits(node: str) -> bytes:
@@ -49,7 +60,7 @@ def _id(member: GroupMember) -> bytes:
 
 def _info(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
-    shards = figures.shards(cluster)
+    shards = _figures(context).shards()
     assigned = sum(len(shard.slots) for shard in shards)
     served = sum(len(shard.slots) for shard in shards if _is_led(shard))
     fields = {
@@ -74,7 +85,7 @@ def _myid(context: Context, args: Args) -> Reply:
 
 
 def _myshardid(context: Context, args: Args) -> Reply:
-    shards = figures.shards(_cluster(context))
+    shards = _figures(context).shards()
     own = (shard for shard in shards if any(each.is_own for each in shard.members))
     return next((_digits(shard.group.hex()) for shard in own), None)
 
@@ -85,7 +96,7 @@ def _is_led(shard: ShardMembers) -> bool:
 
 def _slots(context: Context, args: Args) -> Reply:
     found: list[tuple[int, int, list[Reply]]] = []
-    for shard in figures.shards(_cluster(context)):
+    for shard in _figures(context).shards():
         if _is_led(shard):
             nodes: list[Reply] = [
                 [each.host.encode(), each.port, _id(each), []] for each in shard.members
@@ -95,7 +106,7 @@ def _slots(context: Context, args: Args) -> Reply:
 
 
 def _shards(context: Context, args: Args) -> Reply:
-    return [_shard(shard) for shard in figures.shards(_cluster(context)) if _is_led(shard)]
+    return [_shard(shard) for shard in _figures(context).shards() if _is_led(shard)]
 
 
 def _shard(shard: ShardMembers) -> Reply:
@@ -119,14 +130,14 @@ def _nodes(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
     return b"".join(
         _line(each, shard, cluster.epoch) + b"\n"
-        for shard in figures.shards(cluster)
+        for shard in _figures(context).shards()
         for each in shard.members
     )
 
 
 def _replicas(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
-    for shard in figures.shards(cluster):
+    for shard in _figures(context).shards():
         for each in shard.members:
             if _id(each) == args[2]:
                 if each.role != "leader":
@@ -189,7 +200,7 @@ def _getkeysinslot(context: Context, args: Args) -> Reply:
 def _links(context: Context, args: Args) -> Reply:
     return [
         {b"direction": b"to", b"node": _id(each)}
-        for each in figures.members_of(_cluster(context))
+        for each in _figures(context).members()
         if each.is_heard and not each.is_own
     ]
 
@@ -210,7 +221,7 @@ def _refused(context: Context, args: Args) -> Reply:
 
 
 def _status(context: Context, args: Args) -> Reply:
-    return json.dumps(figures.status(_cluster(context))).encode()
+    return json.dumps(_figures(context).status()).encode()
 
 
 def _remove(context: Context, args: Args) -> Reply:
@@ -266,11 +277,11 @@ def _feed(context: Context, args: Args) -> Reply:
     cluster = _cluster(context)
     if not cluster.leads:
         return None
-    standing = figures.standing(cluster)
+    standing = _figures(context).standing()
     context.depend_on(standing.position.sequence)  # the reply may reveal uncommitted batches
     others: list[Reply] = [
         [_hex(shard.group), *([each.host.encode(), each.port, _id(each)] for each in shard.members)]
-        for shard in figures.shards(cluster)[1:]
+        for shard in _figures(context).shards()[1:]
     ]
     others += [[_hex(group)] for group in standing.gone]
     newest = [each for id_, at in standing.newest.items() for each in (_hex(id_), at.encode())]
@@ -312,10 +323,9 @@ def _asking(context: Context, args: Args) -> Reply:
 
 def _sentinels_reader(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
     """Return (the leader, the other nodes). Raises CommandError: not in a cluster."""
-    cluster = context.node.replication.membership
-    if cluster is None:
+    if context.node.member is None:
         raise CommandError("ERR SENTINEL is not available: this server is not in a cluster")
-    members = figures.members_of(cluster)
+    members = _figures(context).members()
     leader = next((each for each in members if each.role == "leader"), None)
     return leader, [each for each in members if each is not leader]
 

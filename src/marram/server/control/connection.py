@@ -53,7 +53,7 @@ def hello(context: Context, args: Args) -> Answer:
         else:
             shown = args[at].decode("utf-8", "surrogateescape")
             raise CommandError(f"ERR Syntax error in HELLO option '{shown}'")
-    session, cluster = context.session, context.node.replication.membership
+    session, member = context.session, context.node.member
 
     def greet() -> Reply:
         if name is not None:
@@ -68,7 +68,7 @@ def hello(context: Context, args: Args) -> Answer:
             b"mode": b"cluster" if context.node.is_member else b"standalone",
             b"role": b"replica" if context.node.replication.is_replica else b"master",
             b"modules": [],
-            **({} if cluster is None else cluster.shard.greeting()),
+            **({} if member is None else member.membership.shard.greeting()),
         }
 
     if login is not None:

@@ -380,7 +380,7 @@ def _error_stats(node: Node) -> Fields:
 
 
 def _cluster(node: Node) -> Fields:
-    return {"cluster_enabled": int(node.replication.membership is not None)}
+    return {"cluster_enabled": int(node.is_member)}
 
 
 def _keyspace(node: Node) -> Fields:

@@ -2,22 +2,23 @@
 
 RESP and the framed protocol have clients that stay connected:
 
-    resp.py         RESP: the path of nearly all requests, from socket to socket
-    connection.py   what both protocols share: reply order, back-pressure, limits, timeouts
-    frames.py       the framed protocol; replicas and cluster nodes also connect through it
-    links.py        the sockets to those servers
-    local.py        RESP on a Unix socket, for the owner of a shared directory
-    loopback.py     the same on a loopback port, where there are no Unix sockets
-    while_busy.py   answers other clients while a script blocks the event loop
+    resp.py            RESP: the path of nearly all requests, from socket to socket
+    connection.py      what both protocols share: reply order, back-pressure, limits, timeouts
+    frames.py          the framed protocol; replicas and cluster nodes also connect through it
+    accepted_links.py  turns those connections into links
+    links.py           the sockets between servers
+    local.py           RESP on a Unix socket, for the owner of a shared directory
+    loopback.py        the same on a loopback port, where there are no Unix sockets
+    while_busy.py      answers other clients while a script blocks the event loop
 
 HTTP and gRPC have independent requests:
 
-    calls.py        runs a request's commands in a session of its own, and waits for the commit
-    refused.py      the exception that refuses a request
-    ack_headers.py  the headers that ask for replica acks or for fresh reads
-    operations.py   the checks, puts and deletes of a batch
-    feed.py         the change feed, for streaming responses
-    http/           the HTTP API and the web console
-    recent.py       samples of the last half hour, for the web console
-    grpc.py         the service of marram.proto
+    calls.py           runs a request's commands in a session of its own, and waits for the commit
+    refused.py         the exception that refuses a request
+    ack_headers.py     the headers that ask for replica acks or for fresh reads
+    operations.py      the checks, puts and deletes of a batch
+    feed.py            the change feed, for streaming responses
+    http/              the HTTP API and the web console
+    recent.py          samples of the last half hour, for the web console
+    grpc.py            the service of marram.proto
 """

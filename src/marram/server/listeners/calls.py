@@ -33,8 +33,8 @@ from marram.server.node.access.rights import User
 from marram.server.node.deferred import Deferred
 from marram.server.node.features.logins import WRONG
 from marram.server.node.features.users import no_permission
+from marram.server.node.key_slots import OWN_CLIENT
 from marram.server.node.session import AckRequest, Session
-from marram.server.shard.routing import OWN_CLIENT
 
 # HTTP's status and our error code, by an error reply's first word. Any other word is a bad request.
 _STATUS: Final = {
@@ -254,12 +254,12 @@ class Calls:
 
     def _leader_for(self, reply: ErrorReply) -> str | None:
         """Return the address, for this protocol, of the server to redirect to; None if unknown."""
-        replication = self._node.replication
-        if reply.code == "MOVED" and replication.membership is not None:
-            shard, slot = replication.membership.shard, int(reply.text.split(" ")[1])
+        member = self._node.member
+        if reply.code == "MOVED" and member is not None:
+            shard, slot = member.membership.shard, int(reply.text.split(" ")[1])
             if slot not in shard.own:
                 return shard.address_of(slot, self._protocol)
-        return replication.primary.get(self._protocol)
+        return self._node.replication.primary.get(self._protocol)
 
 
 def _unauthorized(message: str) -> Refused:

@@ -1,7 +1,7 @@
 """A connection that speaks the framed protocol: the same node, reply order and limits as RESP.
 
 Each op becomes a command, and the command's reply becomes a frame. If a connection's first request
-is Replicate or Meet, the peer is another server, and listeners/links.py takes it over.
+is Replicate or Meet, the peer is another server, and accepted_links.py takes it over.
 
 A Ping with a key logs in: the key is the password. The protocol has no op of its own for that, and
 without one a server with a password could not be used through it (docs/protocols/frames.md).
@@ -26,6 +26,7 @@ from marram.foundation.protocol.frames import (
     encode_ok,
 )
 from marram.foundation.protocol.replies import ErrorReply, Reply, Simple
+from marram.server.listeners.accepted_links import take_over
 from marram.server.listeners.connection import (
     CLOSING,
     LOG_FAILED,
@@ -34,7 +35,6 @@ from marram.server.listeners.connection import (
     Connection,
     ConnectionRegistry,
 )
-from marram.server.listeners.links import take_over
 from marram.server.node.deferred import Deferred
 from marram.server.sockets.paced import Paced
 

@@ -1,12 +1,10 @@
 """The sockets of replication: to replicas, to the upstream, and between the nodes of a cluster.
 
-An incoming connection begins as a client's, on the frame port. Op 3 (REPLICATE) turns it into a
-replica's link, and op 7 (MEET) into one between members. From then on the limits for clients no
-longer apply to it. What a replication link buffers is bounded by its window, in both directions.
+What a replication link buffers is bounded by its window, in both directions. A link that is closed
+first sends what it has, and is cut off after CLOSE_GRACE_S.
 
-A link that is closed first sends what it has, and is cut off after CLOSE_GRACE_S.
-
-Not here: what is sent (replica_connection.py, upstream_connection.py, peers.py).
+Not here: the links that other servers open (accepted_links.py); what is sent
+(replica_connection.py, upstream_connection.py, peers.py).
 Threading: the event loop's thread.
 """
 
@@ -18,17 +16,10 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from marram.cluster.replication.encoding import decode_hello
-from marram.commands.spec import CommandError
-from marram.errors import ProtocolError
-from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
-from marram.server.assembly import Node
 from marram.server.commit import Committer
 from marram.server.replication.address import join_address
 from marram.server.replication.hooks import Mismatch, PeerEnd, ReplyGate, UpstreamEnd
-from marram.server.replication.replica_connection import ReplicaConnection
-from marram.server.shard.peers import Peer
-from marram.server.sockets.paced import Paced, paced
+from marram.server.sockets.paced import paced
 from marram.server.sockets.socket_info import keep_alive
 from marram.server.sockets.transport import Receiver, Transport
 
@@ -46,7 +37,7 @@ _TRIES: Final = 100
 
 
 class Link(Receiver):
-    """A LinkTransport over a Paced transport: the base of the three kinds of link."""
+    """A LinkTransport over a Paced transport: the base of all kinds of link."""
 
     _transport: Transport  # from connection_made() on
 
@@ -99,38 +90,6 @@ class Link(Receiver):
             self._transport.resume_reading()
 
 
-class ReplicaLink(Link):
-    """The socket of a replica, at its upstream, from its REPLICATE request on."""
-
-    def __init__(self, hooks: EventLoopHooks, node: Node) -> None:
-        super().__init__(hooks)
-        self._node = node
-        self._link: ReplicaConnection | None = None
-
-    def begin(self, transport: Paced, value: bytes, peer: str) -> None:
-        """Take over a client's connection. value: of its request, which no other bytes followed."""
-        transport.pass_to(self)
-        self.connection_made(transport)
-        try:
-            self._link = self._node.replication.accept(value, self, peer)
-        except CommandError as error:
-            self.write(encode_error(str(error)))
-            self.close()
-            return
-        self._link.hello(decode_hello(value))
-
-    def data_received(self, data: bytes) -> None:
-        """Pass the bytes to the ReplicaConnection."""
-        if self._link is not None and not self._is_over:
-            self._link.received(data)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """Notify the ReplicaConnection."""
-        super().connection_lost(exc)
-        if self._link is not None:
-            self._link.lost()
-
-
 class UpstreamLink(Link):
     """The socket to the upstream. link: UpstreamConnection.link, when connecting began."""
 
@@ -168,16 +127,6 @@ class MemberLink(Link):
         super().connection_made(transport)
         self._peer.connected(self)
 
-    def begin(self, transport: Paced, peer: Peer, value: bytes) -> None:
-        """Take over a connection that `peer` has opened. value: as for ReplicaLink."""
-        transport.pass_to(self)
-        super().connection_made(transport)
-        try:
-            peer.accepted(self, value)
-        except ProtocolError as error:
-            self.write(encode_error(f"ERR {error}"))
-            peer.close(str(error))
-
     def data_received(self, data: bytes) -> None:
         """Pass the bytes to the Peer."""
         if not self._is_over:
@@ -187,22 +136,6 @@ class MemberLink(Link):
         """Notify the Peer."""
         super().connection_lost(exc)
         self._peer.lost("the connection was closed" if exc is None else str(exc))
-
-
-def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) -> None:
-    """Turn a client's connection into a link, as its first request asks."""
-    hooks = node.replication.hooks
-    assert isinstance(hooks, EventLoopHooks), "only a server has sockets"
-    if request.op is Op.REPLICATE:
-        ReplicaLink(hooks, node).begin(transport, request.value, peer)
-        return
-    membership = node.replication.membership
-    if membership is None:
-        transport.write(encode_error("ERR this server is not a node of a cluster"))
-        transport.close()
-    else:
-        other = membership.mesh.accept(peer.rpartition(":")[0])
-        MemberLink(hooks, other).begin(transport, other, request.value)
 
 
 def _cannot_connect(host: str, port: int, error: OSError) -> str:

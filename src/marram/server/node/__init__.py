@@ -18,6 +18,7 @@ Each of these imports only from those below it:
     state.py            what all parts share; the classes that a node is built of
     clients.py          the open sessions; commands that are held back
     pubsub.py           channels and patterns
+    key_slots.py        the hash slots of a command's keys
     session.py          the state of one client
     settings.py         the node's options
     work.py             a queue of blocking jobs for a background thread

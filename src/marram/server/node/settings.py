@@ -24,6 +24,8 @@ from marram.server.node.access.passwords import Password
 COMPATIBLE_VERSION: Final = "7.4.0"
 """The Redis version that the server announces. Clients choose by it which commands they send, so
 the server has every command and option on data of that version (docs/protocols/deviations.md)."""
+UNAUTHENTICATED_MAX: Final = 128
+"""The limit of replicas' links that have not logged in. Each costs a file descriptor."""
 
 
 class OutputLimit(NamedTuple):

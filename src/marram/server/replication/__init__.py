@@ -1,9 +1,10 @@
-"""A primary and its replicas: marram.cluster's log shipping, on a store and sockets.
+"""A primary and its replicas: marram.cluster's log shipping, on a store.
 
 role.py                 ServerRole: a node's role, its links, and what it refuses
-replication.py          Replication: that role, and how a shard changes it
+replication.py          Replication: that role, as commands and the server see it
 state.py                what all links share
 hooks.py                what it needs of the server around it
+admission.py            whether a further replica is accepted
 replica_connection.py   the link to a replica, at its upstream
 upstream_connection.py  the link to the upstream, at a replica
 bucket_link.py          the link to a primary's backups, at a replica
@@ -13,7 +14,7 @@ waits.py                the commands that wait for replicas, or for a position
 record.py               the files in which role and vote survive a restart
 secrets.py              a cache of the secrets derived from the password
 address.py              the syntax of addresses
-descriptions.py         shards and nodes, as they are described to clients
-figures.py              what INFO, ROLE and `marram cluster status` report
-problems.py             what is wrong with replication or the shard, and what to do
+shard_copy.py           serving the data of one shard outside its cluster
+figures.py              what INFO and ROLE report
+problems.py             what is wrong with replication, and what to do
 """

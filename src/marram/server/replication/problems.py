@@ -1,76 +1,59 @@
-"""The problems of replication and of a shard, as one server sees them, each with its advice.
+"""The problems of a primary or a replica, each with its advice.
 
-A follower knows which nodes it reaches, and what they report of their stores. Only the leader knows
-which nodes follow it, and so whether a majority can store a write.
-
-The advice never names a command that this server would refuse, or one that could lose data in the
-present state: while other nodes are known to run, it does not mention `marram cluster recover`.
-
-Not here: what a Problem is, and the problems of the store (node/reports/problems.py).
+Not here: what a Problem is, and the problems of the store (node/reports/problems.py); those of a
+cluster (shard/problems.py).
 Threading: the thread that owns the node.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
-from marram.cluster.replication.messages import Code
-from marram.cluster.replication.quorum import reached
-from marram.cluster.replication.replica import State
 from marram.server.node.reports.problems import Problem
-from marram.server.replication.hooks import Mismatch
-from marram.server.replication.record import HOW_TO_REJOIN, removal
 from marram.server.replication.role import ServerRole
-from marram.server.shard.health import FIX_VOTERS, NO_MAJORITY
-from marram.server.shard.membership import Membership
-
-_MISMATCHES: Final = {
-    Mismatch.PASSWORD: (
-        "wrong_password",
-        "Give all nodes the same password: correct the password file, then send SIGHUP",
-    ),
-    Mismatch.TLS: (
-        "tls_refused",
-        "Check the certificates and --tls-ca of both nodes: changed files are reloaded",
-    ),
-}
 
 
-def find_problems(
-    replication: ServerRole, membership: Membership | None, own: Iterable[Problem]
+def find_problems(replication: ServerRole, own: Iterable[Problem]) -> Iterator[Problem]:
+    """All problems of a server outside a cluster. own: as for of_server()."""
+    yield from of_server(replication, own, "this server")
+    if (link := replication.bucket_link) is not None and link.trouble:
+        advice = "Start it again with an empty directory" if link.is_lost else "Check the bucket"
+        reason = "bucket_gap" if link.is_lost else "upstream_down"
+        yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
+    yield from _of_primary(replication)
+    yield from of_replica(replication, _advice_for_replica(replication), "this replica")
+
+
+def of_server(
+    replication: ServerRole, own: Iterable[Problem], name: str, node_id: bytes = b""
 ) -> Iterator[Problem]:
-    """All problems of a server. own: those that need no other server (Problems.own())."""
-    node_id = b"" if membership is None else membership.node_id
+    """The problems that a server may have in any role.
+
+    own: those that need no other server (Problems.own()). name: the server in messages.
+    """
     for each in own:
-        name = "this server" if membership is None else membership.name_of(node_id)
         yield each._replace(text=f"{name} {each.text}", node=node_id)
     if replication.replaced:
         advice = "Send its clients to the new server, then stop it"
         yield Problem(
             "replaced", f"this server was replaced: {replication.replaced}", advice, node_id
         )
-    if (link := replication.bucket_link) is not None and link.trouble:
-        advice = "Start it again with an empty directory" if link.is_lost else "Check the bucket"
-        reason = "bucket_gap" if link.is_lost else "upstream_down"
-        yield Problem(reason, f"this replica does not follow: {link.trouble}", advice)
-    if membership is None:
-        yield from _of_primary(replication)
-        yield from _of_replica(replication, None, _advice_for_replica(replication))
-    elif membership.is_removed:
-        yield Problem("removed", removal(membership.removed_from), HOW_TO_REJOIN, node_id)
-    elif membership.trouble:
-        return  # it has withdrawn, so what it knows of the other nodes is stale
-    elif node_id not in membership.roster.members.all_nodes:
-        yield _not_joined(membership)
-    else:
-        yield from _of_nodes(membership)
-        yield from _of_leadership(membership)
-        yield from _of_changes(membership)
-        yield from _of_shard(membership)
 
 
-# -- a primary and its replicas --------------------------------------------------------------------
+def of_replica(
+    replication: ServerRole, advice: str, name: str, node_id: bytes = b""
+) -> Iterator[Problem]:
+    """The problems of a server that follows another. advice: for a link that is down."""
+    link = replication.upstream_connection
+    if link is None:
+        return
+    if not link.is_streaming:
+        why = link.follower.trouble or "it is still connecting, or taking a full copy"
+        text = f"{name} does not follow {link.name}: {why}"
+        yield Problem("upstream_down", text, advice, node_id)
+    if replication.read_refusal:
+        advice = "It serves reads once it has caught up"
+        yield Problem("commit_unknown", replication.read_refusal, advice, node_id)
 
 
 def _of_primary(replication: ServerRole) -> Iterator[Problem]:
@@ -92,164 +75,9 @@ def _of_primary(replication: ServerRole) -> Iterator[Problem]:
 
 def _advice_for_replica(replication: ServerRole) -> str:
     link = replication.upstream_connection
-    if link is not None and link.follower.trouble.startswith(Code.LOWER_EPOCH.name):
+    if link is not None and link.is_ahead:
         return (
             "Point it at the newest primary; if it was restored from a backup of this one, start "
             "it with another, empty directory"
         )
     return "Check the primary, or `marram promote` this replica"
-
-
-def _of_replica(
-    replication: ServerRole, membership: Membership | None, advice: str
-) -> Iterator[Problem]:
-    link = replication.upstream_connection
-    if link is None:
-        return
-    node_id = b"" if membership is None else membership.node_id
-    if link.follower.state is not State.STREAMING:
-        name = "this replica" if membership is None else membership.name_of(node_id)
-        why = link.follower.trouble or "it is still connecting, or taking a full copy"
-        text = f"{name} does not follow {link.name}: {why}"
-        yield Problem("upstream_down", text, advice, node_id)
-    if replication.read_refusal:
-        advice = "It serves reads once it has caught up"
-        yield Problem("commit_unknown", replication.read_refusal, advice, node_id)
-
-
-# -- a shard ---------------------------------------------------------------------------------------
-
-
-def _not_joined(membership: Membership) -> Problem:
-    link = membership.replication.upstream_connection
-    failure = membership.mesh.failures.get(membership.contact)
-    why = f"no leader has admitted it by way of {membership.contact}"
-    advice = "Check that --cluster names the frame port of a node, and that its shard has a leader"
-    if link is not None:
-        why = link.follower.trouble or "it is still copying the shard's data"
-        advice = "It needs an empty directory, and time for the copy"
-    elif failure is not None and failure.mismatch is not None:
-        why, advice = f"{membership.contact} {failure.why}", _MISMATCHES[failure.mismatch][1]
-    elif failure is not None:
-        why = failure.why
-    text = f"this server has not joined its shard yet: {why}"
-    return Problem("not_joined", text, advice, membership.node_id)
-
-
-def _of_nodes(membership: Membership) -> Iterator[Problem]:
-    """What is wrong with each of the other nodes."""
-    members, now_ns = membership.roster.members, membership.replication.node.env.monotonic_ns()
-    for node in sorted(members.all_nodes - {membership.node_id}):
-        failure = membership.addresses.failure_of(node)
-        if failure is not None and failure.mismatch is not None:
-            reason, advice = _MISMATCHES[failure.mismatch]
-            yield Problem(reason, f"{membership.name_of(node)} {failure.why}", advice, node)
-        elif trouble := membership.health.trouble_of(node):
-            text, _, advice = trouble.rpartition(". ")
-            reason = "leader_cannot_write" if node == membership.leader else "node_cannot_write"
-            yield Problem(reason, f"{membership.name_of(node)} {text}", advice, node)
-        elif not membership.is_connected(node, now_ns):
-            why = "" if failure is None else f": {failure.why}"
-            advice = (
-                "Start it again. If it is lost, start a new node with --cluster, then run "
-                f"`marram cluster replace {node.hex()[:8]} NEW`"
-            )
-            text = f"{membership.name_of(node)} does not answer{why}"
-            yield Problem("node_down", text, advice, node)
-        elif membership.leads and node in members.voting and not membership.is_followed_by(node):
-            text = f"{membership.name_of(node)} votes, but does not follow the leader"
-            advice = "If that lasts, `marram doctor` on that node says why"
-            yield Problem("node_not_following", text, advice, node)
-
-
-def _of_leadership(membership: Membership) -> Iterator[Problem]:
-    """Whether the shard can serve requests."""
-    me = membership.node_id
-    if not membership.leader:
-        yield _no_leader(membership)
-    elif membership.leader != me:
-        advice = "If that lasts, check its disk, and the network to the leader's frame port"
-        if membership.replication.upstream_connection is None:
-            text = f"{membership.name_of(me)} does not follow in epoch {membership.epoch} yet"
-            yield Problem("upstream_down", text, "If that lasts, check its disk and its log", me)
-        yield from _of_replica(membership.replication, membership, advice)
-    else:
-        fit = {
-            node: 1
-            for node in membership.roster.members.voting
-            if membership.is_followed_by(node) and not membership.health.trouble_of(node)
-        }
-        if not membership.leads or reached({**fit, me: 1}, *membership.roster.members.sets) != 1:
-            yield Problem("no_majority", f"{membership.name_of(me)} {NO_MAJORITY}", FIX_VOTERS, me)
-
-
-def _no_leader(membership: Membership) -> Problem:
-    voters = membership.roster.members.voting
-    now_ns = membership.replication.node.env.monotonic_ns()
-    absent = [node for node in voters if not membership.is_connected(node, now_ns)]
-    failures = [membership.addresses.failure_of(node) for node in absent]
-    mismatches = [each.mismatch for each in failures if each and each.mismatch is not None]
-    connected = len(voters) - len(absent)
-    if 2 * connected > len(voters):
-        advice = "They should elect one within seconds; if not, their logs say why"
-    elif mismatches:
-        advice = f"Other nodes are running, and may have one. {_MISMATCHES[mismatches[0]][1]}"
-    else:
-        advice = (
-            "Start the other nodes, or fix the network. Only if a majority is lost for ever, see "
-            "`marram cluster recover --help`"
-        )
-    text = f"no leader: this node reaches {connected} of {len(voters)} voters"
-    return Problem("no_leader", text, advice)
-
-
-def _of_changes(membership: Membership) -> Iterator[Problem]:
-    """Changes of nodes and slots that have not finished."""
-    members = membership.roster.members
-    if members.old:
-        advice = "Keep both the old and the new ones running until that is done"
-        yield Problem("changing_voters", "the voters are being changed", advice)
-    if len(members.voting) == 1 and members.learners:
-        advice = "Start a third node: then all three vote, and one may fail"
-        yield Problem("one_voter", "only one node votes", advice)
-    if membership.shard.trouble and "arriving" in membership.shard.status():
-        shard = membership.shard_id.hex()[:8]
-        yield Problem(
-            "slots_stuck",
-            f"shard {shard} cannot take its slots: {membership.shard.trouble}",
-            "It tries again until that is fixed, or `marram cluster rebalance --cancel` ends it",
-        )
-
-
-def _of_shard(membership: Membership) -> Iterator[Problem]:
-    """Why this shard has no place in its cluster, or none yet."""
-    shard, name = membership.shard, f"shard {membership.shard_id.hex()[:8]}"
-    heir = shard.moves.ended_by
-    if heir == membership.shard_id or heir in shard.slot_map.groups:
-        text = f"{name} was removed from its cluster. It keeps its data, and serves nothing"
-        yield Problem("shard_ended", text, "Stop its nodes. `marram dump` exports its keys")
-    elif heir:
-        text = f"shard {heir.hex()[:8]} has taken the place of {name}, which serves nothing"
-        advice = (
-            "Stop its nodes. Only if that shard is lost too, run "
-            f"`marram cluster recover --replaces {heir.hex()}` on this one's directory"
-        )
-        yield Problem("shard_ended", text, advice)
-    elif shard.joins_others and shard.slot_map.is_blank:
-        failure = membership.mesh.failures.get(shard.connections.contact)
-        why = "no other shard has answered" if failure is None else failure.why
-        text = f"{name} has not joined its cluster at {shard.connections.contact} yet: {why}"
-        advice = "Check the password, and that --cluster names the frame port of a running node"
-        yield Problem("not_joined", text, advice)
-    elif shard.is_idle and not shard.slot_map.present:
-        text = f"{name} serves nothing until it has reached another shard of its cluster"
-        advice = "Check that --cluster names one. If there is none, start it without --shard new"
-        yield Problem("catching_up", text, advice)
-    elif shard.catch_up.is_due and membership.leads:
-        awaited = ", ".join(each.hex()[:8] for each in shard.catch_up.awaited) or "their gossip"
-        text = f"{name} must hear from all other shards to serve its slots, and waits for {awaited}"
-        advice = (
-            "Start or recover them, or give a lost one up with `marram cluster remove --force`. If "
-            "they have moved, start this shard with --cluster HOST:PORT --shard new"
-        )
-        yield Problem("catching_up", text, advice)

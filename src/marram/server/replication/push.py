@@ -18,12 +18,14 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from marram.foundation.knobs import knob
 from marram.server.node.state import NodeState
 from marram.server.replication.ack_levels import AckLevels
-from marram.server.replication.replica_connection import ReplicaConnection
+
+if TYPE_CHECKING:
+    from marram.server.replication.replica_connection import ReplicaConnection
 
 PUSH_S: Final = 0.005
 """The shortest pause between two pushes that no write or client waits for."""

@@ -19,9 +19,9 @@ from typing import Any, Final, Protocol, TypeVar
 
 from marram.cluster.replication import effects as fx
 from marram.cluster.replication.encoding import Decoder, encode, encode_message, refusal_line
-from marram.cluster.replication.lag import Lag
+from marram.cluster.replication.lag import Lag, UpstreamStatus
 from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Message, Refusal
-from marram.cluster.replication.primary import Phase, ReplicaFeed, UpstreamStatus, encode_rows
+from marram.cluster.replication.primary import Phase, ReplicaFeed, encode_rows
 from marram.errors import Error, LogGone
 from marram.foundation.knobs import knob
 from marram.foundation.protocol.frames import encode_error, encode_ok
@@ -139,6 +139,20 @@ class ReplicaConnection:
         """How far the replica is behind, by what it has on disk."""
         return self.feed.lag(self._now())
 
+    def figures(self) -> dict[str, Any]:
+        """The link as plain values, for figures.py."""
+        lag = self.lag()
+        return {
+            "address": self.address,
+            "node_id": self.feed.node_id.hex(),
+            "state": self.state,
+            "received": self.feed.received,
+            "durable": self.feed.durable,
+            "lag_positions": lag.positions,
+            "lag_bytes": lag.bytes,
+            "lag_seconds": round(lag.seconds, 6),
+        }
+
     # -- events ------------------------------------------------------------------------------------
 
     def hello(self, hello: Hello) -> None:
@@ -175,6 +189,14 @@ class ReplicaConnection:
     def stop(self, code: Code, text: str) -> None:
         """End the link from this side."""
         self.do(self.feed.stop(code, text))
+
+    def restart(self, why: str) -> None:
+        """End the link; the replica connects again."""
+        self.stop(Code.RESTART, why)
+
+    def displace(self) -> None:
+        """End the link, because its replica has a newer one."""
+        self.stop(Code.DISPLACED, "the replica has connected once more")
 
     # -- effects -----------------------------------------------------------------------------------
 

@@ -16,12 +16,13 @@ Both use the same steps: step_down(), and then begin_following(), or prepare_to_
   it starts with at once, but it still waits after a full sync.
 * A write is refused before it is made if too few replicas are connected for its level. If it does
   not reach its level in time, its outcome is reported as unknown.
-* Unauthenticated connections cannot lock a replica out: when there are too many, the oldest is
-  closed. A replica that knows the password logs in within a round trip, before it is the oldest.
 
-Not here: the work of a link (replica_connection.py, upstream_connection.py, bucket_link.py);
-when replicas are sent batches (push.py); waiting for acknowledgements (ack_levels.py); what
-is different in a cluster (replication.py).
+This module does not import the links and their protocol, so that the owner of a shared directory
+starts without them. A server calls load_links() when it starts.
+
+Not here: accepting replicas (admission.py); the work of a link (replica_connection.py,
+upstream_connection.py, bucket_link.py); when replicas are sent batches (push.py); waiting for
+acknowledgements (ack_levels.py); what is different in a cluster (shard/member_replication.py).
 Threading: the thread that owns the node.
 """
 
@@ -29,19 +30,16 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
-from dataclasses import replace
+from collections.abc import Callable, Iterator
 from functools import partial
+from importlib import import_module
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from marram.cluster.replication.acks import AckRules, Level
-from marram.cluster.replication.encoding import decode_hello, refusal_line
-from marram.cluster.replication.lag import Timeline
-from marram.cluster.replication.messages import Code, Refusal
-from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed, UpstreamStatus
-from marram.cluster.replication.replica import FollowerOptions
+from marram.cluster.replication.lag import Timeline, UpstreamStatus
 from marram.commands.spec import CommandError
-from marram.errors import Error, ProtocolError, UnsupportedSystem
+from marram.errors import Error, UnsupportedSystem
 from marram.foundation.env.current import system
 from marram.foundation.protocol.replies import OK, ErrorReply, Reply, Simple
 from marram.server.node.deferred import Answer, Deferred
@@ -49,25 +47,33 @@ from marram.server.node.pipeline import Pipeline
 from marram.server.node.work import Work
 from marram.server.replication.ack_levels import AckLevels, too_few
 from marram.server.replication.address import join_address, read_addresses, split_address
-from marram.server.replication.hooks import LinkTransport
 from marram.server.replication.push import Pusher
 from marram.server.replication.record import Record, read_record, write_record
-from marram.server.replication.replica_connection import ReplicaConnection
 from marram.server.replication.state import ReplicationState
-from marram.server.replication.upstream_connection import UpstreamConnection
 from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
     from marram.server.replication.bucket_link import BucketLink
+    from marram.server.replication.replica_connection import ReplicaConnection
+    from marram.server.replication.upstream_connection import UpstreamConnection
 
 _logger = logging.getLogger("marram.server.node")
 
-UNAUTHENTICATED_MAX: Final = 128
-"""The limit of links that have not logged in. Each costs a file descriptor, and little else."""
 NO_ONE: Final = "none"
 """The value of `upstream` that means: be the primary, whatever the file `role` says."""
 
 _CHANGING: Final = "READONLY the role of this server is being changed"
+_LINK_MODULES: Final = (
+    "marram.server.replication.upstream_connection",
+    "marram.cluster.replication.members",  # for a replica of a shard (shard_copy.py)
+    "marram.cluster.sharding.slot_map",
+)
+
+
+def load_links() -> None:
+    """Import what following another server needs. A deploy may remove those files later."""
+    for name in _LINK_MODULES:
+        import_module(name)
 
 
 class ServerRole(ReplicationState):
@@ -88,6 +94,7 @@ class ServerRole(ReplicationState):
         """Why reads are refused; "" if they are not."""
         self.write_refusal: str = ""
         """Why writes are refused; "" if they are not."""
+        self.link_numbers: Iterator[int] = count(1)  # they are part of the links' names
         self.full_syncs = 0  # sent to replicas
         self.deposed_by: int = 0
         self.replaced: str = ""
@@ -97,13 +104,12 @@ class ServerRole(ReplicationState):
         self._is_changing = False
         self._is_stopping = False
         self._route: tuple[bytes, ...] = ()  # to the primary, as our own replicas know it
-        self._links = 0  # how many were accepted so far; the number is part of a link's name
         self._known_from = store.last  # the timeline knows nothing of older positions
         self._sent_time_ms = store.now_ms()  # the store's clock, as replicas are sent it
         self._noted = store.positions.point[:2]  # (log file, offset) of the timeline's last sample
         self._late: deque[tuple[int, int]] = deque()  # (deadline, position) of uncommitted writes
         node.feeds.on_change = self.look_for_audience
-        self.levels.begin(self._rules())
+        self.levels.begin(self._rules_of_primary())
         self._opened_at = store.last
         self._awaits_commit = self._needs_acks  # refuse reads until `_opened_at` is committed
 
@@ -144,8 +150,7 @@ class ServerRole(ReplicationState):
     def stop(self, then: Callable[[], None]) -> None:
         """The server is stopping: close all links, and call then() once their jobs are done."""
         self._is_stopping = True
-        for link in list(self.replica_connections):
-            link.stop(Code.RESTART, "the server stops")
+        self._restart_links("the server stops")
         self._leave_bucket()
         upstream_connection, self.upstream_connection = self.upstream_connection, None
         if upstream_connection is None:
@@ -195,6 +200,16 @@ class ServerRole(ReplicationState):
             self.bucket_link is not None and self.bucket_link.is_verified
         )
 
+    @property
+    def is_steady(self) -> bool:
+        """Whether the role is not being changed, and the server is not stopping."""
+        return not (self._is_changing or self._is_stopping)
+
+    @property
+    def why_no_data(self) -> str:
+        """Why this node has nothing to give to a replica; "" if it has."""
+        return "this replica holds nothing yet" if self.is_replica and not self._store.last else ""
+
     def upstream_status(self) -> UpstreamStatus:
         """This node's positions and clock, as it sends them to its replicas."""
         store = self._store
@@ -233,6 +248,7 @@ class ServerRole(ReplicationState):
         except UnsupportedSystem as error:
             raise CommandError(f"ERR {error}") from None
         self._check_change()
+        load_links()
         upstream_connection = self.upstream_connection
         if upstream_connection is not None and (
             upstream_connection.host,
@@ -347,12 +363,12 @@ class ServerRole(ReplicationState):
 
         known: up to where our history is committed. name: as in UpstreamConnection.
         """
-        settings = self.node.settings.replication
+        from marram.server.replication.upstream_connection import UpstreamConnection
+
         self._store.group_commit.set_bound(known)
         self._awaits_commit = self._awaits_commit and known < self._opened_at
         self.deposed_by = 0
-        options = FollowerOptions(max_frame_bytes=settings.max_frame_bytes)
-        self.upstream_connection = UpstreamConnection(self, self, host, port, options, known, name)
+        self.upstream_connection = UpstreamConnection(self, self, host, port, known, name)
         self.look_for_audience()
         _logger.info("follows %s", self.upstream_connection.name)
         self._update_refusals()
@@ -404,6 +420,9 @@ class ServerRole(ReplicationState):
 
     def _rules(self) -> AckRules:
         """The rules by which writes are committed, for a leadership that begins now."""
+        return self._rules_of_primary()
+
+    def _rules_of_primary(self) -> AckRules:
         settings = self.node.settings.replication
         level = Level.ON_DISK if settings.ack_on_disk else Level.RECEIVED
         return AckRules(settings.min_acks, level, self._store.last)
@@ -444,74 +463,16 @@ class ServerRole(ReplicationState):
 
     # -- links to replicas -------------------------------------------------------------------------
 
-    def accept(self, value: bytes, transport: LinkTransport, peer: str) -> ReplicaConnection:
-        """Accept a connection that sent REPLICATE with this `value`. Call hello() on it next.
-
-        Raises CommandError if it is refused.
-        """
-        try:
-            decode_hello(value)
-        except ProtocolError as error:
-            raise CommandError(f"ERR {error}") from None
-        settings = self.node.settings.replication
-        unauthenticated = [link for link in self.replica_connections if not link.feed.node_id]
-        refusal = self._link_refusal(len(self.replica_connections) - len(unauthenticated))
-        if refusal is not None:
-            raise CommandError(refusal_line(refusal))
-        if len(unauthenticated) >= UNAUTHENTICATED_MAX:
-            unauthenticated[0].stop(
-                Code.BUSY, "too many links have not logged in, and this is the oldest"
-            )
-        password = self.node.settings.password
-        secret = None if password is None else password.secret
-        options = replace(FeedOptions(), sync_rate=settings.sync_rate)
-        feed = ReplicaFeed(
-            self._host(), options, secret, self.timeline, self.node.env.monotonic_ns()
-        )
-        self._links += 1
-        link = ReplicaConnection(self.node, self, transport, feed, peer, self._links)
-        self.replica_connections.append(link)
-        self.look_for_audience()
-        return link
-
-    def _link_refusal(self, known: int) -> Refusal | None:
-        """Why no further replica is accepted. known: how many have logged in."""
-        if self._is_changing or self._is_stopping:
-            return Refusal(Code.RESTART, self._store.epoch, "the role is being changed")
-        if self.is_replica and not self._store.last:
-            return Refusal(Code.BEHIND, self._store.epoch, "this replica holds nothing yet")
-        if known >= self.node.settings.replication.max_replicas:
-            text = f"{known} replicas are connected, which is the limit (--max-replicas)"
-            return Refusal(Code.BUSY, self._store.epoch, text)
-        return None
-
     def look_for_audience(self) -> None:
         """Update `is_there`, after a link or a change feed was opened or closed."""
         is_linked = self.upstream_connection is not None or bool(self.replica_connections)
         self.is_there = is_linked or len(self.node.feeds) > 0
 
-    def _host(self) -> Host:
-        store = self._store
-        primary = self.address
-        route: tuple[bytes, ...] = ()
-        if self.upstream_connection is not None:
-            primary = " ".join(f"{name}={at}" for name, at in self.primary.items())
-            route = self.upstream_connection.follower.route
-        return Host(
-            store.store_id,
-            self.run_id,
-            self.epoch,
-            not self.is_replica,
-            self.is_verified,
-            primary,
-            route,
-        )
-
     def admit(self, link: ReplicaConnection) -> None:
         """A replica has logged in: close its earlier links."""
         for other in list(self.replica_connections):
             if other is not link and other.feed.node_id == link.feed.node_id:
-                other.stop(Code.DISPLACED, "the replica has connected once more")
+                other.displace()
         _logger.info("replica %s logged in", link.name)
 
     def copy_begun(self, sequence: int) -> None:
@@ -540,7 +501,7 @@ class ServerRole(ReplicationState):
 
     def _restart_links(self, why: str) -> None:
         for link in list(self.replica_connections):
-            link.stop(Code.RESTART, why)
+            link.restart(why)
 
     # -- the link to the upstream ------------------------------------------------------------------
 

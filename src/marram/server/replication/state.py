@@ -2,9 +2,10 @@
 
 Replication is built in layers, each a subclass of the one below:
 
-    Replication        (replication.py)   adds the membership of a shard, if the node is in one
-    ServerRole         (role.py)          primary or replica; the shard's election changes it, too
-    ReplicationState                      for the links, which ServerRole creates
+    MemberReplication  (shard/member_replication.py)   only in a cluster: adds the membership
+    Replication        (replication.py)                for commands, backups and the server
+    ServerRole         (role.py)                       primary or replica, and changing that
+    ReplicationState                                   for the links
 
 Not here: the role, and the links themselves.
 Threading: the thread that owns the node.

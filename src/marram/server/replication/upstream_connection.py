@@ -59,6 +59,20 @@ window does not limit this: the upstream may send faster than a slow disk here w
 _FAR_BYTES: Final = knob("cluster.upstream_connection.far_bytes", 8 << 20)
 _STALL_POLL_S: Final = 0.01
 _SHOWN: Final = 60  # so many bytes of an unexpected reply are quoted in the error
+_STATES: Final = {
+    State.WAITING: "connect",
+    State.CONNECTING: "connecting",
+    State.GREETING: "handshake",
+    State.DERIVING: "handshake",
+    State.LOGIN: "handshake",
+    State.PREPARING: "handshake",
+    State.EXPECTING: "sync",
+    State.SYNCING: "sync",
+    State.FINISHING: "sync",
+    State.STREAMING: "connected",
+    State.STOPPED: "none",
+}
+"""Redis's names for the states of the link."""
 
 T = TypeVar("T")
 
@@ -92,7 +106,6 @@ class UpstreamConnection:
         replica: Replica,
         host: str,
         port: int,
-        options: FollowerOptions,
         committed: int,
         name: str = "",
     ) -> None:
@@ -110,7 +123,7 @@ class UpstreamConnection:
         self.follower: Follower = Follower(
             replication.node_id,
             replication.run_id,
-            options,
+            FollowerOptions(max_frame_bytes=self._node.settings.replication.max_frame_bytes),
             address=replication.address,
             committed=committed,
             is_member=self._node.is_member,
@@ -138,6 +151,29 @@ class UpstreamConnection:
     def is_streaming(self) -> bool:
         """Whether batches come as the upstream writes them."""
         return self.follower.state is State.STREAMING
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether the upstream has refused this replica, because its own epoch is lower."""
+        return self.follower.trouble.startswith(Code.LOWER_EPOCH.name)
+
+    def figures(self, primary: dict[str, str]) -> dict[str, Any]:
+        """The link as plain values, for figures.py. primary: its addresses, by protocol."""
+        follower = self.follower
+        positions = max(0, follower.upstream_newest - self._store.positions.durable)
+        heard_s = max(0, self._now() - follower.heard_ns) / 1e9
+        return {
+            "host": self.host,
+            "port": self.port,
+            "state": _STATES[follower.state],
+            "trouble": follower.trouble,
+            "heard_s": round(heard_s, 3) if follower.links else 0.0,
+            "primary": dict(primary),
+            "lag_positions": positions,
+            "lag_bytes": follower.behind.bytes if positions else 0,
+            "lag_seconds": self.lag_seconds(),
+            "full_syncs": follower.full_syncs,
+        }
 
     def lag_seconds(self) -> float:
         """About the age of the oldest batch that is missing here; 0.0 if none is known to be."""

@@ -2,6 +2,7 @@
 
 A shard that elects its leader (docs/internals/raft.md):
 
+    member_replication.py   the node's role: replication, as an election changes it
     membership.py           Membership: carries out what the election decides
     member.py               the state that it shares with its parts
     election_log.py         the leaders so far, and why each was replaced
@@ -13,6 +14,9 @@ A shard that elects its leader (docs/internals/raft.md):
     routing.py              redirecting clients: MOVED, CLUSTERDOWN
     outbox.py               messages that wait until a position is committed
     broadcast.py            PUBLISH across nodes
+    figures.py              what CLUSTER and `marram cluster status` report
+    descriptions.py         shards and nodes, as they are described to clients
+    problems.py             what is wrong with the shard, and what to do
     recover.py              bringing a lost shard back, from a survivor or a backup
 
 Several shards (docs/internals/sharding.md):

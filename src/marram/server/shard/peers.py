@@ -37,6 +37,7 @@ from marram.foundation.protocol.frames import (
     encode_ok,
     encode_request,
 )
+from marram.server.replication.admission import own_secret
 from marram.server.replication.hooks import LinkTransport, Mismatch
 from marram.server.shard.member import MemberState
 
@@ -123,8 +124,7 @@ class Peer:
         """The other node has connected; value: of its request. Raises ProtocolError."""
         hello = decode_hello(value)
         self._transport = transport
-        nonce, password = self._env.random_bytes(16), self._replication.node.settings.password
-        secret = None if password is None else password.secret
+        nonce, secret = self._env.random_bytes(16), own_secret(self._replication.node.settings)
         self.version = min(max(hello.newest, VERSION), MEMBERS_VERSION)
         challenge = self._handshake.challenge(hello, nonce, secret, self.version)
         transport.write(encode_ok(encode_message(challenge)))

@@ -14,14 +14,12 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from marram.foundation.coding.slots import SLOTS, Slots, slot_of
+from marram.foundation.coding.slots import slot_of
+from marram.server.node.key_slots import OWN_CLIENT, keys_of, slots_of_command
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.shard.membership import Membership
-from marram.server.shard.own_slots import keys_of, slots_of_command
 
-OWN_CLIENT: Final = b"marram"
-"""The library name by which marram's own clients introduce themselves."""
 CROSSSLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 READ_ONLY: Final = "READONLY You can't write against a read only replica."
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
@@ -60,23 +58,6 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     if writes and not slots:
         return READ_ONLY
     return redirect(slots.pop() if slots else 0, address)
-
-
-def refusal_at_replica(part: Slots, session: Session, row: Row, args: list[bytes]) -> str:
-    """refusal() at a replica of one of several shards, which has only the slots `part`.
-
-    As at a node, Redis's clients may scan what it has. marram's own would take that for all keys.
-    """
-    slots, writes = slots_of_command(session, row, args)
-    if slots is None or writes:
-        return ""
-    is_here = all(slot in part for slot in slots) if slots else session.lib_name != OWN_CLIENT
-    if is_here:
-        return ""
-    return (
-        f"ERR this replica has only one of several shards, with {len(part)} of {SLOTS} slots: "
-        "connect to the cluster for other keys"
-    )
 
 
 def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> bool:

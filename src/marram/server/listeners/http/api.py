@@ -54,7 +54,7 @@ class Api:
         recent: Recent,
     ) -> None:
         self.store = store
-        self.replication = node.replication
+        self.member = node.member
         self.calls: Calls = Calls("http", node, committer)
         self.limits: Limits = Limits(config.max_key_bytes, config.max_value_bytes)
         self.figures = figures

@@ -32,8 +32,7 @@ from marram.server.listeners.http.replies import JSON, POSITION_HEADER, SAFE_HEA
 from marram.server.listeners.http.route import ERROR, NamedSchema, Routes, closed_object
 from marram.server.listeners.refused import Refused
 from marram.server.replication.address import read_addresses
-from marram.server.replication.descriptions import ShardMembers
-from marram.server.replication.figures import shards
+from marram.server.shard.descriptions import ShardMembers
 
 routes: Final = Routes()
 
@@ -122,8 +121,7 @@ def _named_shard(api: Api, request: Request) -> ShardMembers:
 
 
 def _shards(api: Api) -> list[ShardMembers]:
-    membership = api.replication.membership
-    return [] if membership is None else shards(membership)
+    return [] if api.member is None else api.member.figures.shards()
 
 
 def _addresses(shard: ShardMembers) -> list[str]:

@@ -14,7 +14,6 @@ import base64
 import hashlib
 from typing import Final
 
-from marram.cluster.replication.credentials import Secret
 from marram.errors import InvalidArgument
 from marram.server.node.access.rights import digest_of
 
@@ -34,20 +33,19 @@ RANDOM_BYTES: Final = _SALT_BYTES
 class Password:
     """The digests of a password.
 
-    secret: what replicas must prove that they know.
+    secret: what replicas must prove that they know. parameters: how they derive it.
     digest: checks the logins of the user "default" (rights.py).
     random: the salt; RANDOM_BYTES fresh random bytes.
     """
 
-    __slots__ = ("digest", "secret")
+    __slots__ = ("digest", "parameters", "secret")
 
     def __init__(self, password: bytes, random: bytes) -> None:
         if len(random) != RANDOM_BYTES:
             raise InvalidArgument(f"a password is kept with {RANDOM_BYTES} random bytes")
         self.digest: str = digest_of(password)
-        self.secret: Secret = Secret(
-            _COSTS + b"$" + base64.b64encode(random), _scrypt(password, random)
-        )
+        self.parameters: bytes = _COSTS + b"$" + base64.b64encode(random)
+        self.secret: bytes = _scrypt(password, random)
 
     def matches(self, password: bytes) -> bool:
         """Whether these are the digests of `password`."""
@@ -55,7 +53,7 @@ class Password:
 
 
 def derive_secret(password: bytes, parameters: bytes) -> bytes:
-    """Compute the digest of a peer's Secret from its parameters and the password. Takes 50 ms.
+    """Compute a peer's secret from its parameters and the password. Takes 50 ms.
 
     Raises InvalidArgument if the scrypt costs differ from ours: a peer may not choose them.
     """

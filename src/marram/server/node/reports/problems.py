@@ -9,7 +9,7 @@ in REASONS and yield it from one of the functions that find problems.
 * A problem is logged once when two checks in a row have found it, and once when it is over. So an
   ordinary election, which takes milliseconds, logs none.
 
-Not here: the problems of replication and of a shard (server/replication/problems.py).
+Not here: the problems of replication and of a shard (replication/problems.py, shard/problems.py).
 Threading: the thread that owns the node.
 """
 

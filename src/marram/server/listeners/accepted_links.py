@@ -1,0 +1,86 @@
+"""The links that other servers open: those of replicas, and of the other nodes of a cluster.
+
+An incoming connection begins as a client's, on the frame port. Op 3 (REPLICATE) turns it into a
+replica's link, and op 7 (MEET) into one between members. From then on the limits for clients no
+longer apply to it.
+
+Not here: what all links share, and those that this server opens (links.py).
+Threading: the event loop's thread.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from marram.cluster.replication.encoding import decode_hello
+from marram.commands.spec import CommandError
+from marram.errors import ProtocolError
+from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
+from marram.server.assembly import Node
+from marram.server.listeners.links import EventLoopHooks, Link, MemberLink
+from marram.server.replication.admission import accept
+from marram.server.replication.replica_connection import ReplicaConnection
+from marram.server.sockets.paced import Paced
+
+if TYPE_CHECKING:
+    from marram.server.shard.peers import Peer
+
+
+def take_over(node: Node, transport: Paced, request: FrameRequest, peer: str) -> None:
+    """Turn a client's connection into a link, as its first request asks."""
+    hooks = node.replication.hooks
+    assert isinstance(hooks, EventLoopHooks), "only a server has sockets"
+    if request.op is Op.REPLICATE:
+        ReplicaLink(hooks, node).begin(transport, request.value, peer)
+    elif node.member is None:
+        transport.write(encode_error("ERR this server is not a node of a cluster"))
+        transport.close()
+    else:
+        other = node.member.membership.mesh.accept(peer.rpartition(":")[0])
+        AcceptedMemberLink(hooks, other).begin(transport, other, request.value)
+
+
+class ReplicaLink(Link):
+    """The socket of a replica, at its upstream, from its REPLICATE request on."""
+
+    def __init__(self, hooks: EventLoopHooks, node: Node) -> None:
+        super().__init__(hooks)
+        self._node = node
+        self._link: ReplicaConnection | None = None
+
+    def begin(self, transport: Paced, value: bytes, peer: str) -> None:
+        """Take over a client's connection. value: of its request, which no other bytes followed."""
+        transport.pass_to(self)
+        self.connection_made(transport)
+        try:
+            self._link = accept(self._node.replication, value, self, peer)
+        except CommandError as error:
+            self.write(encode_error(str(error)))
+            self.close()
+            return
+        self._link.hello(decode_hello(value))
+
+    def data_received(self, data: bytes) -> None:
+        """Pass the bytes to the ReplicaConnection."""
+        if self._link is not None and not self._is_over:
+            self._link.received(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Notify the ReplicaConnection."""
+        super().connection_lost(exc)
+        if self._link is not None:
+            self._link.lost()
+
+
+class AcceptedMemberLink(MemberLink):
+    """The socket of a Peer that has connected to this node."""
+
+    def begin(self, transport: Paced, peer: Peer, value: bytes) -> None:
+        """Take over a connection that `peer` has opened. value: as for ReplicaLink."""
+        transport.pass_to(self)
+        Link.connection_made(self, transport)  # the other node begins the handshake
+        try:
+            peer.accepted(self, value)
+        except ProtocolError as error:
+            self.write(encode_error(f"ERR {error}"))
+            peer.close(str(error))

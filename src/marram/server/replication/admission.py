@@ -1,0 +1,86 @@
+"""Whether a node accepts a further replica, and the making of its link.
+
+Unauthenticated connections cannot lock a replica out: when there are too many, the oldest is
+closed. A replica that knows the password logs in within a round trip, before it is the oldest.
+
+Not here: the login, and all that follows it (replica_connection.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from marram.cluster.replication.credentials import Secret
+from marram.cluster.replication.encoding import decode_hello, refusal_line
+from marram.cluster.replication.messages import Code, Refusal
+from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed
+from marram.commands.spec import CommandError
+from marram.errors import ProtocolError
+from marram.server.node.settings import UNAUTHENTICATED_MAX, Settings
+from marram.server.replication.hooks import LinkTransport
+from marram.server.replication.replica_connection import ReplicaConnection
+from marram.server.replication.role import ServerRole
+
+
+def accept(
+    role: ServerRole, value: bytes, transport: LinkTransport, peer: str
+) -> ReplicaConnection:
+    """Accept a connection that sent REPLICATE with this `value`. Call hello() on it next.
+
+    Raises CommandError if it is refused.
+    """
+    try:
+        decode_hello(value)
+    except ProtocolError as error:
+        raise CommandError(f"ERR {error}") from None
+    node, links = role.node, role.replica_connections
+    unauthenticated = [link for link in links if not link.feed.node_id]
+    refusal = _refusal(role, len(links) - len(unauthenticated))
+    if refusal is not None:
+        raise CommandError(refusal_line(refusal))
+    if len(unauthenticated) >= UNAUTHENTICATED_MAX:
+        unauthenticated[0].stop(
+            Code.BUSY, "too many links have not logged in, and this is the oldest"
+        )
+    options = FeedOptions(sync_rate=node.settings.replication.sync_rate)
+    secret = own_secret(node.settings)
+    feed = ReplicaFeed(_host(role), options, secret, role.timeline, node.env.monotonic_ns())
+    link = ReplicaConnection(node, role, transport, feed, peer, next(role.link_numbers))
+    links.append(link)
+    role.look_for_audience()
+    return link
+
+
+def own_secret(settings: Settings) -> Secret | None:
+    """What other servers must prove to this one; None if it has no password."""
+    password = settings.password
+    return None if password is None else Secret(password.parameters, password.secret)
+
+
+def _refusal(role: ServerRole, known: int) -> Refusal | None:
+    """Why no further replica is accepted. known: how many have logged in."""
+    epoch = role.node.store.epoch
+    if not role.is_steady:
+        return Refusal(Code.RESTART, epoch, "the role is being changed")
+    if role.why_no_data:
+        return Refusal(Code.BEHIND, epoch, role.why_no_data)
+    if known >= role.node.settings.replication.max_replicas:
+        text = f"{known} replicas are connected, which is the limit (--max-replicas)"
+        return Refusal(Code.BUSY, epoch, text)
+    return None
+
+
+def _host(role: ServerRole) -> Host:
+    primary = role.address
+    route: tuple[bytes, ...] = ()
+    if role.upstream_connection is not None:
+        primary = " ".join(f"{name}={at}" for name, at in role.primary.items())
+        route = role.upstream_connection.follower.route
+    return Host(
+        role.node.store.store_id,
+        role.run_id,
+        role.epoch,
+        not role.is_replica,
+        role.is_verified,
+        primary,
+        route,
+    )

@@ -1,0 +1,64 @@
+"""A store that has the data of one of several shards, but is served outside its cluster.
+
+That is a replica of a shard's node, or a restored backup. Its own rows say which slots it has.
+
+Not here: writing these rows (shard/membership.py, shard/own_slots.py).
+Threading: the thread that owns the store.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+from marram.foundation.coding.batch import OWN_KEYSPACE
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots
+from marram.server.node.key_slots import OWN_CLIENT, slots_of_command
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
+from marram.storage.store.store import Store
+
+MEMBERS_KEY: Final = b"members"
+SLOT_MAP_KEY: Final = b"atlas"
+
+
+def read_row(store: Store, key: bytes) -> bytes | None:
+    """The value of a row in the store's internal keyspace; None if there is none."""
+    stored = store.engine.spaces[OWN_KEYSPACE].get(key)
+    return None if stored is None else entry_of(stored).value
+
+
+def part_held(store: Store) -> Slots | None:
+    """The slots of a store that is a copy of one of several shards; None for any other store."""
+    return _part(read_row(store, MEMBERS_KEY), read_row(store, SLOT_MAP_KEY))
+
+
+@lru_cache(1)  # a replica asks before each command
+def _part(members: bytes | None, claims: bytes | None) -> Slots | None:
+    if members is None or claims is None:
+        return None
+    # Imported here, because only the data of a cluster needs them.
+    from marram.cluster.replication.members import decode
+    from marram.cluster.sharding import slot_map
+
+    roster, known = decode(members), slot_map.decode(claims)
+    own = known.slots_of(roster.shard_id, *roster.before)
+    return None if own == ALL_SLOTS or known.is_blank else own
+
+
+def refusal_at_replica(part: Slots, session: Session, row: Row, args: list[bytes]) -> str:
+    """The error for a command that needs other slots than `part`; "" if it may run here.
+
+    As at a node, Redis's clients may scan what it has. marram's own would take that for all keys.
+    """
+    slots, writes = slots_of_command(session, row, args)
+    if slots is None or writes:
+        return ""
+    is_here = all(slot in part for slot in slots) if slots else session.lib_name != OWN_CLIENT
+    if is_here:
+        return ""
+    return (
+        f"ERR this replica has only one of several shards, with {len(part)} of {SLOTS} slots: "
+        "connect to the cluster for other keys"
+    )

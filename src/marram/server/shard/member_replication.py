@@ -1,0 +1,126 @@
+"""MemberReplication: the role of a node of a cluster.
+
+ServerRole (replication/role.py) knows only a primary and its replicas. In a shard, the election has
+the newest epoch, names the primary, and decides when a write is committed. So the methods here ask
+the Membership instead, or notify it too.
+
+Not here: the election (membership.py); what is reported (figures.py, problems.py).
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from marram.cluster.replication.acks import AckRules
+from marram.errors import InvalidArgument
+from marram.server.node.pipeline import Pipeline
+from marram.server.node.reports.problems import Problem
+from marram.server.node.rows import Row
+from marram.server.node.session import Session
+from marram.server.replication.record import Ballot
+from marram.server.replication.replica_connection import ReplicaConnection
+from marram.server.replication.replication import Replication
+from marram.server.shard import routing
+from marram.server.shard.figures import Figures
+from marram.server.shard.membership import Membership
+from marram.server.shard.problems import find_problems
+
+
+class MemberReplication(Replication):
+    """All that a node of a cluster has to do with other servers."""
+
+    def __init__(
+        self,
+        node: Pipeline,
+        count_rejected: Callable[[], int],
+        ballot: Ballot | None,
+        contact: str,
+        other_shard: str,
+    ) -> None:
+        """ballot, contact, other_shard: as for Membership."""
+        super().__init__(node, count_rejected)
+        self.membership: Membership = Membership(self, self.problems, ballot, contact, other_shard)
+        self.figures: Figures = Figures(self.membership)
+        self.node_id = self.membership.node_id
+        node.is_member = True
+
+    def open(self, upstream: str) -> None:
+        """Rejoin, join or found the shard. It blocks. Raises Error, OSError."""
+        if upstream:
+            raise InvalidArgument("a node of a cluster follows the elected leader only")
+        self.membership.open()
+
+    def stop(self, then: Callable[[], None]) -> None:
+        """Also close the connections to the other nodes."""
+        self._is_stopping = True
+        self.membership.close()
+        super().stop(then)
+
+    def _tick_role(self, now_ns: int, *, has_checked: bool) -> None:
+        if has_checked:
+            self.membership.health.report(now_ns)
+        self.membership.tick(now_ns)
+
+    def _find_problems(self) -> Iterator[Problem]:
+        return find_problems(self.membership, self.problems.own())
+
+    # -- for commands and the committer ------------------------------------------------------------
+
+    @property
+    def redirects_clients(self) -> bool:
+        """Whether this node does not lead."""
+        return not self.membership.leads
+
+    def redirect(self, session: Session, row: Row, args: list[bytes]) -> str:
+        """The error that sends a command to another node of the cluster; "" if it may run here."""
+        return routing.refusal(self.membership, session, row, args)
+
+    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
+        """Whether a command in a script uses a key of another shard."""
+        return routing.uses_foreign_key(self.membership, row, args)
+
+    def send_ahead(self) -> None:
+        """The open commit group is about to be written: the leader sends it meanwhile."""
+        if self.membership.leads:
+            self.pusher.send_ahead()
+
+    # -- for the links -----------------------------------------------------------------------------
+
+    @property
+    def epoch(self) -> int:
+        """The newest epoch known here: the store's, or the election's if that is higher."""
+        return max(self._store.epoch, self.membership.epoch)
+
+    @property
+    def primary(self) -> dict[str, str]:
+        """Where the leader serves clients, by protocol; empty if that is not known."""
+        return self.membership.address_of(self.membership.leader)
+
+    @property
+    def why_no_data(self) -> str:
+        """A removed node gives replicas nothing either."""
+        return self.membership.trouble if self.membership.is_removed else super().why_no_data
+
+    def observe_epoch(self, epoch: int) -> None:
+        """Another server knows of an epoch above ours. The election handles that."""
+        self.membership.observe_epoch(epoch)
+
+    def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
+        """A replica has acknowledged new positions."""
+        super().acked(link, received, durable)
+        self.membership.acked()
+
+    def replica_left(self, link: ReplicaConnection, why: str) -> None:
+        """A link ended."""
+        super().replica_left(link, why)
+        self.membership.unlinked(link)
+
+    def _rules(self) -> AckRules:
+        return self.membership.rules(self._store.last)
+
+    def _refusals(self) -> tuple[str, str]:
+        if self.membership.is_removed:
+            refusal = f"CLUSTERDOWN {self.membership.trouble}"
+            return refusal, refusal
+        return super()._refusals()
