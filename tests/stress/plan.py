@@ -122,7 +122,7 @@ _COSTLY = {
     "acks": 0.6,
 }
 _NEEDS = {"restore": "bucket", "replica": "replica", "failover": "replica"}
-_WITHOUT_BUCKET = (7, 14, 26, 104)  # permanent seeds whose shared directory would draw one
+_WITHOUT_BUCKET = (14,)  # permanent seeds whose shared directory would draw one
 
 
 @dataclass(frozen=True)
