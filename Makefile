@@ -11,7 +11,7 @@ PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/py
 
 SUITES := test test-slow test-adapters test-benchmarks test-bucket test-console test-hosts \
 	test-interpreted test-macos test-sanitized test-upgrade test-wear test-windows stress coverage
-.PHONY: $(SUITES) serve lint install build check-c bench peers wheels pages pictures docs clean
+.PHONY: $(SUITES) serve lint install tools windows build check-c bench peers wheels pages pictures docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -42,8 +42,9 @@ $(VENV)/.compiles: | $(VENV)/.made
 	@touch $@
 
 # Compiles what has changed. That needs no more than Cython, so packages may come meanwhile.
+# PREPARED=1 says that `make build tools` is done, and saves each suite the seconds of finding out.
 build: $(VENV)/.compiles
-	$(BIN)/python setup.py --quiet build_ext --inplace
+	$(if $(PREPARED),,$(BIN)/python setup.py --quiet build_ext --inplace)
 
 # GCC refuses some C from version 14 on that older ones let pass. This shows it all that Cython made.
 check-c: build $(VENV)/gcc/bin/gcc
@@ -60,21 +61,23 @@ serve: $(VENV)/.has-server,scripts,cli
 
 # Tests start hundreds of processes, which must not compile Python's modules anew each time, also if
 # the environment forbids Python to keep them.
-$(SUITES): export PYTHONDONTWRITEBYTECODE =
-$(SUITES): export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
+$(SUITES) build tools: export PYTHONDONTWRITEBYTECODE =
+$(SUITES) build tools: export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
 
 # One test more runs at a time than there are processors, for tests wait for disks and processes.
 SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
 
-# The folders that have a target of their own.
-APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console hosts upgrade wear)
+PYTEST := -m pytest --durations=10
+
+# The folders that have a target of their own. WITHOUT: more to leave out, such as "crash server/node".
+APART := $(patsubst %,--ignore=tests/%,adapters benchmarks bucket console hosts upgrade wear $(WITHOUT))
 
 # `make test` runs the quick tests, `make test-slow` the others; with ARGS, all that these select.
 test: MARKS := not slow
 test-slow: MARKS := slow
 test test-slow:
 	@$(MAKE) --no-print-directory --jobs=2 install
-	$(BIN)/python -m pytest $(SPREAD) -rfEs $(APART) $(or $(ARGS),-m '$(MARKS)')
+	$(BIN)/python $(PYTEST) $(SPREAD) -rfEs $(APART) $(or $(ARGS),-m '$(MARKS)')
 
 # The whole product, in combinations that seeds draw. SEEDS: such as 7, 1-1000 or ci.
 SEEDS ?= ci
@@ -83,7 +86,7 @@ stress: install
 
 # The console in Chromium.
 test-console: install $(VENV)/.has-page-tests
-	$(BIN)/python -m pytest -n 2 -rfEs $(or $(ARGS),tests/console)
+	$(BIN)/python $(PYTEST) -n 2 -rfEs $(or $(ARGS),tests/console)
 
 # The compiled code under AddressSanitizer and UBSan, in a copy of the package. It fails if any
 # process has written a report, also one whose end no test has looked at.
@@ -134,53 +137,63 @@ $(ADAPTERS)/.made: pyproject.toml
 	@touch $@
 
 test-adapters: $(ADAPTERS)/.made
-	MARRAM_PURE=1 $(ADAPTERS)/bin/python -m pytest -c tests/adapters/pytest.ini -n 2 --dist loadfile $(or $(ARGS),tests/adapters)
+	MARRAM_PURE=1 $(ADAPTERS)/bin/python $(PYTEST) -c tests/adapters/pytest.ini -n 2 --dist loadfile $(or $(ARGS),tests/adapters)
 
 # One application under uWSGI, gunicorn, uvicorn, Celery and multiprocessing; gevent and eventlet.
 test-hosts: install $(VENV)/.has-test-hosts
-	$(BIN)/python -m pytest -n 2 $(or $(ARGS),tests/hosts)
+	$(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/hosts)
 
 # Upgrades from the last release under load, and back: in some minutes. UPGRADE_FROM: a commit, or a checkout.
 # TEST_DEPTH=0.2 is the short form, with one engine.
 test-upgrade: install
-	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python -m pytest -s tests/upgrade $(ARGS)
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -s tests/upgrade $(ARGS)
 
 # Months of use in fast motion: nothing grows, and nothing slows down. TEST_DEPTH=0.2 is the short form.
 test-wear: install
-	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python -m pytest -n 2 $(or $(ARGS),tests/wear)
+	TEST_DEPTH=$${TEST_DEPTH-1} $(BIN)/python $(PYTEST) -n 2 $(or $(ARGS),tests/wear)
 
 # Backups against SeaweedFS: docs/bucket.md done literally, and KILLS=200 kills. It takes 20 minutes.
 test-bucket: install $(VENV)/seaweedfs/bin/weed
-	WEED=$${WEED-$(abspath $(VENV))/seaweedfs/bin/weed} $(BIN)/python -m pytest -s $(or $(ARGS),tests/bucket)
+	WEED=$${WEED-$(abspath $(VENV))/seaweedfs/bin/weed} $(BIN)/python $(PYTEST) -s $(or $(ARGS),tests/bucket)
 
 # What compares marram with others; not part of it.
 test-benchmarks: build $(VENV)/.has-dev $(VENV)/.has-peers
-	$(BIN)/python -m pytest -n 2 tests/benchmarks $(ARGS)
+	$(BIN)/python $(PYTEST) -n 2 tests/benchmarks $(ARGS)
 
 # What has a compiled form, run without it; slower, so not as deep, and with another seed.
 PLAIN := api/embedded commands crash foundation server/node storage/engines storage/log storage/store \
 	 $(patsubst %,server/test_%.py,commit frames resp wires)
 test-interpreted: $(VENV)/.has-test
 	MARRAM_PURE=1 TEST_DEPTH=$${TEST_DEPTH-0.1} TEST_SEED=$${TEST_SEED-2} \
-	    $(BIN)/python -m pytest $(SPREAD) $(or $(ARGS),$(PLAIN:%=tests/%))
+	    $(BIN)/python $(PYTEST) $(SPREAD) $(or $(ARGS),$(addprefix tests/,$(filter-out $(WITHOUT),$(PLAIN))))
 
 # The library on a simulated macOS; on a Mac, on the real one.
 ON_MACOS := api/embedded foundation/env shared storage/engines storage/store
 test-macos: $(VENV)/.has-test
 	PYTHONPATH=$(if $(filter Linux,$(shell uname)),$(abspath tests/simulated/macos)) \
-	    TEST_DEPTH=$${TEST_DEPTH-0.1} $(BIN)/python -m pytest $(SPREAD) -rs $(or $(ARGS),$(ON_MACOS:%=tests/%))
+	    TEST_DEPTH=$${TEST_DEPTH-0.1} $(BIN)/python $(PYTEST) $(SPREAD) -rs $(or $(ARGS),$(ON_MACOS:%=tests/%))
 
 # The pure wheel in Windows' Python, under Wine. WINDOWS_PYTHON: its version, by default 3.11.
 WINE   := $(BIN)/python tools/wine.py
 TRAVEL := tests/windows/travel.py build/travel
-test-windows: $(VENV)/.has-test
-	$(WINE) install
+
+windows: $(VENV)/.has-test
+	$(if $(PREPARED),,$(WINE) install)
+
+test-windows: windows
 	rm -rf build/travel
 	$(BIN)/python $(TRAVEL) 0
 	$(WINE) python $(TRAVEL) 1
 	$(BIN)/python $(TRAVEL) 2
-	TEST_DEPTH=$${TEST_DEPTH-0.1} $(WINE) python -m pytest $(SPREAD) --timeout 600 -p no:cacheprovider \
+	TEST_DEPTH=$${TEST_DEPTH-0.1} $(WINE) python $(PYTEST) $(SPREAD) --timeout 600 -p no:cacheprovider \
 	    $(or $(ARGS),@tests/windows/selection.txt)
+
+# All that the suites install, with one run of pip for .venv. Valkey has commands that Debian's Redis
+# lacks; the tests can do without it.
+tools: $(VENV)/.has-dev,test-hosts,page-tests,peers
+	@touch $(addprefix $(VENV)/.has-,test dev test-hosts page-tests peers)
+	@$(MAKE) --no-print-directory $(BIN)/valkey-server >/dev/null 2>&1 || true
+	@$(MAKE) --no-print-directory $(VENV)/gcc/bin/gcc $(VENV)/seaweedfs/bin/weed $(ADAPTERS)/.made windows
 
 lint: $(VENV)/.has-dev
 	$(BIN)/ruff check src tests examples benchmarks tools docs/site

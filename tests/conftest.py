@@ -119,7 +119,8 @@ def pytest_collection(session: pytest.Session) -> Iterator[None]:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deeper tests have more time."""
+    default = config.getoption("timeout") or float(config.getini("timeout"))
     for item in items if DEPTH > 1 else ():
         usual = item.get_closest_marker("timeout")
-        seconds = usual.args[0] if usual else float(config.getini("timeout"))
+        seconds = usual.args[0] if usual else default
         item.add_marker(pytest.mark.timeout(seconds * DEPTH), append=False)

@@ -124,7 +124,6 @@ class ForgetsItsEpoch(ModelStore):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize(
     ("planted", "found_by"),  # the history that found it goes first
     [
