@@ -91,7 +91,7 @@ class Load:
             f"{len(errors)} errors, longest pause {longest_s:.2f} s"
         )
         # Writes may be in doubt: 0.2.0 closes connections on which a request is on its way.
-        assert (lost, stale[:3], errors[:3]) == (0, [], [])
+        assert not (lost or stale or errors), (lost, stale[:3], errors[:3])
 
     def kill(self) -> None:
         """End those that are left."""
