@@ -12,6 +12,7 @@ The sdist carries the C that Cython makes, so that a build from it only runs the
 """
 
 import ast
+import gc
 import hashlib
 import math
 import os
@@ -155,6 +156,7 @@ def _make_c(flags: list[str]) -> None:
         shutil.rmtree(_C_FILES)
     _C_FILES.mkdir(parents=True, exist_ok=True)
     _MADE_BY.write_text(made_by)
+    gc.set_threshold(100_000)  # or Cython spends a quarter of its time in the garbage collector
     cythonize(
         [Extension(name, [str(source)]) for name, source in _sources().items()],
         build_dir=str(_C_FILES),
