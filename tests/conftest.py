@@ -117,8 +117,20 @@ def pytest_collection(session: pytest.Session) -> Iterator[None]:
         gc.enable()
 
 
+# Many short tests add up, so `make test` keeps to the library and a single server.
+_SLOW_AS_A_WHOLE = re.compile(
+    r"^tests/(cluster|differential|e2e|lab)/"
+    r"|/test_\w*(cluster|etcd|groups|postgres|removal|replica|shard)\w*\.py"
+    r"|\[.*(Etcd|Groups?|Postgres)DB"  # a face (tests/api/client/faces.py)
+)
+
+
+@pytest.hookimpl(tryfirst=True)  # before tests are selected by their marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deeper tests have more time."""
+    """Mark the parts that are slow as a whole, and give deeper tests more time."""
+    for item in items:
+        if _SLOW_AS_A_WHOLE.search(item.nodeid):
+            item.add_marker(pytest.mark.slow)
     default = config.getoption("timeout") or float(config.getini("timeout"))
     for item in items if DEPTH > 1 else ():
         usual = item.get_closest_marker("timeout")

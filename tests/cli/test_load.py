@@ -368,6 +368,7 @@ def test_json_may_be_cut_into_pieces_anywhere(monkeypatch):
             list(json_records(io.StringIO(text[:piece]), text, None, None, _Report()))
 
 
+@pytest.mark.slow
 def test_a_large_file_is_refused_without_reading_it_all(cli):
     records = ", ".join(f'{{"id": {number}}}' for number in range(100_000))
     for text in (f"[{records}]", f'{{"users": [{records}]}}', f"[{{oops}}, {records}]"):

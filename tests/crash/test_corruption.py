@@ -130,6 +130,7 @@ def test_p3_every_flipped_byte_of_every_file(
             assert count > tried / share or not is_telling, f"{name}: damage goes mostly unnoticed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", VARIANTS)
 @pytest.mark.parametrize("checkpoint", [True, False])
 def test_p3_truncation_at_every_length(

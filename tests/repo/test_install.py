@@ -37,6 +37,7 @@ def build(tmp_path: Path, root: Path = ROOT, **environ: str) -> subprocess.Compl
     )
 
 
+@pytest.mark.slow
 def test_without_a_working_compiler_it_goes_on_in_plain_python(tmp_path: Path) -> None:
     done = build(tmp_path, CC="/none/gcc")
     assert done.returncode == 0
@@ -44,6 +45,7 @@ def test_without_a_working_compiler_it_goes_on_in_plain_python(tmp_path: Path) -
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_marram_require_compiled_fails_with_the_cause(tmp_path: Path) -> None:
     bare = compiler(tmp_path / "cc", "echo 'probe.c:1: fatal error: no Python.h' >&2; exit 1")
     done = build(tmp_path, CC=bare, MARRAM_REQUIRE_COMPILED="1")
@@ -60,6 +62,7 @@ def test_a_compiler_that_refuses_gccs_flags_gets_others(tmp_path: Path) -> None:
         assert setup["_Build"]._working_flags(build) == setup[flags]
 
 
+@pytest.mark.slow
 def test_an_sdist_is_compiled_from_its_c_unless_it_was_patched(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -179,6 +179,7 @@ def test_a_rule_that_is_cited_is_stated_once() -> None:
     assert not listed(unstated_rules())
 
 
+@pytest.mark.slow
 def test_the_checks_can_fail() -> None:
     assert (
         resolves("contract.TRANSIENT_ERRORS")

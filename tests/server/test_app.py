@@ -106,6 +106,7 @@ def test_one_ready_line_once_every_listener_accepts(tmp_path: Path) -> None:
         ]
 
 
+@pytest.mark.slow
 def test_a_listener_that_is_off_is_not_named(tmp_path: Path) -> None:
     with process(tmp_path / "data") as running:
         assert list(running.ready()) == ["dir", "engine", "resp"]
@@ -121,6 +122,7 @@ def refused(capsys: pytest.CaptureFixture[str], config: ServerConfig) -> tuple[i
     return code, line
 
 
+@pytest.mark.slow
 def test_a_second_owner_gets_an_error_that_names_the_first(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -310,6 +312,7 @@ def test_a_stop_cuts_off_commands_that_take_too_long(tmp_path: Path) -> None:
         assert running.end()[0] == 0
 
 
+@pytest.mark.slow
 def test_a_second_signal_ends_the_server_at_once(tmp_path: Path) -> None:
     with process(tmp_path / "data", "shutdown_timeout_s=1000") as running:
         fields = running.ready()
@@ -324,6 +327,7 @@ def test_a_second_signal_ends_the_server_at_once(tmp_path: Path) -> None:
             assert running.end()[0] == 1
 
 
+@pytest.mark.slow
 def test_sighup_does_not_stop_the_server(tmp_path: Path) -> None:
     with process(tmp_path / "data") as running:
         fields = running.ready()
@@ -332,6 +336,7 @@ def test_sighup_does_not_stop_the_server(tmp_path: Path) -> None:
             assert client.ask(b"PING") == Simple("PONG")
 
 
+@pytest.mark.slow
 def test_the_shutdown_command_stops_the_server(tmp_path: Path) -> None:
     with process(tmp_path / "data") as running:
         with running.connect(running.ready()) as client:
@@ -342,6 +347,7 @@ def test_the_shutdown_command_stops_the_server(tmp_path: Path) -> None:
     assert (tmp_path / "data" / "version").read_text().strip() == "1"
 
 
+@pytest.mark.slow
 def test_a_failed_store_shows_in_the_exit_code(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

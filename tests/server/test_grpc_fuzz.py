@@ -94,6 +94,7 @@ def test_wrong_messages_are_refused(server: ServerProcess, kv: KVStub) -> None:
     kv.Get(GetRequest(key=b"k"), timeout=5)
 
 
+@pytest.mark.slow
 def test_idle_streams_and_half_handshakes_keep_no_client_waiting(
     server: ServerProcess, kv: KVStub
 ) -> None:

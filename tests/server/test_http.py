@@ -211,6 +211,7 @@ def most_unsent(server: Any) -> int:
     return max(each.transport.get_write_buffer_size() for each in connections)
 
 
+@pytest.mark.slow
 def test_a_long_response_is_never_handed_to_the_socket_whole(web: Web) -> None:
     assert web.put("big", bytes(24 << 20)).status == 200
     request = b"GET /v1/kv/big HTTP/1.1\r\nHost: localhost\r\n%b\r\n"

@@ -159,6 +159,7 @@ def test_everybody_says_which_engine_it_really_is(tmp_path: Path) -> None:
             assert figures["lsm"]["memtable"]["limit_bytes"] == 64 << 20
 
 
+@pytest.mark.slow
 def test_the_wrong_engine_is_refused_in_one_line(tmp_path: Path) -> None:
     marram.open(tmp_path / "data", engine="lsm").close()
     done = subprocess.run(

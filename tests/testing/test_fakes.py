@@ -313,6 +313,7 @@ def test_a_redirect_closes_a_connection_that_was_open(monkeypatch: pytest.Monkey
         assert real_server.recv(100) == b""
 
 
+@pytest.mark.slow
 def test_aioredis_is_there_without_an_import_of_its_own() -> None:
     program = "import marram.testing as fakeredis; print(fakeredis.aioredis.FakeRedis.__name__)"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "FakeAsyncRedis\n"

@@ -160,6 +160,7 @@ def test_a_reply_is_skipped_however_long_it_waits(net: Net, name: str) -> None:
     assert client("ECHO", "next") == b"next"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name, wait in WAITS.items() if wait.read])
 @pytest.mark.parametrize(("mode", "caching"), [("OPTIN", "YES"), ("OPTOUT", "NO")])
 def test_a_read_keeps_its_caching_while_it_waits(

@@ -139,6 +139,7 @@ def read(body: bytes) -> None:
     assert value_of(payload_of(type_, value)) == (type_, value)
 
 
+@pytest.mark.slow
 def test_a_stream_with_many_pending_entries_is_written_in_short_pieces(monkeypatch):
     ids = [each.to_bytes(16, "big") for each in range(1, 12_001)]
     steps = [step(ADD, [id_, b"field", b"value"]) for id_ in ids]

@@ -206,6 +206,7 @@ def test_a_writer_that_comes_to_wait_afterwards_gets_its_answer(open_db: Open) -
     assert open_db()[b"a"] == b"1"
 
 
+@pytest.mark.slow
 def test_a_read_that_overlaps_a_hand_over_is_right_or_raises_moved(
     open_db: Open, pool: ThreadPoolExecutor
 ) -> None:

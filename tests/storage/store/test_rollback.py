@@ -59,6 +59,7 @@ def _no_room(*_: object) -> None:
     raise OSError(errno.ENOSPC, "No space left on device")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", VARIANTS)
 @pytest.mark.parametrize("after", [KEPT, 13, 15, 24, 25, 26, 27, 33, LAST - 1])
 def test_a_store_rolls_back_to_any_position_since_its_checkpoint(

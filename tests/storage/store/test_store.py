@@ -783,6 +783,7 @@ class Farewell:
             told[key] = False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("durability", ["sync", "none"])
 def test_a_finalizer_that_writes_is_served_or_refused_and_nothing_hangs(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule
@@ -212,6 +213,7 @@ def test_old_versions_are_trimmed_while_newer_snapshots_live() -> None:
     assert pins[0].get(0, b"k") == b"%d" % pins[0].position
 
 
+@pytest.mark.slow
 def test_a_chain_of_old_versions_is_trimmed_however_long_it_is() -> None:
     """Each short snapshot adds a link to a hot key while an older snapshot lives."""
     engine = MemoryEngine()
