@@ -4,7 +4,7 @@ A pickle names a class by its module. So do the format "plain" and the keys of m
 Therefore a class that programs can hold keeps the module's name under which it was released:
 
 * Importing a former name gives the present module, so what earlier releases wrote loads.
-* @former_module makes a class report that name, so earlier releases load what is written today.
+* former_module() makes a class report that name, so earlier releases load what is written today.
 
 Not here: the finder that asks for these names (compiled.py).
 Threading: at import time.
@@ -13,11 +13,10 @@ Threading: at import time.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 MOVED: Final = {
     # Until 0.5.
@@ -51,12 +50,17 @@ MOVED: Final = {
 """For each former name, the module that has its classes now."""
 
 
-def former_module(moved: T) -> T:
-    """Decorate a class or a function, so that it is pickled under its module's former name."""
-    former = next(name for name, present in MOVED.items() if present == moved.__module__)
-    sys.modules[former] = sys.modules[moved.__module__]  # inspect and typing look for it there
-    moved.__module__ = former
-    return moved
+def former_module(*moved: Callable[..., object]) -> None:
+    """Have these classes and functions of one module pickled under its former name.
+
+    Call it in the module's last line: a thread that finds the former name in sys.modules does not
+    wait for the import to end.
+    """
+    module = sys.modules[moved[0].__module__]
+    former = next(name for name, present in MOVED.items() if present == module.__name__)
+    for each in moved:
+        each.__module__ = former
+    sys.modules[former] = module  # inspect, typing and cloudpickle look for it there
 
 
 class _AliasLoader:

@@ -59,3 +59,23 @@ def test_public_classes_that_have_moved_report_the_module_of_0_5():
 def test_the_source_and_the_types_of_a_moved_class_are_found():
     assert inspect.getsourcefile(marram.Queue).endswith(os.path.join("queues", "queue.py"))
     assert typing.get_type_hints(marram.TypedEvent)["raw"] is marram.Event
+
+
+def test_another_thread_never_finds_a_half_imported_module_under_its_former_name():
+    """An import waits for a module that another thread is importing, but only by the same name."""
+    program = """if True:
+        import sys
+        from marram.former_names import MOVED
+
+        def trace(frame, event, arg):
+            name = frame.f_globals.get("__name__")
+            if frame.f_code.co_name == "<module>" and name in MOVED.values():
+                found = [old for old, new in MOVED.items() if new == name and old in sys.modules]
+                assert event != "line" or not found, (found, frame.f_lineno)
+                return trace
+
+        sys.settrace(trace)
+        for present in MOVED.values():
+            __import__(present)
+    """
+    subprocess.run([sys.executable, "-c", program], check=True)

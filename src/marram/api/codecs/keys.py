@@ -73,7 +73,6 @@ class KeyCodec(Codec[T]):
         return key_codec, (self.kind,)
 
 
-@former_module
 def key_codec(kind: Any) -> Codec[Any]:
     """Return the codec for a key type. Raises InvalidType."""
     if isinstance(kind, Codec):
@@ -279,3 +278,6 @@ _ITEMS: Final[dict[type, _Item]] = {
     date: _Item(_encode_date, bytes((3,)), lambda column: list(map(date.fromordinal, column))),
     UUID: _Item(_encode_uuid, bytes((16,)), lambda column: [UUID(int=each) for each in column]),
 }
+
+
+former_module(key_codec)

@@ -46,7 +46,6 @@ _NAMED: Final = 0xA1
 _ZONE_KEY: Final = re.compile(r"[\w+-]{1,32}(/[\w+-]{1,32}){0,3}", re.ASCII)
 
 
-@former_module
 class NotPlain(InvalidType):
     """A value has a part that the codec does not store. `kind` is the class of that part."""
 
@@ -55,12 +54,10 @@ class NotPlain(InvalidType):
         self.kind = kind
 
 
-@former_module
 class NotAllowed(ValueError):
     """The bytes are intact, but need a class or a fallback that this codec was not given."""
 
 
-@former_module
 class PlainCodec(Codec[Any]):
     """The codec "plain", with more classes: `db.typed(str, marram.PlainCodec([User]))`.
 
@@ -169,7 +166,6 @@ class PlainCodec(Codec[Any]):
         return self._fallback.decode(fields[0])
 
 
-@former_module
 def _unpickled(types: list[type], fallback: Codec[Any] | None, max_bytes: int) -> PlainCodec:
     return PlainCodec(types, fallback, max_bytes=max_bytes)
 
@@ -304,3 +300,6 @@ _RECORDS: Final = (
 _BY_TAG: Final = {record.tag: record for record in _RECORDS}
 _BY_NAME: Final = {record.name: record for record in _RECORDS}
 _by_class: Final[dict[type, _Record]] = {}  # the records that were used so far
+
+
+former_module(NotPlain, NotAllowed, PlainCodec, _unpickled)

@@ -100,7 +100,6 @@ _PYDANTIC: Final = (2, 11)
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
-@former_module
 def value_codec(kind: Any) -> Codec[Any]:
     """Return the codec for a name or a type.
 
@@ -244,3 +243,6 @@ CODECS: Final[dict[str, Callable[[], _Functions]]] = {
     "plain": _plain,
 }
 """For each codec name, what returns its functions."""
+
+
+former_module(value_codec)

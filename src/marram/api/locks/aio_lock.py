@@ -62,7 +62,6 @@ class _Entry:
         self.is_new_name = False
 
 
-@former_module
 class AsyncLock:
     """A fair lock; `async with` acquires and releases it. It is not reentrant."""
 
@@ -265,3 +264,6 @@ class AsyncLock:
         if entry.is_new_name and is_sweep_due():
             with suppress(Error):  # the lock is released, and a later sweep does the rest
                 await sweep(self._db)
+
+
+former_module(AsyncLock)

@@ -15,7 +15,6 @@ from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration
 
 
-@former_module
 class Lock:
     """A fair lock; `with` acquires and releases it. It is not reentrant."""
 
@@ -66,3 +65,6 @@ class Lock:
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         finished(self._waited.__aexit__(kind, *_))
+
+
+former_module(Lock)

@@ -52,7 +52,6 @@ class Terms(NamedTuple):
     backoff_s: float
 
 
-@former_module
 class AsyncJob(Generic[V]):
     """A taken job. `async with job` calls done() at the end, or retry() after an exception.
 
@@ -232,3 +231,6 @@ def _due_ms(delay: Duration) -> int:
     """Return the time at which a delay ends; 0 for none."""
     wait_ms = delay_ms(delay)
     return wait_ms and posix_env().wall_ms() + wait_ms
+
+
+former_module(AsyncJob)

@@ -82,7 +82,6 @@ _REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jo
 _UNDECODABLE_DELAY_S: Final = 60.0  # so that its attempts outlast a deployment
 
 
-@former_module
 class AsyncQueue(Generic[V]):
     """A durable queue of jobs of one type; `async for job in queue` takes them one by one.
 
@@ -411,3 +410,6 @@ def _checked_id(job_id: str) -> bytes:
         raise InvalidType(f"a job's id must be a str, not {job_id!r}")
     id_ = job_id.encode("utf-8", "replace")
     return id_ if len(id_) <= steps.ID_BYTES else b""
+
+
+former_module(AsyncQueue)

@@ -28,7 +28,6 @@ V = TypeVar("V")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-@former_module
 class Counts(NamedTuple):
     """How many jobs there are in each state."""
 
@@ -38,7 +37,6 @@ class Counts(NamedTuple):
     dead: int
 
 
-@former_module
 class Undecodable(NamedTuple):
     """In an Entry, the value of a job that is not of the queue's type.
 
@@ -57,7 +55,6 @@ class _Fields(NamedTuple, Generic[V]):
     reason: str
 
 
-@former_module
 class Entry(_Fields[V]):
     """A job as entries() lists it: the tuple (id, state, value, attempts, reason).
 
@@ -119,3 +116,6 @@ def _value_of(values: Codec[V], data: bytes, id_: str) -> V | Undecodable:
 
 def _time(time_ms: int) -> datetime | None:
     return _EPOCH + timedelta(milliseconds=time_ms) if 0 < time_ms < 10**14 else None
+
+
+former_module(Counts, Undecodable, Entry)

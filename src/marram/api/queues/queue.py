@@ -21,7 +21,6 @@ from marram.foundation.arguments import NOT_GIVEN, Duration
 V = TypeVar("V")
 
 
-@former_module
 class Queue(Generic[V]):
     """A durable queue of jobs of one type; `for job in queue` takes them one by one.
 
@@ -148,7 +147,6 @@ class Queue(Generic[V]):
         return repr(self._waited).replace("Async", "", 1)
 
 
-@former_module
 class Job(Generic[V]):
     """A taken job. `with job` calls done() at the end, or retry() after an exception.
 
@@ -231,3 +229,6 @@ class Job(Generic[V]):
 
     def __repr__(self) -> str:
         return repr(self._waited).replace("Async", "", 1)
+
+
+former_module(Queue, Job)

@@ -183,7 +183,6 @@ class AsyncTypedPart(_AsyncReads[K, V]):
         self._db.delete(self._key_to_write(key))
 
 
-@former_module
 class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
     """A typed view of an asynchronous handle."""
 
@@ -207,3 +206,6 @@ class AsyncTypedDB(AsyncTypedMethods[K, V], _AsyncReads[K, V]):
             pairs = (self._pair(item, next(numbers)) async for item in items)
             return await self._db.load(pairs, ttl)
         return await self._db.load(self._pairs(items), ttl)
+
+
+former_module(AsyncTypedDB)

@@ -61,7 +61,6 @@ GAPS_MAX: Final = knob("typed.coding.gaps_max", 100)
 """clear() deletes the ranges between at most this many collections; if there are more, each key."""
 
 
-@former_module
 @dataclass(frozen=True)
 class TypedEvent(Generic[K, V]):
     """One change of a typed view.
@@ -299,3 +298,6 @@ def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Co
     """Convert the arguments of typed() to those of a view. Raises InvalidType, Unsupported."""
     whole = prefix.encode() if isinstance(prefix, str) else bytes(prefix)
     return key_codec(key), value_codec(value), whole
+
+
+former_module(TypedEvent)

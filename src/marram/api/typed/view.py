@@ -152,7 +152,6 @@ class TypedPart(TypedBase[K, V]):
         return self.scan(keys_only=True)
 
 
-@former_module
 class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
     """A typed view of a handle, as an ordered mapping.
 
@@ -206,3 +205,6 @@ class TypedDB(TypedMethods[K, V], TypedPart[K, V], MutableMapping[K, V]):
     def on(self, part: Transaction | Snapshot | Batch | Operations) -> TypedPart[K, V]:
         """Return this view on a transaction, snapshot or batch of the same handle."""
         return TypedPart(part, self._keys, self._values, self._prefix)  # type: ignore[arg-type]  # see _Part
+
+
+former_module(TypedDB)

@@ -32,7 +32,6 @@ T = TypeVar("T")
 _CLEAN_UP_S: Final = 1.0  # for the `finally` blocks of handlers that a stop has cancelled
 
 
-@former_module
 class AsyncWorker:
     """Takes the jobs of queues, and awaits `handler(job)` for each in a task. See Worker.
 
@@ -156,3 +155,6 @@ def _frames_of(awaited: object) -> Iterator[tuple[FrameType, int]]:
     while isinstance(awaited, CoroutineType) and awaited.cr_frame is not None:
         yield awaited.cr_frame, awaited.cr_frame.f_lineno
         awaited = awaited.cr_await
+
+
+former_module(AsyncWorker)

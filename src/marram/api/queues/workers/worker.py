@@ -34,7 +34,6 @@ from marram.foundation.env.forks import exit_child, fork_count
 T = TypeVar("T")
 
 
-@former_module
 class Worker:
     """Takes the jobs of queues, and calls `handler(job)` for each on a thread.
 
@@ -158,3 +157,6 @@ class _Threads(Shell):
 
     async def finish(self) -> None:
         """The threads end by themselves."""
+
+
+former_module(Worker)
