@@ -11,7 +11,7 @@ import marram
 DEPTH = 200_000
 
 
-@pytest.mark.parametrize("kind", ["json", list[Any]])
+@pytest.mark.parametrize("kind", ["auto", "json", list[Any]])
 def test_a_value_that_is_too_deep_raises_our_own_errors(tmp_path, kind):
     deep: list[Any] = []
     for _ in range(DEPTH):

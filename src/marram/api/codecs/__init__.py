@@ -5,6 +5,7 @@ values.py         the codec for a format or a type
 checks.py         refuses an encoding that has lost data
 shapes.py         converts dataclasses to and from JSON
 arrays.py         the encoding of numpy arrays
+auto.py           the format "auto": JSON where that is exact, and otherwise "plain"
 plain.py          the format "plain": Python's data, exactly, without pickle
 plain_bytes.py    its bytes; compiled
 plain_classes.py  the classes that a program adds to it

@@ -43,6 +43,7 @@ MAX_BYTES: Final = 1 << 30
 
 _FALLBACK: Final = 0xA0
 _NAMED: Final = 0xA1
+_ADVICE: Final = ": give marram.PlainCodec "
 _ZONE_KEY: Final = re.compile(r"[\w+-]{1,32}(/[\w+-]{1,32}){0,3}", re.ASCII)
 
 
@@ -52,6 +53,11 @@ class NotPlain(InvalidType):
     def __init__(self, message: str, kind: type = object) -> None:
         super().__init__(message)
         self.kind = kind
+
+    @property
+    def cause(self) -> str:
+        """The message, less the advice to the user of a PlainCodec."""
+        return str(self).partition(_ADVICE)[0]
 
 
 class NotAllowed(ValueError):
@@ -145,7 +151,7 @@ class PlainCodec(Codec[Any]):
         if self._fallback is not None:
             return _FALLBACK, (self._fallback.encode(value),)
         how = f"types=[{kind.__name__}]" if can_be_named(kind) else "a fallback, such as pickle"
-        message = f"{name} is not plain data{why}: give marram.PlainCodec {how}"
+        message = f"{name} is not plain data{why}{_ADVICE}{how}"
         raise NotPlain(message, kind)
 
     def _join(self, tag: int, fields: tuple[Any, ...]) -> Any:
@@ -164,6 +170,22 @@ class PlainCodec(Codec[Any]):
         if self._fallback is None:
             raise NotAllowed("the value was written by a fallback, such as pickle: give the same")
         return self._fallback.decode(fields[0])
+
+
+def format_for(value: object) -> str:
+    """Return the source code of a codec that stores this value, for the advice in an error."""
+    types: list[type] = []
+    while True:
+        try:
+            PlainCodec(types).encode(value)
+        except InvalidArgument as error:
+            kind = error.kind if isinstance(error, NotPlain) else object
+            if kind in types or not can_be_named(kind):
+                return "marram.Codec(pickle.dumps, pickle.loads)"
+            types.append(kind)
+        else:
+            names = ", ".join(kind.__qualname__.rpartition("<locals>.")[2] for kind in types)
+            return f"marram.PlainCodec([{names}])" if types else '"plain"'
 
 
 def _unpickled(types: list[type], fallback: Codec[Any] | None, max_bytes: int) -> PlainCodec:

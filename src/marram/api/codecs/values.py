@@ -1,6 +1,7 @@
 """Codecs: how typed views, queues and memoize() convert values to bytes and back.
 
     "bytes" "str"           unchanged; text in UTF-8
+    "auto"                  JSON if the value comes back exactly, and otherwise "plain" (auto.py)
     "json"                  any JSON value; decoded by json.loads(), so a tuple comes back as a list
     "msgpack"               the same plus bytes, and more compact; needs the package msgspec
     "plain", PlainCodec     Python's data, exactly: tuples, sets, dates, arrays and more (plain.py)
@@ -161,6 +162,12 @@ def _only(kind: type, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     return checked
 
 
+def _auto() -> _Functions:
+    from marram.api.codecs import auto
+
+    return _Functions(auto.encode, auto.decode, auto.decode_many)
+
+
 def _bytes() -> _Functions:
     return _Functions(_only(bytes, bytes), bytes, list)
 
@@ -235,6 +242,7 @@ def _numpy(kind: Any = None) -> _Functions:
 
 
 CODECS: Final[dict[str, Callable[[], _Functions]]] = {
+    "auto": _auto,
     "bytes": _bytes,
     "str": _str,
     "json": _json,
