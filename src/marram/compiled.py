@@ -41,6 +41,7 @@ MODULES: Final = (
     "marram.api.client.near_cache",
     "marram.api.client.pool",
     "marram.api.client.step_calls",
+    "marram.api.codecs.auto",
     "marram.api.codecs.columns",
     "marram.api.codecs.plain_bytes",
     "marram.api.embedded.conditional",

@@ -84,7 +84,12 @@ def test_the_refusal_of_a_value_shows_a_format_that_stores_it():
         (Order(re.compile("a")), "marram.Codec(pickle.dumps, pickle.loads)"),
         (loop, "marram.Codec(pickle.dumps, pickle.loads)"),
     ):
-        with pytest.raises(marram.InvalidType, match=re.escape(f"Pass value={advice},")):
+        with pytest.raises(marram.InvalidType, match=re.escape(f" value={advice},")):
             encoded(AUTO, value, "value")
         codec = eval(advice, globals(), {"pickle": pickle})  # noqa: S307 - the line is to work
         assert repr(codec.decode(codec.encode(value))) == repr(value)
+
+
+def test_a_subclass_of_a_built_in_type_is_to_be_converted():
+    with pytest.raises(marram.InvalidType, match=r"defaultdict .* Convert it with dict\(\)"):
+        encoded(AUTO, [defaultdict(int)], "value")

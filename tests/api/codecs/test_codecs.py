@@ -281,7 +281,7 @@ def test_what_does_not_fit_is_refused_with_the_way_to_it(kind, data, fault):
         (int, True),
         (date, datetime(2026, 1, 2)),
         (set[int], [1]),
-        (str | date, date(2026, 1, 2)),
+        (list[int] | set[int], {1}),
     ],
 )
 def test_a_value_of_another_type_is_refused_when_it_is_written(kind, value):
@@ -295,7 +295,7 @@ class Made:
     unit: InitVar[str]
 
 
-@pytest.mark.parametrize("kind", ["pickle", complex, dict[int, int], int | complex, Made])
+@pytest.mark.parametrize("kind", ["pickle", complex, dict[float, int], int | complex, Made])
 def test_a_type_without_a_codec_says_what_to_do(kind):
     with pytest.raises(marram.InvalidType, match="codec"):
         value_codec(kind)

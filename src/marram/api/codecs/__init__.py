@@ -3,9 +3,12 @@
 codec.py          Codec, the type of them all
 values.py         the codec for a format or a type
 checks.py         refuses an encoding that has lost data
-shapes.py         converts dataclasses to and from JSON
+advice.py         the format that an error recommends
+declared.py       the classes that a type names, and their newer definitions
+shapes.py         converts dataclasses and containers to and from JSON
+leaves.py         the same for the types that have no parts
 arrays.py         the encoding of numpy arrays
-auto.py           the format "auto": JSON where that is exact, and otherwise "plain"
+auto.py           the format "auto": JSON where that is exact, and otherwise "plain"; compiled
 plain.py          the format "plain": Python's data, exactly, without pickle
 plain_bytes.py    its bytes; compiled
 plain_classes.py  the classes that a program adds to it

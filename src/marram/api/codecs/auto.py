@@ -4,6 +4,7 @@ So it reads all that "json" has stored, and other tools can read most of its val
 nowhere in UTF-8, so a reader of JSON or of text refuses a marked value, and never misreads it.
 
 Not here: the format "plain" (plain.py).
+HOT: compiled, because a walk in Python adds a quarter to the write of 100 small dicts.
 Threading: pure functions.
 """
 
@@ -12,14 +13,15 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from marram.api.codecs.plain import NotPlain, PlainCodec, format_for
+from marram.api.codecs.advice import option_for
+from marram.api.codecs.plain import NotPlain, PlainCodec
+from marram.api.codecs.plain_classes import can_be_named
 from marram.foundation.native.json_text import loads_many
 
 MARK: Final = b"\xc1"
 
 _PLAIN: Final = PlainCodec()
 _SCALARS: Final = frozenset((bool, float, int, str, type(None)))
-_NAMES: Final = frozenset((str,))
 _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
@@ -38,33 +40,40 @@ def encode(value: object) -> bytes:
     try:
         return MARK + _PLAIN.encode(value)
     except NotPlain as error:
-        raise NotPlain(
-            f'the format "auto" cannot store this value: {error.cause}. Pass '
-            f"value={format_for(value)}, with a new name or version if values are already stored",
-            error.kind,
-        ) from None
+        raise NotPlain(_refusal(value, error), error.kind) from None
 
 
 def decode(data: bytes) -> Any:
     """Return the value in these bytes. Raises ValueError."""
-    return _PLAIN.decode(data[1:]) if data[:1] == MARK else json.loads(data)
+    return _PLAIN.decode(data[1:]) if data.startswith(MARK) else json.loads(data)
 
 
 def decode_many(column: list[bytes]) -> list[Any]:
     """Return the values in one or more rows. Raises ValueError."""
-    return loads_many(column) if max(column) < MARK else list(map(decode, column))
+    for data in column:
+        if data.startswith(MARK):
+            return list(map(decode, column))
+    return loads_many(column)
 
 
 def _has_only_json_types(value: object) -> bool:
     """Return whether the json module converts no part of a value. It must not contain itself."""
     parts = [value]
     for part in parts:
-        if type(part) in _SCALARS:
-            continue
         if type(part) is list:
             parts += part
-        elif type(part) is dict and _NAMES.issuperset(map(type, part)):
+        elif type(part) is dict:
+            for name in part:
+                if type(name) is not str:
+                    return False
             parts += part.values()
-        else:
+        elif type(part) not in _SCALARS:
             return False
     return True
+
+
+def _refusal(value: object, error: NotPlain) -> str:
+    bases = () if can_be_named(error.kind) else error.kind.__mro__[1:]
+    base = next((each for each in bases if each in (str, dict, list)), None)
+    first = "Pass" if base is None else f"Convert it with {base.__name__}(), or pass"
+    return f'the format "auto" cannot store this value: {error.cause}. {first} {option_for(value)}'

@@ -1,7 +1,7 @@
 """Checks that a value's encoding has lost no data, so that such a write can be refused.
 
-A value need not come back equal. A tuple may become a list, a validator may change a field, and a
-field may be excluded on purpose. These are losses, and raise ValueError:
+A value need not come back equal. A tuple may become a list, and a field may be excluded on purpose.
+These are losses, and raise ValueError:
 
 * two keys of a dict that become one, such as 7 and "7" in JSON
 * bytes that the codec itself cannot read
@@ -11,6 +11,7 @@ field may be excluded on purpose. These are losses, and raise ValueError:
 * a key of a dict that a class of msgspec has no field for
 * a member of a union that is read as another member
 * a field that is read from another field, whose name is its alias
+* a field that its class changes again at each read, in __post_init__() or a validator
 
 A dataclass's field with init=False is not read back. If it would change, that is only a warning: it
 may be a cache or a client, as in programs that work.
@@ -28,8 +29,11 @@ from collections import Counter, deque
 from collections.abc import Callable, Container, Iterator, Mapping, Set
 from contextlib import suppress
 from math import isfinite
+from numbers import Number
+from types import FunctionType
 from typing import Any, Final
 
+from marram.api.codecs.codec import Codec
 from marram.api.recipes.warning import warn_once
 
 _CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
@@ -37,6 +41,13 @@ _CONVERTED_NAME: Final = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 _STARS: Final = "**********"
 _SCALARS: Final = frozenset((bool, bytes, float, int, str, type(None)))
 _SEQUENCES: Final = (list, tuple, deque, set, frozenset)  # a set in an untyped field becomes a list
+_CONTAINERS: Final = (Mapping, *_SEQUENCES)
+_GENERATED: Final = ("__create_fn__.", "<lambda>")
+"""How the names of the code begin that dataclass() and namedtuple() generate."""
+
+
+class Changed(ValueError):
+    """A class would change a field when the value is read."""
 
 
 def check_json(text: str) -> None:
@@ -53,19 +64,58 @@ def check_msgpack(
         raise ValueError("two keys of a dict would become the same string: use keys of one type")
 
 
-def check_model(
-    value: Any, data: bytes, decode: Callable[[bytes], Any], declared: Container[type] = ()
-) -> Any:
+def check_model(value: Any, data: bytes, codec: Codec[Any], declared: Container[type] = ()) -> Any:
     """Check the JSON that pydantic or msgspec has written for a value; return what it reads as.
 
     declared: the classes that the codec's type names. Their objects must keep their class.
     """
-    found = _read_back(data, decode)
+    found = _read_back(data, codec.decode)
     if not _are_same(value, found):
         _check_names(data.decode())
         for loss in _losses(value, found, declared):
             raise ValueError(loss)
+        _check_changes(value, data, found, codec.encode)
     return found
+
+
+def check_unchanged(value: Any, data: bytes, codec: Codec[Any]) -> None:
+    """Check that the classes in a value do not change it when `data` is read."""
+    found = _read_back(data, codec.decode)
+    if not _are_same(value, found):
+        _check_changes(value, data, found, codec.encode)
+
+
+def runs_own_code(kind: type) -> bool:
+    """Return whether making an object of a dataclass or named tuple runs code of the program."""
+    methods = [getattr(kind, name) for name in ("__new__", "__init__", "__setattr__")]
+    names = [each.__code__.co_qualname for each in methods if type(each) is FunctionType]
+    return hasattr(kind, "__post_init__") or not all(each.startswith(_GENERATED) for each in names)
+
+
+def changes(given: Any, found: Any, path: str = "") -> Iterator[str]:
+    """Yield the paths of the parts that have other values in `found`.
+
+    A part that has another type is taken for one of the format's conversions, unless one is None.
+    """
+    if _are_same(given, found):
+        return
+    if _fields_of(given) is not None or isinstance(given, _CONTAINERS):
+        if _has_other_items(given, found):
+            yield path or "the value"
+        skipped = _fields_without_init(given)
+        for place, part, found_part in () if isinstance(given, Set) else _parts(given, found):
+            if place not in skipped and found_part is not dataclasses.MISSING:
+                yield from changes(part, found_part, f"{path or type(given).__name__}.{place}")
+    elif _is_other_value(given, found):
+        yield path or "the value"
+
+
+def changed_by_its_class(path: str) -> str:
+    """Return the message for one of changes()."""
+    return (
+        f"{path} would come back changed, because each read runs __post_init__(), __init__() and "
+        "validators again. Move that code to a function that creates the object"
+    )
 
 
 def check_keys(given: Any, found: Any, path: str = "") -> None:
@@ -103,6 +153,42 @@ def _read_back(data: bytes, decode: Callable[[bytes], Any]) -> Any:
         raise ValueError(f"what would be stored could not be read: {error}") from error
 
 
+def _check_changes(value: Any, data: bytes, found: Any, encode: Callable[[Any], bytes]) -> None:
+    with suppress(TypeError, ValueError):
+        if encode(found) == data:  # then only the format has converted something
+            return
+    for path in changes(value, found):  # there may be none: a set may have another order
+        raise Changed(changed_by_its_class(path))
+
+
+def _fields_without_init(value: Any) -> list[object]:
+    fields = dataclasses.fields(value) if dataclasses.is_dataclass(value) else ()
+    return [field.name for field in fields if not field.init]
+
+
+def _has_other_items(given: Any, found: Any) -> bool:
+    """Return whether a container has another size or other keys, or has become None."""
+    if not (isinstance(given, _CONTAINERS) and isinstance(found, _CONTAINERS)):
+        return found is None
+    if isinstance(given, Set) and isinstance(found, Set):
+        return sorted(map(_content, given - found)) != sorted(map(_content, found - given))
+    if isinstance(given, Mapping) and isinstance(found, Mapping) and given.keys() != found.keys():
+        return any(changes([*given], [*found]))
+    return len(given) != len(found)
+
+
+def _is_other_value(given: Any, found: Any) -> bool:
+    are_numbers = isinstance(given, Number) and isinstance(found, Number)
+    if are_numbers or type(given) is type(found):
+        return not _are_equal(given, found) and _content(given) != _content(found)
+    return given is None or found is None
+
+
+def _content(value: Any) -> str:
+    """Compare what == cannot: arrays, NaN, and a time in the hour that its zone repeats."""
+    return str(value.tobytes() if hasattr(value, "tobytes") else value)
+
+
 def _check_object(members: list[tuple[str, Any]]) -> None:
     if len(dict(members)) < len(members):
         ((name, _),) = Counter(name for name, _ in members).most_common(1)
@@ -136,7 +222,7 @@ def _are_same(one: Any, other: Any) -> bool:
         return len(one) == len(other) and all(map(_are_same, one, other))
     if (fields := _fields_of(one)) is not None:
         return _are_same(fields, _fields_of(other))
-    return not isinstance(one, (Mapping, *_SEQUENCES)) and _are_equal(one, other)
+    return not isinstance(one, _CONTAINERS) and _are_equal(one, other)
 
 
 def _losses(given: Any, found: Any, declared: Container[type]) -> Iterator[str]:

@@ -172,22 +172,6 @@ class PlainCodec(Codec[Any]):
         return self._fallback.decode(fields[0])
 
 
-def format_for(value: object) -> str:
-    """Return the source code of a codec that stores this value, for the advice in an error."""
-    types: list[type] = []
-    while True:
-        try:
-            PlainCodec(types).encode(value)
-        except InvalidArgument as error:
-            kind = error.kind if isinstance(error, NotPlain) else object
-            if kind in types or not can_be_named(kind):
-                return "marram.Codec(pickle.dumps, pickle.loads)"
-            types.append(kind)
-        else:
-            names = ", ".join(kind.__qualname__.rpartition("<locals>.")[2] for kind in types)
-            return f"marram.PlainCodec([{names}])" if types else '"plain"'
-
-
 def _unpickled(types: list[type], fallback: Codec[Any] | None, max_bytes: int) -> PlainCodec:
     return PlainCodec(types, fallback, max_bytes=max_bytes)
 
@@ -220,6 +204,11 @@ def _class_of(name: str) -> Any:
         return getattr(import_module(module), attribute)
     except ModuleNotFoundError:
         raise NotAllowed(f"the value has a {name}: pip install {module}") from None
+
+
+def has_record(kind: type) -> bool:
+    """Return whether a type is one of those of the standard library or numpy that are stored."""
+    return _record_of(kind) is not None
 
 
 def _record_of(kind: type) -> _Record | None:

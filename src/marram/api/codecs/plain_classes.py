@@ -6,8 +6,9 @@
     a pydantic model    its fields, which of them were set, its extras and private attributes
     a msgspec struct    its fields by name
 
-As with pickle, validators and __init__() are not run again, except by msgspec. A field that the
-stored object lacks gets its default, and one that the class has lost is ignored.
+As with pickle, validators and __init__() are not run again, except by msgspec: a struct that its
+__post_init__() would change is refused. A field that the stored object lacks gets its default, and
+one that the class has lost is ignored.
 
 Not here: the values of the fields (plain.py).
 Threading: pure functions.
@@ -17,13 +18,14 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import sys
-import typing
 from collections.abc import Callable, Iterable
+from copy import deepcopy
 from functools import cached_property, partial
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from marram.api.codecs.checks import changed_by_its_class, changes
+from marram.api.codecs.declared import classes_named, is_model, is_named_tuple, newest
 from marram.errors import InvalidArgument, InvalidType
 
 
@@ -49,10 +51,8 @@ def can_be_named(kind: Any) -> bool:
 
 def redefinition_of(named: Named) -> type | None:
     """Return the class that has replaced this one in its module, as in a notebook; else None."""
-    kind = named.kind
-    found = getattr(sys.modules.get(kind.__module__), kind.__qualname__, kind)
-    is_new = found is not kind and can_be_named(found) and name_of(found) == named.name
-    return found if is_new else None
+    found = newest(named.kind)
+    return found if found is not named.kind and can_be_named(found) else None
 
 
 def classes_of(types: Iterable[type]) -> dict[type, Named]:
@@ -75,18 +75,11 @@ def classes_of(types: Iterable[type]) -> dict[type, Named]:
 
 def classes_in(annotations: Iterable[Any]) -> dict[type, Named]:
     """Return the program's classes in these annotations, and in those of their fields."""
-    pending = list(annotations)
-    found: dict[type, Named] = {}
-    while pending:
-        kind = pending.pop()
-        functions = _functions_of(kind)
-        if functions is None:
-            if (origin := typing.get_origin(kind)) is not None:
-                pending += (origin, *typing.get_args(kind))
-        elif kind not in found:
-            found[kind] = Named(name_of(kind), kind, functions[0], partial(functions[1], kind))
-            pending += _annotations(kind)
-    return found
+    return {
+        kind: Named(name_of(kind), kind, functions[0], partial(functions[1], kind))
+        for kind in classes_named(annotations)
+        if (functions := _functions_of(kind)) is not None
+    }
 
 
 def _functions_of(kind: Any) -> tuple[Callable[[Any], Any], Callable[[Any, Any], Any]] | None:
@@ -94,25 +87,16 @@ def _functions_of(kind: Any) -> tuple[Callable[[Any], Any], Callable[[Any, Any],
         return None
     if issubclass(kind, enum.Enum):
         return _member_state, _member
-    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+    if is_named_tuple(kind):
         return _tuple_state, _tuple
     if hasattr(kind, "__struct_fields__"):
         return _struct_state, _struct
-    if hasattr(kind, "model_fields") and hasattr(kind, "__pydantic_core_schema__"):
+    if is_model(kind):
         return _model_state, _model
     # A dataclass that extends dict or Exception, for example, has state outside its attributes.
     if dataclasses.is_dataclass(kind) and kind.__new__ is object.__new__:
         return _dataclass_state, _dataclass
     return None
-
-
-def _annotations(kind: Any) -> list[Any]:
-    if hasattr(kind, "model_fields") and hasattr(kind, "__pydantic_core_schema__"):
-        return [field.annotation for field in kind.model_fields.values()]
-    try:
-        return list(typing.get_type_hints(kind).values())
-    except Exception:  # an annotation may be any text; the program has to name such classes itself
-        return []
 
 
 def _fields(state: Any) -> dict[str, Any]:
@@ -150,6 +134,9 @@ def _tuple(kind: Any, state: Any) -> Any:
 
 
 def _struct_state(value: Any) -> dict[str, Any]:
+    if hasattr(value, "__post_init__"):  # msgspec runs it for every new object, also for a copy
+        for path in changes(value, deepcopy(value)):
+            raise ValueError(changed_by_its_class(path))
     return {name: getattr(value, name) for name in value.__struct_fields__}
 
 

@@ -3,18 +3,24 @@
     bool int float str None          the JSON value; an int is accepted for a float if a float can
                                      represent it
     Any object                       any JSON value
-    datetime date time UUID Decimal  a string, as by str(), with a T between date and time
+    datetime date time UUID Decimal  a string, as by str(), with a T between date and time. Of a
+                                     time's zone, only the offset is kept
     pandas.Timestamp                 the same, with its nanoseconds
+    Path, PurePath ...               a string, as by str()
+    timedelta                        a string of ISO 8601: "-P1DT30.000000S"
     bytes, numpy arrays              a string in base 64; of an array, its encoding (arrays.py)
     list[X]  set[X]  tuple[X, ...]   an array; for tuple[X, Y], with exactly these items
     Sequence[X]                      an array, from a list or tuple; it is read as a list
     Literal[...]                     the value, if that is a str, int, bool or None
-    dict[str, X]                     an object
-    X | Y | None                     the first type that fits; reading must choose the same one
+    dict[K, X]  Mapping[K, X]        an object; K is int, or a type that is stored as a string
+    a TypedDict                      an object
+    X | Y | None                     the first type that fits; reading must choose the same one. A
+                                     string that it would not gets a tag: {"$bytes": "aGk="}
     a dataclass, a named tuple       an object with the fields that __init__() takes
     an enum                          its value
 
-numpy's numbers are accepted for int and float, and a Timestamp without nanoseconds for datetime.
+numpy's numbers are accepted for int and float. A subclass of str or datetime is accepted, too, and
+comes back as that type; a Timestamp must have no nanoseconds.
 
 A missing field gets its default, and an unknown field is ignored. So a class can gain fields with
 defaults, or lose any field, and still read older data. Every other mismatch raises ValueError with
@@ -23,56 +29,48 @@ the path to the offending part.
 Generic classes, constraints on values and similar features are left out on purpose. Use pydantic or
 msgspec for those, or write a Codec.
 
+Not here: the types that have no parts (leaves.py).
 Threading: pure functions; a Shape does not change once it is built.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import enum
 import inspect
 import json
 import types
 import typing
-from base64 import b64decode, b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from contextlib import suppress
-from datetime import date, datetime, time
-from decimal import Decimal
-from functools import partial
 from itertools import chain, islice
-from numbers import Real
-from typing import Any, Final, NamedTuple
-from uuid import UUID  # noqa: TID251 - only the type
+from typing import Any, Final
 
-from marram.api.codecs.arrays import Arrays, is_array
 from marram.api.codecs.checks import check_unread_fields, unread_fields
 from marram.api.codecs.columns import if_all
+from marram.api.codecs.declared import is_named_tuple, is_typed_dict, newest, with_newest
+from marram.api.codecs.leaves import (
+    ANY,
+    EXACT_FLOAT,
+    FLOAT,
+    INT,
+    Shape,
+    instance,
+    leaf_of,
+    wrong_type,
+)
 from marram.errors import InvalidType
-from marram.foundation.native.json_text import loads_many, member_columns
+from marram.foundation.native.json_text import member_columns
+
+_BARE: Final[dict[object, tuple[object, ...]]] = {
+    **dict.fromkeys((list, set, frozenset, Sequence), (Any,)),
+    **dict.fromkeys((dict, Mapping, MutableMapping), (str, Any)),
+    tuple: (Any, ...),
+}
+"""The type arguments of a container that is declared without any."""
 
 
-class Shape(NamedTuple):
-    """The conversions of one type to JSON values and back. They raise ValueError.
-
-    read_column: a shortcut for read_all(), which returns None where it does not apply.
-    load_column: the same for load_all().
-    """
-
-    write: Callable[[Any], Any]
-    read: Callable[[Any], Any]
-    read_column: Callable[[list[Any]], list[Any] | None] = lambda column: None
-    load_column: Callable[[list[bytes]], list[Any] | None] = lambda texts: None
-
-    def read_all(self, column: list[Any]) -> list[Any]:
-        """Read many values. This may return `column` itself if none needs a conversion."""
-        found = self.read_column(column)
-        return list(map(self.read, column)) if found is None else found
-
-    def load_all(self, texts: list[bytes]) -> list[Any]:
-        """Read many values from their JSON texts."""
-        found = self.load_column(texts)
-        return self.read_all(loads_many(texts)) if found is None else found
+class NoShape(InvalidType):
+    """A type is not supported here. Another format may store it."""
 
 
 def shape_of(kind: Any) -> Shape:
@@ -81,138 +79,40 @@ def shape_of(kind: Any) -> Shape:
 
 
 def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
-    """Build a Shape. known: the dataclasses seen so far, so that recursive types terminate."""
-    plain = _PLAIN.get(kind) if isinstance(kind, type | None) else None
-    if plain is not None:
-        return plain
-    if kind is Any or kind is object:
-        return _ANY
+    """Build a Shape. known: the classes seen so far, so that recursive types terminate."""
     if hasattr(kind, "__supertype__"):  # a NewType
         return _shape(kind.__supertype__, known)
-    if is_array(kind):
-        return _array(Arrays(kind))
-    origin, parts = typing.get_origin(kind), typing.get_args(kind)
-    if not parts and (bare := origin or kind) in (list, set, frozenset, dict, tuple, Sequence):
-        origin, parts = bare, {dict: (str, Any), tuple: (Any, ...)}.get(bare, (Any,))
-    if origin is typing.Literal and {*map(type, parts)} <= {bool, int, str, types.NoneType}:
-        return _literal(parts)
-    if origin is Sequence:
-        return _sequence(_list(_shape(parts[0], known)))
-    if origin is list:
-        return _list(_shape(parts[0], known))
-    if origin in (set, frozenset):
-        return _as_list(origin, _shape(parts[0], known))
-    if origin is tuple:
-        if parts[-1] is Ellipsis:
-            return _as_list(tuple, _shape(parts[0], known))
-        return _tuple([_shape(part, known) for part in parts])
-    if origin is dict and parts[0] is str:
-        return _dict(_shape(parts[1], known))
-    if origin in (typing.Union, types.UnionType):
-        shapes = [_shape(part, known) for part in parts]
-        if int in parts:  # an int that no float represents exactly must be read as the int
-            shapes = [Shape(_exact, _exact) if shape is _FLOAT else shape for shape in shapes]
-        union = _union(shapes)
-        return _optional(union, shapes[0]) if parts[1:] == (types.NoneType,) else union
-    if isinstance(kind, type) and issubclass(kind, datetime) and hasattr(kind, "nanosecond"):
-        return _text(kind, kind.isoformat, kind)
-    if isinstance(kind, type) and issubclass(kind, enum.Enum):
-        return _enum(kind)
-    if isinstance(kind, type) and (dataclasses.is_dataclass(kind) or _is_named_tuple(kind)):
+    shape = leaf_of(kind) or _container(kind, known)
+    if shape is not None:
+        return shape
+    if isinstance(kind, type) and is_typed_dict(kind):
+        return known.get(kind) or _typed_dict(kind, known)
+    if isinstance(kind, type) and (dataclasses.is_dataclass(kind) or is_named_tuple(kind)):
         return known.get(kind) or _record(kind, known)
-    raise InvalidType(f"no codec for {kind!r}: give a Codec, or a class of pydantic or msgspec")
+    raise NoShape(f"no codec for {kind!r}")
 
 
-def _is_named_tuple(kind: type) -> bool:
-    return issubclass(kind, tuple) and hasattr(kind, "_fields")
-
-
-def _same(value: Any) -> Any:
-    return value
-
-
-def _instance(value: Any, kind: type) -> Any:
-    if not isinstance(value, kind):
-        raise ValueError(f"{value!r:.60} is no {kind.__name__}")
-    return value
-
-
-def _exactly(kind: type) -> Shape:
-    def check(value: Any) -> Any:
-        if type(value) is not kind:
-            raise ValueError(f"{value!r:.60} is no {kind.__name__}")
-        return value
-
-    return Shape(check, check, partial(if_all, kind))
-
-
-def _builtin(value: Any) -> Any:
-    """Return one of numpy's numbers as an int or float; anything else as it is."""
-    is_number = isinstance(value, Real) and hasattr(value, "dtype") and value.dtype.kind in "iuf"
-    return value.item() if is_number else value
-
-
-def _write_int(value: Any) -> Any:
-    return value if type(value) is int else _INT.write(_builtin(value))
-
-
-def _nearest(value: Any) -> float:
-    """Return the float nearest to a JSON number: other programs write 1e20 as an integer."""
-    if type(value) not in (float, int):
-        raise ValueError(f"{value!r:.60} is no float")
-    try:
-        return float(value)
-    except OverflowError:
-        raise ValueError(f"{value!r:.60} is too large for a float") from None
-
-
-def _exact(value: Any) -> float:
-    """Return a number as a float. Raises ValueError if that would change its value."""
-    if type(value) is float:
-        return value
-    value = _builtin(value)
-    found = _nearest(value)
-    if type(value) is int and found != value:
-        raise ValueError(f"no float has the value {value}")
-    return found
-
-
-_ANY: Final = Shape(_same, _same, _same)
-_INT: Final = _exactly(int)
-_FLOAT: Final = Shape(_exact, _nearest, partial(if_all, float))
-
-
-def _text(kind: type, write: Callable[[Any], str], read: Callable[[str], Any]) -> Shape:
-    """Return the Shape of a type stored as a string. Decimal raises ArithmeticError on bad text."""
-
-    def parse(value: Any) -> Any:
-        try:
-            return read(_instance(value, str))
-        except (ValueError, ArithmeticError) as error:
-            raise ValueError(f"{value!r:.60} is no {kind.__name__}") from error
-
-    check = _exactly(kind).write
-    return Shape(lambda value: write(check(value)), parse)
-
-
-def _write_datetime(value: Any) -> str:
-    if type(value) is not datetime and getattr(value, "nanosecond", None) != 0:
-        raise ValueError(f"{value!r:.60} is no datetime, and no Timestamp in whole microseconds")
-    return datetime.isoformat(value)
-
-
-_PLAIN: Final[dict[Any, Shape]] = {
-    **{kind: _exactly(kind) for kind in (bool, str, types.NoneType)},
-    int: _INT._replace(write=_write_int),
-    None: _exactly(types.NoneType),
-    float: _FLOAT,
-    **{kind: _text(kind, kind.isoformat, kind.fromisoformat) for kind in (date, time)},
-    datetime: _text(datetime, str, datetime.fromisoformat)._replace(write=_write_datetime),
-    **{kind: _text(kind, str, kind) for kind in (UUID, Decimal)},
-    bytes: _text(
-        bytes, lambda value: b64encode(value).decode(), lambda text: b64decode(text, validate=True)
-    ),
-}
+def _container(kind: Any, known: dict[Any, Shape]) -> Shape | None:
+    """Return the Shape of a container or a union; None for any other type."""
+    origin = typing.get_origin(kind) or kind
+    if origin not in (*_BARE, typing.Union, types.UnionType):
+        return None
+    parts = typing.get_args(kind) or _BARE.get(origin, ())
+    shapes = [_shape(part, known) for part in parts if part is not Ellipsis]
+    if origin is Sequence:
+        return _sequence(_list(shapes[0]))
+    if origin is list:
+        return _list(shapes[0])
+    if origin in (set, frozenset) or Ellipsis in parts:
+        return _as_list(origin, shapes[0])
+    if origin is tuple:
+        return _tuple(shapes)
+    if origin in (dict, Mapping, MutableMapping):
+        return _dict(origin, *shapes)
+    if int in parts:  # an int that no float represents exactly must be read as the int
+        shapes = [EXACT_FLOAT if shape is FLOAT else shape for shape in shapes]
+    union = _union(parts, shapes)
+    return _optional(union, shapes[0]) if parts[1:] == (types.NoneType,) else union
 
 
 def _at(place: object, work: Callable[[Any], Any], value: Any) -> Any:
@@ -221,40 +121,6 @@ def _at(place: object, work: Callable[[Any], Any], value: Any) -> Any:
         return work(value)
     except ValueError as error:
         raise ValueError(f"{place}: {error}") from None
-
-
-def _array(arrays: Arrays) -> Shape:
-    text = _PLAIN[bytes]
-    return Shape(
-        lambda value: text.write(arrays.encode(value)),
-        lambda value: arrays.decode(text.read(value)),
-    )
-
-
-def _enum(kind: Any) -> Shape:
-    def read(value: Any) -> Any:
-        try:
-            return kind(value)
-        except ValueError:
-            if not isinstance(value, list):
-                raise
-            return kind(_tuples(value))
-
-    return Shape(lambda value: _instance(value, kind).value, read)
-
-
-def _tuples(value: Any) -> Any:
-    """Replace lists by tuples, recursively: JSON has no tuples."""
-    return tuple(map(_tuples, value)) if isinstance(value, list) else value
-
-
-def _literal(choices: tuple[Any, ...]) -> Shape:
-    def check(value: Any) -> Any:
-        if not any(type(value) is type(each) and value == each for each in choices):
-            raise ValueError(f"{value!r:.60} is not one of {choices!r:.60}")
-        return value
-
-    return Shape(check, check)
 
 
 def _sequence(as_list: Shape) -> Shape:
@@ -266,7 +132,7 @@ def _sequence(as_list: Shape) -> Shape:
 def _list(item: Shape) -> Shape:
     def each(work: Callable[[Any], Any]) -> Callable[[Any], Any]:
         return lambda value: [
-            _at(index, work, part) for index, part in enumerate(_instance(value, list))
+            _at(index, work, part) for index, part in enumerate(instance(value, list))
         ]
 
     def read_column(column: list[Any]) -> list[Any] | None:
@@ -293,8 +159,8 @@ def _as_list(kind: Any, item: Shape) -> Shape:
             raise ValueError(str(error)) from None
 
     def write(value: Any) -> Any:
-        items = list(_instance(value, kind))
-        if kind is not tuple and item is _ANY and any(isinstance(each, tuple) for each in items):
+        items = list(instance(value, kind))
+        if kind is not tuple and item is ANY and any(isinstance(each, tuple) for each in items):
             raise ValueError("a tuple in a set would come back as a list: name the items' type")
         return as_list.write(items)
 
@@ -304,7 +170,7 @@ def _as_list(kind: Any, item: Shape) -> Shape:
 def _tuple(items: list[Shape]) -> Shape:
     def each(kind: type, works: list[Callable[[Any], Any]]) -> Callable[[Any], list[Any]]:
         def convert(value: Any) -> list[Any]:
-            if len(_instance(value, kind)) != len(works):
+            if len(instance(value, kind)) != len(works):
                 raise ValueError(f"{len(value)} items, not {len(works)}")
             pairs = zip(works, value, strict=True)
             return [_at(index, work, part) for index, (work, part) in enumerate(pairs)]
@@ -315,17 +181,55 @@ def _tuple(items: list[Shape]) -> Shape:
     return Shape(each(tuple, [item.write for item in items]), lambda value: tuple(read(value)))
 
 
-def _dict(item: Shape) -> Shape:
-    def each(work: Callable[[Any], Any]) -> Callable[[Any], Any]:
+def _dict(kind: type, key: Shape, item: Shape) -> Shape | None:
+    """Return the Shape of a mapping; None if its keys cannot be the names in a JSON object."""
+    if not key.is_text and key is not INT:
+        return None
+    name_of, key_of = (key.write, key.read) if key.is_text else (_digits, int)
+
+    def each(
+        given: type, convert: Callable[[Any], Any], work: Callable[[Any], Any]
+    ) -> Callable[[Any], Any]:
         return lambda value: {
-            _instance(key, str): _at(key, work, part)
-            for key, part in _instance(value, dict).items()
+            convert(name): _at(name, work, part) for name, part in instance(value, given).items()
         }
 
-    return Shape(each(item.write), each(item.read))
+    return Shape(each(kind, name_of, item.write), each(dict, key_of, item.read))
 
 
-def _union(shapes: list[Shape]) -> Shape:
+def _digits(key: Any) -> str:
+    return str(INT.write(key))
+
+
+def _typed_dict(kind: Any, known: dict[Any, Shape]) -> Shape:
+    shapes: dict[str, Shape] = {}
+    required = set(kind.__required_keys__)
+
+    def checked(value: Any) -> Any:
+        if missing := required - instance(value, dict).keys():
+            raise ValueError(f"{kind.__name__} needs the key {min(missing)!r}")
+        return value
+
+    def write(value: Any) -> dict[str, Any]:
+        for name in checked(value).keys() - shapes.keys():
+            raise ValueError(f"{kind.__name__} has no key {name!r}: add it, or drop the key")
+        return {n: _at(n, shapes[n].write, part) for n, part in value.items()}
+
+    def read(value: Any) -> dict[str, Any]:
+        return {
+            n: _at(n, shapes[n].read, part) for n, part in checked(value).items() if n in shapes
+        }
+
+    known[kind] = Shape(write, read)
+    shapes.update({name: _shape(hint, known) for name, hint in _hints(kind).items()})
+    # The class itself cannot see NotRequired in an annotation that is still a string.
+    for name, hint in typing.get_type_hints(kind, include_extras=True).items():
+        if typing.get_origin(hint) is typing.NotRequired:
+            required.discard(name)
+    return known[kind]
+
+
+def _union(parts: Sequence[Any], shapes: list[Shape]) -> Shape:
     def first(works: list[Callable[[Any], Any]], value: Any) -> tuple[int, Any]:
         faults = []
         for index, work in enumerate(works):
@@ -333,15 +237,27 @@ def _union(shapes: list[Shape]) -> Shape:
                 return index, work(value)
             except ValueError as error:
                 faults.append(str(error))
+        if works is readers and type(value) is dict and len(value) == 1:
+            for index, tag in enumerate(tags):
+                if tag in value:
+                    return index, readers[index](value[tag])
         raise ValueError(", and ".join(faults))
 
     writers, readers = [shape.write for shape in shapes], [shape.read for shape in shapes]
+    tags = [f"${getattr(part, '__name__', '')}" for part in parts]
 
     def write(value: Any) -> Any:
         index, written = first(writers, value)
-        if index and first(readers, written)[0] < index:
-            raise ValueError(f"{value!r:.60} would come back as another type: name its own first")
-        return written
+        if (
+            isinstance(value, str) and type(value) in parts[index + 1 :]
+        ):  # str took an enum's member
+            index = parts.index(type(value))
+            written = writers[index](value)
+        if not index or first(readers, written)[0] == index:
+            return written
+        if type(written) is str and first(readers, tagged := {tags[index]: written})[0] == index:
+            return tagged
+        raise ValueError(f"{value!r:.60} would come back as another type: name its own first")
 
     return Shape(write, lambda value: first(readers, value)[1])
 
@@ -364,7 +280,7 @@ def _optional(union: Shape, item: Shape) -> Shape:
 def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     """Return the Shape of a dataclass or a named tuple."""
     shapes: dict[str, Shape] = {}
-    if _is_named_tuple(kind):
+    if is_named_tuple(kind):
         fields = list(kind._fields)
     else:
         fields = [field.name for field in dataclasses.fields(kind) if field.init]
@@ -372,7 +288,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
 
     def write(value: Any) -> dict[str, Any]:
         if type(value) is not kind:
-            raise ValueError(f"{value!r:.60} is no {kind.__name__}")
+            _check_redefined(value, kind, fields)
         written = {n: _at(n, shape.write, getattr(value, n)) for n, shape in shapes.items()}
         if unread:
             with suppress(TypeError, ValueError):  # what is not JSON is refused later
@@ -380,7 +296,7 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
         return written
 
     def read(value: Any) -> Any:
-        found = _instance(value, dict)
+        found = instance(value, dict)
         given = {n: _at(n, shape.read, found[n]) for n, shape in shapes.items() if n in found}
         try:
             return kind(**given)
@@ -408,12 +324,25 @@ def _record(kind: Any, known: dict[Any, Shape]) -> Shape:
     places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
     is_positional = bool(fields) and places == fields
     known[kind] = shape = Shape(write, read, read_column, load_column)
-    try:
-        hints = typing.get_type_hints(kind)
-    except NameError as error:
-        raise InvalidType(f"{kind.__name__}: {error}; its types have to be global names") from error
+    hints = _hints(kind)
     for name, hint in hints.items():
         if isinstance(hint, dataclasses.InitVar) and not hasattr(kind, name):
-            raise InvalidType(f"no codec for {kind!r}, which does not keep {name}: give a Codec")
+            raise NoShape(f"no codec for {kind!r}, which does not keep {name}")
     shapes.update({name: _shape(hints.get(name, Any), known) for name in fields})
     return shape
+
+
+def _hints(kind: type) -> dict[str, Any]:
+    try:
+        return {name: with_newest(hint) for name, hint in typing.get_type_hints(kind).items()}
+    except NameError as error:
+        raise InvalidType(f"{kind.__name__}: {error}; its types have to be global names") from error
+
+
+def _check_redefined(value: object, kind: type, fields: list[str]) -> None:
+    """Accept only an object of another definition of `kind` that has all its fields."""
+    if newest(type(value)) is not newest(kind):
+        raise wrong_type(value, kind)
+    for name in fields:
+        if not hasattr(value, name):
+            raise ValueError(f"it has no {name}")

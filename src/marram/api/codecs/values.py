@@ -15,7 +15,7 @@ Encoding refuses a value that would lose data (checks.py).
 Decoding returns a value of the codec's type or raises, so a view never returns another type. No
 built-in codec can run code from the data, which is why pickle is not offered.
 
-Threading: pure functions; codecs hold no state.
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -29,8 +29,17 @@ from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeVar, get_args
 
 from marram.api.codecs.arrays import Arrays, is_array
-from marram.api.codecs.checks import check_json, check_keys, check_model, check_msgpack
+from marram.api.codecs.checks import (
+    Changed,
+    check_json,
+    check_keys,
+    check_model,
+    check_msgpack,
+    check_unchanged,
+    runs_own_code,
+)
 from marram.api.codecs.codec import Codec as Codec  # noqa: PLC0414 - re-exported
+from marram.api.codecs.declared import binding_of, classes_named, has_fields, newest, with_newest
 from marram.errors import Error, InvalidType, Unsupported
 from marram.former_names import former_module
 from marram.foundation.coding.entry import WrongType
@@ -54,7 +63,7 @@ class KindCodec(Codec[T]):
     decode_many: Callable[[list[bytes]], Iterable[T]]
 
     def __reduce__(self) -> Any:
-        return value_codec, (self.kind,)
+        return value_codec, (with_newest(self.kind),)
 
 
 def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
@@ -66,7 +75,7 @@ def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
     except RecursionError:
         raise InvalidType(f"the {what} {_too_deep()}") from None
     except (ValueError, TypeError, ArithmeticError) as error:
-        raise InvalidType(f"the {what} {value!r:.60} does not fit this view: {error}") from error
+        raise InvalidType(f"the {what} {value!r:.60} does not fit its format: {error}") from error
 
 
 def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
@@ -108,9 +117,50 @@ def value_codec(kind: Any) -> Codec[Any]:
     """
     if isinstance(kind, Codec):
         return kind
-    encode, decode, decode_many = _functions_of(kind)
-    decode_many = decode_many or (lambda column: list(map(decode, column)))
-    return KindCodec(encode, decode, kind, decode_many)
+    codec = _Declared(kind)
+    if not codec.bindings:
+        return codec.present
+    return KindCodec(codec.encode, codec.decode, kind, codec.decode_many)
+
+
+class _Declared:
+    """The codec for a type, which is built again when one of its classes is defined again.
+
+    bindings: those of the program's classes, when `present` was built.
+    """
+
+    def __init__(self, kind: Any) -> None:
+        self._build(kind)
+
+    def encode(self, value: Any) -> bytes:
+        try:
+            return self._newest().encode(value)
+        except (ValueError, TypeError) as error:
+            if newest(type(value)) is type(value):
+                raise
+            raise ValueError(
+                f"{error}. Its class was defined again since it was made: make it once more"
+            ) from error
+
+    def decode(self, data: bytes) -> Any:
+        return self._newest().decode(data)
+
+    def decode_many(self, column: list[bytes]) -> Iterable[Any]:
+        return self._newest().decode_many(column)
+
+    def _newest(self) -> KindCodec[Any]:
+        for variables, name, value in self.bindings:
+            if variables.get(name) is not value:
+                self._build(with_newest(self.present.kind))
+                break
+        return self.present
+
+    def _build(self, kind: Any) -> None:
+        classes = [*filter(has_fields, classes_named([kind], are_newest=True))]
+        encode, decode, decode_many = _functions_of(kind, classes)
+        decode_many = decode_many or (lambda column: list(map(decode, column)))
+        self.present = KindCodec(encode, decode, kind, decode_many)
+        self.bindings = [*map(binding_of, classes)]  # last: other threads read these first
 
 
 class _Functions(NamedTuple):
@@ -121,7 +171,8 @@ class _Functions(NamedTuple):
     decode_many: Callable[[list[bytes]], Iterable[Any]] | None = None
 
 
-def _functions_of(kind: Any) -> _Functions:
+def _functions_of(kind: Any, classes: list[type]) -> _Functions:
+    """classes: those with fields that `kind` names."""
     if isinstance(kind, str):
         if kind not in CODECS:
             raise InvalidType(f"{kind!r} is not a codec; choose from {', '.join(sorted(CODECS))}")
@@ -136,14 +187,7 @@ def _functions_of(kind: Any) -> _Functions:
         return _pydantic(kind)
     if _has_attribute(kind, "__struct_config__"):
         return _msgspec(kind)
-    from marram.api.codecs.shapes import shape_of
-
-    shape = shape_of(kind)
-    return _Functions(
-        lambda value: to_json(shape.write(value)),
-        lambda data: shape.read(json.loads(data)),
-        shape.load_all,
-    )
+    return _shaped(kind, is_read_back=any(map(runs_own_code, classes)))
 
 
 def _has_attribute(kind: Any, mark: str) -> bool:
@@ -194,6 +238,39 @@ def _msgpack() -> _Functions:
     return _Functions(encode, msgpack.decode)
 
 
+def _shaped(kind: Any, *, is_read_back: bool) -> _Functions:
+    from marram.api.codecs.shapes import NoShape, shape_of
+
+    try:
+        shape = shape_of(kind)
+    except NoShape as error:
+        from marram.api.codecs.advice import format_for_type
+
+        raise InvalidType(f"{error}: pass value={format_for_type(kind)}") from None
+    codec = Codec[Any](
+        lambda value: to_json(shape.write(value)), lambda data: shape.read(json.loads(data))
+    )
+
+    def encode(value: Any) -> bytes:
+        try:
+            data = to_json(shape.write(value))
+            if is_read_back:
+                check_unchanged(value, data, codec)
+        except Changed as error:
+            raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
+        except TypeError as error:  # a part whose type is Any is not JSON
+            raise ValueError(f"{error}: declare its type, or {_pass_format_for(value)}") from None
+        return data
+
+    return _Functions(encode, codec.decode, shape.load_all)
+
+
+def _pass_format_for(value: object) -> str:
+    from marram.api.codecs.advice import option_for
+
+    return f"pass {option_for(value)}"
+
+
 def _pydantic(kind: Any) -> _Functions:
     from marram.api.codecs.plain_classes import classes_in
 
@@ -207,10 +284,16 @@ def _pydantic(kind: Any) -> _Functions:
     decode = partial(adapter.validate_json, by_alias=True, by_name=True)
     declared = classes_in([kind])
 
+    # Write the fields' own names: a model may use other aliases for input than for output.
+    dump = partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error")
+    codec = Codec[Any](dump, decode)
+
     def encode(value: Any) -> bytes:
-        # Write the fields' own names: a model may use other aliases for input than for output.
-        data: bytes = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
-        check_model(value, data, decode, declared)
+        data: bytes = dump(value)
+        try:
+            check_model(value, data, codec, declared)
+        except Changed as error:
+            raise ValueError(f"{error}, or {_pass_format_for(value)}") from None
         return data
 
     return _Functions(encode, decode)
@@ -218,15 +301,15 @@ def _pydantic(kind: Any) -> _Functions:
 
 def _msgspec(kind: Any) -> _Functions:
     msgspec = import_module("msgspec")
-    decode = msgspec.json.Decoder(kind).decode
+    codec = Codec[Any](msgspec.json.encode, msgspec.json.Decoder(kind).decode)
 
     def encode(value: Any) -> bytes:
         converted = msgspec.convert(value, kind)
-        data: bytes = msgspec.json.encode(converted)
-        check_keys(value, check_model(converted, data, decode))
+        data = codec.encode(converted)
+        check_keys(value, check_model(converted, data, codec))
         return data
 
-    return _Functions(encode, decode)
+    return _Functions(encode, codec.decode)
 
 
 def _plain() -> _Functions:

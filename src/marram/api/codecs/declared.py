@@ -1,0 +1,107 @@
+"""The classes that a declared type names, and what a program has defined in their place since.
+
+A notebook's cell that runs again, or a module that is reloaded, makes a new class of the same name.
+Stored values know only that name, so the new class takes the place of the old one.
+
+Not here: how the objects of these classes are stored (shapes.py, plain_classes.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import sys
+import typing
+from collections.abc import Iterable
+from types import UnionType
+from typing import Any, NamedTuple
+
+
+class Binding(NamedTuple):
+    """What a module's global variables had under the name of a class."""
+
+    variables: dict[str, object]
+    name: str
+    value: object
+
+
+def is_named_tuple(kind: type) -> bool:
+    """Return whether a class was made by namedtuple() or NamedTuple."""
+    return issubclass(kind, tuple) and hasattr(kind, "_fields")
+
+
+def is_typed_dict(kind: type) -> bool:
+    """Return whether a class is a TypedDict, also one of typing_extensions."""
+    return issubclass(kind, dict) and hasattr(kind, "__required_keys__")
+
+
+def is_model(kind: type) -> bool:
+    """Return whether a class is a model of pydantic."""
+    return hasattr(kind, "model_fields") and hasattr(kind, "__pydantic_core_schema__")
+
+
+def has_fields(kind: type) -> bool:
+    """Return whether a class is declared by its fields, or as an enum by its members."""
+    return (
+        dataclasses.is_dataclass(kind)
+        or issubclass(kind, enum.Enum)
+        or hasattr(kind, "__struct_fields__")
+        or is_named_tuple(kind)
+        or is_typed_dict(kind)
+        or is_model(kind)
+    )
+
+
+def field_types(kind: Any) -> dict[str, Any]:
+    """Return the annotations of such a class; as they were written, if one cannot be resolved."""
+    if is_model(kind):
+        return {name: field.annotation for name, field in kind.model_fields.items()}
+    try:
+        return typing.get_type_hints(kind)
+    except Exception:  # an annotation may be any text
+        return dict(getattr(kind, "__annotations__", {}))
+
+
+def classes_named(annotations: Iterable[Any], *, are_newest: bool = False) -> list[type]:
+    """Return the classes in these annotations, in those of their fields, and so on.
+
+    are_newest: take the newest definitions of the fields' classes.
+    """
+    pending = list(annotations)
+    found: dict[type, None] = {}
+    for kind in pending:
+        if (origin := typing.get_origin(kind)) is not None:
+            pending += (origin, *typing.get_args(kind))
+        elif isinstance(kind, typing.NewType):
+            pending.append(kind.__supertype__)
+        elif isinstance(kind, type) and kind not in found:
+            found[kind] = None
+            hints = field_types(kind).values() if has_fields(kind) else ()
+            pending += map(with_newest, hints) if are_newest else hints
+    return list(found)
+
+
+def binding_of(kind: type) -> Binding:
+    """Return what has the name of a class in its module now."""
+    variables = getattr(sys.modules.get(kind.__module__), "__dict__", {})
+    return Binding(variables, kind.__qualname__, variables.get(kind.__qualname__))
+
+
+def newest(kind: type) -> type:
+    """Return the class that has replaced this one in its module; if none has, this one."""
+    found = binding_of(kind).value
+    if not isinstance(found, type) or found.__module__ != kind.__module__:
+        return kind
+    return found if found.__qualname__ == kind.__qualname__ else kind
+
+
+def with_newest(annotation: Any) -> Any:
+    """Return an annotation such as list[Page], with the newest definition of each class."""
+    origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is None:
+        return newest(annotation) if isinstance(annotation, type) else annotation
+    new_parts = tuple(map(with_newest, parts))
+    if all(new is old for new, old in zip(new_parts, parts, strict=True)):
+        return annotation
+    return (typing.Union if origin is UnionType else origin)[new_parts]

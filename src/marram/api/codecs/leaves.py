@@ -1,0 +1,229 @@
+"""Shape, and the shapes of the types that have no parts: numbers, texts, times, enums and arrays.
+
+Not here: containers, unions and classes with fields, and the table of all types (shapes.py).
+Threading: pure functions; a Shape does not change once it is built.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+import types
+import typing
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import partial
+from numbers import Real
+from pathlib import PurePath
+from typing import Any, Final, NamedTuple
+from uuid import UUID  # noqa: TID251 - only the type
+
+from marram.api.codecs.arrays import Arrays, is_array
+from marram.api.codecs.columns import if_all
+from marram.api.codecs.declared import newest
+from marram.api.codecs.plain_classes import name_of
+from marram.foundation.native.json_text import loads_many
+
+_DURATION: Final = re.compile(r"(-?)P(\d+)DT(\d+)\.(\d{6})S")
+
+
+class Shape(NamedTuple):
+    """The conversions of one type to JSON values and back. They raise ValueError.
+
+    read_column: a shortcut for read_all(), which returns None where it does not apply.
+    load_column: the same for load_all().
+    is_text: write() always returns a string, which can be a name in a JSON object.
+    """
+
+    write: Callable[[Any], Any]
+    read: Callable[[Any], Any]
+    read_column: Callable[[list[Any]], list[Any] | None] = lambda column: None
+    load_column: Callable[[list[bytes]], list[Any] | None] = lambda texts: None
+    is_text: bool = False
+
+    def read_all(self, column: list[Any]) -> list[Any]:
+        """Read many values. This may return `column` itself if none needs a conversion."""
+        found = self.read_column(column)
+        return list(map(self.read, column)) if found is None else found
+
+    def load_all(self, texts: list[bytes]) -> list[Any]:
+        """Read many values from their JSON texts."""
+        found = self.load_column(texts)
+        return self.read_all(loads_many(texts)) if found is None else found
+
+
+def leaf_of(kind: Any) -> Shape | None:
+    """Return the Shape of a type; None if it has parts, or is not supported."""
+    if isinstance(kind, type | None) and kind in _PLAIN:
+        return _PLAIN[kind]
+    if is_array(kind):
+        return _array(Arrays(kind))
+    if typing.get_origin(kind) is typing.Literal:
+        choices = typing.get_args(kind)
+        return (
+            _literal(choices) if {*map(type, choices)} <= {bool, int, str, types.NoneType} else None
+        )
+    if not isinstance(kind, type):
+        return None
+    if issubclass(kind, datetime) and hasattr(kind, "nanosecond"):
+        return _text(kind, kind.isoformat, kind)
+    if issubclass(kind, PurePath):  # Path() makes an object of a subclass
+        return _text(kind, str, kind)._replace(write=lambda value: str(instance(value, kind)))
+    return _enum(kind) if issubclass(kind, enum.Enum) else None
+
+
+def wrong_type(value: object, kind: type) -> ValueError:
+    """Return the error for a value that is no `kind`. The repr() of a subclass may hide that."""
+    real = f", but a {name_of(type(value))}" if kind in type(value).__mro__ else ""
+    return ValueError(f"{value!r:.60} is no {kind.__name__}{real}")
+
+
+def _same(value: Any) -> Any:
+    return value
+
+
+def instance(value: Any, kind: type) -> Any:
+    """Return a value if it is an instance of `kind`. Raises ValueError."""
+    if not isinstance(value, kind):
+        raise wrong_type(value, kind)
+    return value
+
+
+def _exactly(kind: type) -> Shape:
+    def check(value: Any) -> Any:
+        if type(value) is not kind:
+            raise wrong_type(value, kind)
+        return value
+
+    return Shape(check, check, partial(if_all, kind))
+
+
+def _builtin(value: Any) -> Any:
+    """Return one of numpy's numbers as an int or float; anything else as it is."""
+    is_number = isinstance(value, Real) and hasattr(value, "dtype") and value.dtype.kind in "iuf"
+    return value.item() if is_number else value
+
+
+def _write_int(value: Any) -> Any:
+    return value if type(value) is int else INT.read(_builtin(value))
+
+
+def _write_str(value: Any) -> Any:
+    return value if type(value) is str else str.__str__(instance(value, str))
+
+
+def _nearest(value: Any) -> float:
+    """Return the float nearest to a JSON number: other programs write 1e20 as an integer."""
+    if type(value) not in (float, int):
+        raise ValueError(f"{value!r:.60} is no float")
+    try:
+        return float(value)
+    except OverflowError:
+        raise ValueError(f"{value!r:.60} is too large for a float") from None
+
+
+def _exact(value: Any) -> float:
+    """Return a number as a float. Raises ValueError if that would change its value."""
+    if type(value) is float:
+        return value
+    value = _builtin(value)
+    found = _nearest(value)
+    if type(value) is int and found != value:
+        raise ValueError(f"no float has the value {value}")
+    return found
+
+
+ANY: Final = Shape(_same, _same, _same)
+INT: Final = _exactly(int)._replace(write=_write_int)
+FLOAT: Final = Shape(_exact, _nearest, partial(if_all, float))
+EXACT_FLOAT: Final = Shape(_exact, _exact)
+
+
+def _text(kind: type, write: Callable[[Any], str], read: Callable[[str], Any]) -> Shape:
+    """Return the Shape of a type stored as a string. Decimal raises ArithmeticError on bad text."""
+
+    def parse(value: Any) -> Any:
+        try:
+            return read(instance(value, str))
+        except (ValueError, ArithmeticError) as error:
+            raise ValueError(f"{value!r:.60} is no {kind.__name__}") from error
+
+    check = _exactly(kind).write
+    return Shape(lambda value: write(check(value)), parse, is_text=True)
+
+
+def _write_datetime(value: Any) -> str:
+    if not isinstance(value, datetime) or getattr(value, "nanosecond", 0) != 0:
+        raise ValueError(f"{value!r:.60} is no datetime, and no Timestamp in whole microseconds")
+    return datetime.isoformat(value)
+
+
+def _write_duration(value: timedelta) -> str:
+    size, sign = abs(value), "-" if value.days < 0 else ""
+    return f"{sign}P{size.days}DT{size.seconds}.{size.microseconds:06}S"
+
+
+def _read_duration(text: str) -> timedelta:
+    if (found := _DURATION.fullmatch(text)) is None:
+        raise ValueError(text)
+    size = timedelta(*map(int, found.groups()[1:]))
+    return -size if found[1] else size
+
+
+_PLAIN: Final[dict[Any, Shape]] = {
+    **{kind: _exactly(kind) for kind in (bool, types.NoneType)},
+    Any: ANY,
+    object: ANY,
+    str: _exactly(str)._replace(write=_write_str, is_text=True),
+    int: INT,
+    timedelta: _text(timedelta, _write_duration, _read_duration),
+    None: _exactly(types.NoneType),
+    float: FLOAT,
+    **{kind: _text(kind, kind.isoformat, kind.fromisoformat) for kind in (date, time)},
+    datetime: _text(datetime, str, datetime.fromisoformat)._replace(write=_write_datetime),
+    **{kind: _text(kind, str, kind) for kind in (UUID, Decimal)},
+    bytes: _text(
+        bytes, lambda value: b64encode(value).decode(), lambda text: b64decode(text, validate=True)
+    ),
+}
+
+
+def _array(arrays: Arrays) -> Shape:
+    text = _PLAIN[bytes]
+    return Shape(
+        lambda value: text.write(arrays.encode(value)),
+        lambda value: arrays.decode(text.read(value)),
+    )
+
+
+def _enum(kind: Any) -> Shape:
+    def read(value: Any) -> Any:
+        try:
+            return kind(value)
+        except ValueError:
+            if not isinstance(value, list):
+                raise
+            return kind(_tuples(value))
+
+    def write(value: Any) -> Any:
+        if type(value) is not kind and newest(type(value)) is kind:
+            return read(value.value).value
+        return instance(value, kind).value
+
+    return Shape(write, read, is_text=all(type(each.value) is str for each in kind))
+
+
+def _tuples(value: Any) -> Any:
+    """Replace lists by tuples, recursively: JSON has no tuples."""
+    return tuple(map(_tuples, value)) if isinstance(value, list) else value
+
+
+def _literal(choices: tuple[Any, ...]) -> Shape:
+    def check(value: Any) -> Any:
+        if not any(type(value) is type(each) and value == each for each in choices):
+            raise ValueError(f"{value!r:.60} is not one of {choices!r:.60}")
+        return value
+
+    return Shape(check, check, is_text=all(type(each) is str for each in choices))
