@@ -49,6 +49,9 @@ def test_a_view_has_the_types_that_it_was_made_with(tmp_path: Path) -> None:
         assert_type(list(users.watch(timeout=0)), list[marram.TypedEvent[str, User]])
         assert_type(db.typed(tuple[str, int], list[User]), TypedDB[tuple[str, int], list[User]])
         assert_type(db.typed(str, "json"), TypedDB[str, Any])
+        assert_type(db.dict("any"), TypedDB[str, Any])
+        assert_type(db.dict("users", User), TypedDB[str, User])
+        assert_type(db.dict("names", "str"), TypedDB[str, str])
         assert_type(db.typed(bytes, "str"), TypedDB[bytes, str])
         assert_type(db.typed(int, "bytes"), TypedDB[int, bytes])
         point = Codec[complex](

@@ -9,7 +9,7 @@ from tests.states.calls import CALLS, Scene
 
 WITHOUT_A_CALL = {
     # These only make an object, or the state in which the other calls are made.
-    "Handle": "batch close hash list lock number queue set sorted_set transaction typed",
+    "Handle": "batch close dict hash list lock number queue set sorted_set transaction typed",
     "Batch": "end",
     "Snapshot": "is_closed position",
     "Transaction": "position",

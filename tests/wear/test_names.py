@@ -15,6 +15,7 @@ from marram.api.recipes import stepping
 from marram.api.recipes.coroutines import finished
 from marram.foundation.env import posix_env
 from tests.api.client.faces import APART, FACES, FOREIGN, opened
+from tests.api.memo.stored import without_records
 from tests.wear.measures import on_both_engines, rounds
 
 HOUR_MS = 3_600_000
@@ -138,4 +139,4 @@ def test_queues_and_memoized_calls_leave_no_key_behind(tmp_path: Path, engine: s
                 inverse(0)
             inverse(number + 1)
             inverse.forget(number + 1)
-        assert list(db) == []
+        assert (without_records(db), len(db)) == ([], 1)

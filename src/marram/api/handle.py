@@ -179,14 +179,15 @@ class Handle(Retrying):
         version: int | str = 0,
         value: Any = None,
         hold: Duration = 30.0,
+        track_code: bool = False,
     ) -> Memoize:
         """`@db.memoize(ttl=60)`: cache a function's results in the store.
 
-        If several callers need the same result, one computes it and the others wait. Arguments may
-        be numbers, strings, bytes, dates, enums, dataclasses, numpy arrays, objects of pydantic or
-        msgspec, and lists, tuples, dicts and sets of these. What is bound into the function, such
-        as its closure, counts too; a RuntimeWarning names a value that cannot. The result is
-        decoded according to the return annotation; typed() lists the supported types.
+        If several callers need the same result, one computes it and the others wait. The arguments
+        count by their content, and so does what is bound into the function, such as its closure.
+        The return annotation sets the format of the results; without one it is "auto". The
+        manual's page "Types" has the types of both. A RuntimeWarning names a bound value that
+        cannot count, and a function whose results other code has stored.
         The decorated function gets a forget() with the same arguments, and forget_all().
 
         ttl: how long a result is kept, in seconds.
@@ -196,10 +197,34 @@ class Handle(Retrying):
         version: changing it invalidates all results.
         value: a codec to use in place of the return annotation.
         hold: the seconds after which another caller takes over from one that died while computing.
+        track_code: an edit of the function invalidates its results, as a new version does. It does
+        not see other functions or globals. Recommended for scripts and notebooks.
         """
         from marram.api.memo.memoize import Memoize
 
-        return Memoize(self, ttl, ignore, name, version, value, hold, key)
+        return Memoize(self, ttl, ignore, name, version, value, hold, key, track_code)
+
+    @overload
+    def dict(self, name: str, value: type[V] | Codec[V]) -> TypedDB[str, V]: ...
+    @overload
+    def dict(self, name: str, value: Literal["str"]) -> TypedDB[str, str]: ...
+    @overload
+    def dict(self, name: str, value: Literal["bytes"]) -> TypedDB[str, bytes]: ...
+    @overload
+    def dict(self, name: str, value: Any = "auto") -> TypedDB[str, Any]: ...
+    def dict(self, name: str, value: Any = "auto") -> TypedDB[str, Any]:
+        """`users = db.dict("users")`: a durable dict of Python's data, whose keys are strings.
+
+        This is short for typed(str, value, prefix="users/").
+
+        value: the type or format of the values, as for typed(). By default they may be numbers,
+        strings, tuples, sets, dates and other plain data, and come back exactly.
+
+        Raises InvalidArgument if the name is empty, has a "/", or is one of marram's own.
+        """
+        from marram.api.typed.coding import prefix_of
+
+        return self.typed(str, value, prefix_of(name))
 
     @overload
     def typed(
@@ -222,11 +247,12 @@ class Handle(Retrying):
     def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]:
         """Return a view of this store with typed keys and values, as an ordered mapping.
 
-        key: str, bytes, int, float, datetime, date, UUID, or a tuple[...] of these.
-        value: "json", "msgpack", "str", "bytes", "numpy", or a type: int, list[str],
-        NDArray[float32], a dataclass, a class of pydantic or msgspec, and the like.
-        prefix: what all keys of the view start with; it sees no other keys. Those of locks,
-        queues and memoized results belong to no view, unless its prefix begins like them.
+        key: the type of the keys, such as str, int or tuple[str, date].
+        value: a format, such as "auto" or "json", or a type, such as list[str] or a dataclass.
+        The manual's page "Types" has all that work as keys and as values.
+        prefix: what all keys of the view start with; it sees no other keys. End it with a "/",
+        because the view "user" also has the keys of the view "users". Those of locks, queues and
+        memoized results belong to no view, unless its prefix begins like them.
 
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.

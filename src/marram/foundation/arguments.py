@@ -29,7 +29,7 @@ MISSING: Any = object()
 NOT_GIVEN: Any = ...
 """The default of an argument for which None has a meaning of its own."""
 
-A_VIEW = 'a typed view, such as db.typed(str, "json", prefix="users/")'
+A_VIEW = 'a typed view, such as db.dict("users")'
 """What errors recommend for keys and values that are not bytes."""
 _GIVE_PAIRS = "give a mapping or (key, value) pairs"
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import re
 from functools import wraps
 
 import pytest
@@ -12,6 +13,7 @@ import marram
 from marram.api.memo import claims as memo_claims
 from marram.api.recipes.coroutines import done
 from tests.api.client.faces import APART, FACES, Blocking, opened
+from tests.api.memo.stored import without_records
 
 
 @pytest.fixture(scope="module", params=[*FACES, "EtcdDB", "PostgresDB", APART])
@@ -55,7 +57,7 @@ def test_each_order_of_a_dict_has_its_result_and_forget_deletes_them_all(db):
     db.put(of_release_0_4, b"[]")
     assert columns({"a": 1, "b": 2}) == [["a", "b"], []]
     assert [columns.forget({"b": 2, "a": 1}) for _ in range(2)] == [True, False]
-    assert sorted(db.keys()) == sorted([columns.key(a=1, b=2), columns.key(b=2, a=1)])
+    assert without_records(db.keys()) == sorted([columns.key(a=1, b=2), columns.key(b=2, a=1)])
 
 
 def test_forget_all_deletes_all_versions_and_closures_of_one_function(db, monkeypatch):
@@ -72,7 +74,7 @@ def test_forget_all_deletes_all_versions_and_closures_of_one_function(db, monkey
     for other in others:
         other(1)
     assert [times(5).forget_all() for _ in range(2)] == [9, 0]
-    assert sorted(db.keys()) == sorted(other.key(1) for other in others)
+    assert without_records(db.keys()) == sorted(other.key(1) for other in others)
 
 
 def test_forget_all_deletes_more_than_one_commit_of_etcd_takes(db):
@@ -114,8 +116,36 @@ def test_a_caller_waits_for_two_others_and_then_computes_without_storing(db, mon
 
 def test_a_result_that_would_lose_data_is_refused_and_leaves_no_claim(db):
     with pytest.raises(marram.InvalidType, match="both become"):
-        memoized(db, lambda: {7: 1, "7": 2})()
+        memoized(db, lambda: {7: 1, "7": 2}, value="json")()
     assert db.count() == 0
+
+
+def test_other_code_under_a_name_gets_one_warning_until_all_is_forgotten(db):
+    assert memoized(db, lambda number: 1)(0) == memoized(db, lambda number: 1)(0) == 1
+    edited = memoized(db, lambda number: 2)
+    with pytest.warns(RuntimeWarning, match="edited.*version=.*name=.*track_code=") as warned:
+        assert [edited(0), edited(0), memoized(db, lambda number: 2)(0)] == [1, 1, 1]
+    assert len(warned) == 1
+    assert (edited.forget_all(), db.count(), edited(0)) == (1, 0, 2)
+    with pytest.warns(RuntimeWarning, match="edited"):
+        memoized(db, lambda number: 1)(0)
+
+
+def test_a_caller_that_waits_for_long_logs_that_once(db, monkeypatch, caplog):
+    async def owner_goes_on(results, key, at):
+        logged.append(len([each for each in caplog.records if each.name == "marram.memo"]))
+        if len(logged) == 3:
+            await done(results._db.delete(key + b"/claim"))
+
+    logged = []
+    monkeypatch.setattr(memo_claims.Results, "_wait", owner_goes_on)
+    monkeypatch.setattr(memo_claims, "countdown", lambda seconds: lambda: seconds - 2 * len(logged))
+    function = memoized(db, abs)
+    db.put(function.key(-1) + b"/claim", b"another process", ttl=1000)
+    assert (function(-1), logged) == (1, [0, 1, 1])
+    assert re.search(
+        r"waited 2 s .* marram-memo/f/0/.* died, for (9\d\d|100\d) s more", caplog.text
+    )
 
 
 # -- a plain decorator around `async def` ----------------------------------------------------------

@@ -22,6 +22,7 @@ import marram
 from marram.api.memo.claims import _claim
 from marram.api.recipes.coroutines import done
 from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, opened
+from tests.api.memo.stored import without_records
 from tests.server.serving import DEADLINE_S
 
 
@@ -623,8 +624,8 @@ def test_a_result_that_other_code_has_kept_is_computed_again(db):
         return User("ada", 36)
 
     assert remembered(db, old)() == "ada"
-    found = remembered(db, new)
-    assert found() == User("ada", 36)
+    with pytest.warns(RuntimeWarning, match="other code's results"):
+        assert remembered(db, new)() == User("ada", 36)
     assert remembered(db, new)() == User("ada", 36)
 
 
@@ -681,6 +682,7 @@ def test_arguments_that_differ_have_keys_that_differ(tmp_path):
             {1: 1},
             {"1": 1},
             User("1"),
+            User,
             day,
             str(day),
             Colour.RED,
@@ -698,7 +700,7 @@ def test_arguments_that_differ_have_keys_that_differ(tmp_path):
         assert function.key({"a", "b"}) == function.key({"b", "a"})
         assert function.key(a=1, b=2, log=print) == function.key(a=1, b=2) != function.key(b=2, a=1)
         assert function.key({"a": 1, "b": 2}) != function.key({"b": 2, "a": 1})
-        for value in (object(), User):
+        for value in (object(), threading.Lock()):
             with pytest.raises(marram.InvalidType, match="ignore="):
                 function(value)
 
@@ -717,7 +719,7 @@ def test_functions_that_are_made_alike_differ_by_what_is_around_them(tmp_path):
             return product
 
         assert [times(factor)(7) for factor in (2, 3, 2)] == [14, 21, 14]
-        assert len(db) == 2
+        assert len(without_records(db)) == 2
 
 
 def test_what_cannot_be_remembered_is_refused_when_it_is_decorated(tmp_path):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from contextlib import closing
+from datetime import date
 
 import pytest
 
@@ -194,22 +195,62 @@ def test_a_first_guess_is_shown_a_typed_view(db):
         ("setdefault", "a", []),
         ("scan", "a"),
     ):
-        with pytest.raises(marram.InvalidType, match=r'db\.typed\(str, "json"'):
+        with pytest.raises(marram.InvalidType, match=r'db\.dict\("users"\)'):
             getattr(db, name)(*args)
 
 
 def test_a_first_guess_with_brackets_is_shown_the_way(tmp_path):
     with marram.open(tmp_path) as db:
-        with pytest.raises(marram.InvalidType, match=r"key\.encode\(\), or .* db\.typed\("):
+        with pytest.raises(marram.InvalidType, match=r"key\.encode\(\), or .* db\.dict\("):
             db["a"] = {"b": 1}
-        with pytest.raises(marram.InvalidArgument, match=r"db\.typed\("):
+        with pytest.raises(marram.InvalidArgument, match=r"db\.dict\("):
             db.update(a=1)
 
     async def main():
         async with marram.open_async(tmp_path) as db:
-            with pytest.raises(marram.InvalidType, match=r"put\(\).*db\.typed\("):
+            with pytest.raises(marram.InvalidType, match=r"put\(\).*db\.dict\("):
                 db["a"] = {"b": 1}
             with pytest.raises(marram.InvalidType, match=r"contains\(\)$"):
                 assert "a" in db.typed(str, "json")
 
     asyncio.run(main())
+
+
+# -- dict() ----------------------------------------------------------------------------------------
+
+
+def test_a_dict_is_the_view_of_its_name_in_the_format_auto(db):
+    users = db.dict("users")
+    users = Blocking(db._loop, users) if isinstance(db, Blocking) else users
+    ada = {"born": date(1815, 12, 10), "tags": {"maths"}, 1: (2, 3)}
+    users.put_many({"ada": ada, "bob": {"visits": 1}})
+    view(db, "users2/").put("cy", 1)
+    assert users.get("ada") == ada
+    assert list(users.scan()) == [("ada", ada), ("bob", {"visits": 1})]
+    assert db.get(b"users/bob") == b'{"visits":1}'
+    assert [users.increment("cy"), users.increment("cy", 0.5)] == [1, 1.5]
+
+
+def test_a_dict_cannot_have_the_keys_of_another_or_marrams_own(tmp_path):
+    with marram.open(tmp_path) as db:
+        for name in ("", "a/b", "users/", b"users", "marram-locks", "marram-memo", "marram-queues"):
+            with pytest.raises(marram.InvalidArgument, match="name"):
+                db.dict(name)
+
+
+def test_update_refuses_a_function_that_changes_the_value_and_returns_a_part(tmp_path):
+    with marram.open(tmp_path) as db:
+        users, ada = db.dict("users"), {"token": "t", "cart": {"tea": 1}, "log": [1, 2]}
+        users["ada"] = ada
+        for function in (
+            lambda user: user.pop("token"),
+            lambda user: user.pop("cart"),
+            lambda user: user["log"].pop(),
+            lambda user: user.setdefault("tags", []),
+        ):
+            with pytest.raises(marram.InvalidArgument, match="would replace all of it"):
+                users.update("ada", function)
+        assert users["ada"] == ada
+        assert users.update("ada", lambda user: user["log"]) == [1, 2]
+        assert users.update("ada", lambda log: log.append(3) or log[-2:]) == [2, 3]
+        assert users.update("ada", sum) == users["ada"] == 5

@@ -7,6 +7,7 @@ import collections
 import datetime
 import decimal
 import enum
+import json
 import logging
 import math
 import operator
@@ -17,12 +18,14 @@ import re
 import subprocess
 import sys
 import threading
+import types
 import typing
 import warnings
 from dataclasses import InitVar, dataclass
 from functools import cached_property, lru_cache, partial, update_wrapper, wraps
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
 
 import msgspec
 import numpy as np
@@ -30,6 +33,7 @@ import pydantic
 import pytest
 
 import marram
+from tests.api.memo.stored import without_records
 from tests.depth import SEED, deep
 
 
@@ -87,6 +91,9 @@ class Client:
     @classmethod
     def kind(cls) -> str:
         return cls.__name__
+
+
+A_CLIENT = Client()
 
 
 class OtherClient(Client):
@@ -209,7 +216,7 @@ def test_each_function_of_a_factory_has_its_own_results(db):
         return ask
 
     assert [make(model)("tea") for model in "aba"] == ["a", "b", "a"]
-    assert len(db) == 2
+    assert len(without_records(db)) == 2
 
 
 def test_each_coroutine_function_of_a_factory_has_its_own_results(tmp_path):
@@ -224,7 +231,7 @@ def test_each_coroutine_function_of_a_factory_has_its_own_results(tmp_path):
                 return ask
 
             assert [await make([model])("tea") for model in "aba"] == ["a", "b", "a"]
-            assert await db.count() == 2
+            assert len(without_records([key async for key, _ in db.scan()])) == 2
 
     asyncio.run(main())
 
@@ -249,7 +256,7 @@ def test_a_decorators_settings_count_wherever_it_keeps_them(db):
         db.clear()
         functions = [decorator(identity, factor) for factor in (2, 3, 2)]
         assert [db.memoize(name=decorator.__name__)(each)(1) for each in functions] == [2, 3, 2]
-        assert len(db) == 2
+        assert len(without_records(db)) == 2
         assert len({db.memoize()(closed_over(each)).key() for each in functions}) == 2
     ignoring = db.memoize(ignore=("factor", "client"))(Scaled(identity, 2))
     with pytest.warns(RuntimeWarning, match="by its decorators"):
@@ -321,7 +328,7 @@ def adder_of(number):
 def test_a_bound_class_from_a_factory_gets_one_warning(db):
     for function, name in (
         (closed_over(tax_of(7)), "value"),
-        (closed_over(pydantic.create_model("Answer", text=str)), "value"),
+        (closed_over(type("Marker", (), {})), "value"),
         (closed_over({"tax": tax_of(7)()}), "value.tax"),
         (holding(tax_of(7))(identity), "value"),
         (tax_of(7).on, "cls"),
@@ -401,7 +408,7 @@ def test_local_helpers_of_one_name_count_by_their_code(db):
         return ask
 
     assert [make(is_loud)("Tea") for is_loud in (True, False, True)] == ["TEA", "tea", "TEA"]
-    assert len(db) == 2
+    assert len(without_records(db)) == 2
 
 
 def test_a_counter_of_calls_does_not_defeat_the_cache(db):
@@ -522,10 +529,19 @@ def test_an_argument_without_a_key_is_refused_with_the_ways_out(db):
     for value in (
         Client(),
         [Client()],
-        Client,
-        Struct,
-        identity,
         loop,
+        closed_over(Client()),
+        closed_over({"lock": threading.Lock()}),
+        holding(Client())(identity),
+        partial(identity, Client()),
+        Client().ask,
+        lambda: A_CLIENT,
+        object(),
+        logging.getLogger(),
+        db,
+        db.get,
+        db.dict("users"),
+        db.queue("mails"),
         Model(content=Client()),
         with_private(Client()),
         np.array([None]),
@@ -535,6 +551,97 @@ def test_an_argument_without_a_key_is_refused_with_the_ways_out(db):
     ):
         with pytest.raises(marram.InvalidType, match=r"argument value.*key=.*ignore="):
             ask(value)
+
+
+def test_an_argument_also_counts_by_what_a_program_varies_between_calls(db):
+    def keys():
+        script = {}
+        exec("above = lambda numbers: [n for n in numbers if n > limit]", script)  # noqa: S102
+        for script["limit"] in (1, 2):
+            yield ask.key(script["above"])
+        yield from map(ask.key, (collections.defaultdict(int), collections.defaultdict(list)))
+        yield from map(ask.key, (collections.deque(), collections.deque(maxlen=1)))
+        yield from map(ask.key, (closed_over(1), closed_over(2), json.loads, np.mean, np.median))
+        yield from map(ask.key, (lambda x=object(): 1, lambda x=object(): 2, ask, lru_cache(abs)))  # noqa: B008
+
+    ask = db.memoize()(identity)
+    assert [*keys()] == [*keys()]
+    assert len({*keys()}) == len([*keys()])
+    db.memoize(ignore=("value.value",))(identity).key(closed_over(Client()))
+
+
+def test_times_of_pandas_are_arguments(db):
+    pd = pytest.importorskip("pandas")
+    times = [pd.Timestamp(1), pd.Timestamp(2), pd.Timestamp(1, tz="UTC"), pd.Timedelta(1)]
+    assert len({*map(db.memoize()(identity).key, times)}) == len(times)
+
+
+CELLS = [
+    "class Model(enum.Enum): BEST = 'large-1'",
+    "class Model(enum.Enum): BEST = 'large-2'",
+    "class Model(enum.Enum): BEST = ('large', {'a': 1, 'b': 2})",
+    "class Model(enum.Enum): BEST = ('large', {'b': 2, 'a': 1})",
+    "class Model(enum.Enum): BEST = object()",
+    "class Model(pydantic.BaseModel): text: str",
+    "class Model(pydantic.BaseModel): text: int",
+    "class Model(pydantic.BaseModel): words: int",
+    "class Model(pydantic.BaseModel): words: int = 1",
+    "class Model(pydantic.BaseModel): words: int = pydantic.Field(1, description='a')",
+    "class Model(pydantic.BaseModel): words: int = pydantic.Field(1, gt=0)",
+    "class Model(msgspec.Struct): size: int = 1",
+    "class Model(msgspec.Struct): size: int = 2",
+    "class Model(typing.TypedDict): size: int",
+    "class Model(typing.TypedDict, total=False): size: int",
+    "Model = collections.namedtuple('Model', 'a')",
+    "Model = collections.namedtuple('Model', 'b')",
+    "@dataclass\nclass Model: part: 'list[Model] | None' = None",
+    "class Part(typing.NamedTuple): a: int\n@dataclass\nclass Model: part: list[Part]",
+    "class Part(typing.NamedTuple): b: int\n@dataclass\nclass Model: part: list[Part]",
+]
+
+
+def test_an_edited_class_or_member_has_another_key_and_one_that_ran_again_the_same(db, monkeypatch):
+    notebook = types.ModuleType("notebook")
+    monkeypatch.setitem(sys.modules, "notebook", notebook)
+
+    def run(cell):
+        imports = "import collections, enum, msgspec, pydantic, typing; from dataclasses import *"
+        exec(compile(f"{imports}\n{cell}", "cell", "exec", dont_inherit=True), vars(notebook))  # noqa: S102
+        return [notebook.Model, *getattr(notebook.Model, "__members__", {}).values()]
+
+    def keys(values):
+        ask = db.memoize()(identity)
+        return [*map(ask.key, values), *(db.memoize()(closed_over(each)).key() for each in values)]
+
+    found = []
+    for cell in CELLS:
+        older = run(cell)
+        found += keys(older)
+        assert keys(run(cell)) == keys(older), cell
+    assert len(set(found)) == len(found)
+
+
+def test_an_enum_whose_values_refer_to_it_has_a_key(db):
+    class Step(enum.Enum):
+        FIRST = (lambda: Step.SECOND,)
+        SECOND = (lambda: Step.FIRST, 2)
+
+    with pytest.warns(RuntimeWarning, match="factory"):
+        assert len({*map(db.memoize()(identity).key, (Step, *Step))}) == 3
+
+
+def test_forget_of_a_method_refuses_arguments_that_lack_the_object(db):
+    class Shop:
+        @db.memoize(ignore=("self",))
+        def price(self, article="tea") -> str:
+            return article
+
+    shop = type("Branch", (Shop,), {})()
+    for first in (shop, Shop, None):
+        assert shop.price() == "tea"
+        with pytest.raises(marram.InvalidType, match=r"Shop\.price\.forget\(self, 'milk'\)"):
+            shop.price.forget("milk")
+        assert Shop.price.forget(first)
 
 
 def test_an_array_has_the_same_key_in_any_layout(db):
@@ -560,7 +667,7 @@ def test_key_replaces_the_arguments_and_self_but_nothing_else(db):
             return self.model
 
     assert [Shop(model).price(Client()) for model in "aba"] == ["a", "b", "a"]
-    assert len(db) == 2
+    assert len(without_records(db)) == 2
     memoize = db.memoize(name="f", key=len)
     assert memoize(Client().ask).key("ab") == memoize(OtherClient().ask).key("cd")
     functions = [closed_over(1), closed_over(2), lambda prompt, n=1: n, lambda prompt, n=2: n]
@@ -614,8 +721,8 @@ def test_ordinary_return_annotations_work_or_name_the_way_out(db):
         assert repr(returning(annotation)(result)) == repr(stored)
         with pytest.raises(marram.InvalidType, match="does not fit"):
             returning(annotation)(wrong)
-    with pytest.raises(marram.InvalidType, match='value="plain"'):
-        returning(dict[int, str])
+    with pytest.raises(marram.InvalidType, match='value="auto"'):
+        returning(dict[float, str])
 
 
 def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
@@ -631,7 +738,7 @@ def test_arguments_that_a_decorator_changes_are_keyed_as_given(db):
 
     memoized = db.memoize()(connected(ask))
     assert [memoized("a"), memoized("b"), memoized(prompt="c"), memoized("a")] == [*"abca"]
-    assert len(db) == 3
+    assert len(without_records(db)) == 3
     with pytest.raises(marram.InvalidType, match=r"the decorator test_\w+ changes"):
         db.memoize(ignore=("connection",))(connected(ask))("a")
     with pytest.raises(TypeError, match="missing"):
@@ -747,6 +854,23 @@ def different_values():
         *(np.zeros(1, [("a", "i4")]), np.zeros(1, [("b", "i4")])),
         *(pydantic.SecretStr("a"), pydantic.SecretStr("b"), pydantic.SecretBytes(b"a")),
         *(pydantic.HttpUrl("http://a.example"), pydantic.HttpUrl("http://b.example")),
+        *(
+            collections.Counter("a"),
+            collections.OrderedDict(a=1),
+            collections.defaultdict(int, a=1),
+        ),
+        *(range(1), range(2), 1j, re.compile("a"), ZoneInfo("UTC"), bytearray(b"1"), math, os),
+        *(
+            Box,
+            Pair,
+            Client,
+            list[Box],
+            list[Pair],
+            Box | None,
+            typing.Literal[1],
+            math.sin,
+            identity,
+        ),
         *(Model(), Model(content=None), Model(a=1, b=2), Model(b=2, a=1), Pair(1), (1, 0)),
     ]
 
@@ -867,7 +991,7 @@ def keys_that_left_nothing_out(db):
         def redefined(number):
             return redefined(number - 1)
 
-    arguments = ([1.5, b"a"], {"a": {1, 2}}, Colour.RED, Box((None,)), datetime.date(2026, 1, 2))
+    arguments = ([1.5, b"a"], {"a": {1, 2}}, Box((None,)), datetime.date(2026, 1, 2))
     return [
         memoize(identity).key(arguments),
         memoize(with_any).key(option=1),
@@ -890,7 +1014,7 @@ def keys_that_left_nothing_out(db):
 
 # They depend on the name of this module.
 DIGESTS_OF_0_4 = """
-756f57974695a08c3c994500176b2b10 4fb6a83cd8484d8d15412e07dda81b97
+722c447a864e447d9b7d662a89fdb445 4fb6a83cd8484d8d15412e07dda81b97
 655f7ada8b42ff35870aaccb0d2cee53 9eafd10c9c58ca735043b840fb4d4f68
 734bfd5ac6f0ddfe59590c93aeabeafc 734bfd5ac6f0ddfe59590c93aeabeafc
 d73075cfbd2e5c3a98b1a42581d567c5 734bfd5ac6f0ddfe59590c93aeabeafc

@@ -1,10 +1,14 @@
 """memoize(): a cache of a function's results, on any handle.
 
-memoize.py   the decorator
-claims.py    computes each result once
-keys.py      the key of a call
-identity.py  what all keys of a function have in common
-bound.py     the values that are bound into a function, such as its closure
-forms.py     the canonical form of a value, which keys are hashed from
-layers.py    the decorators, partials and methods around a function
+memoize.py    the decorator
+claims.py     computes each result once
+record.py     warns of results that other code has stored
+code.py       the hash of a function's code
+keys.py       the key of a call
+arguments.py  the forms of its arguments
+identity.py   what all keys of a function have in common
+bound.py      the values that are bound into a function, such as its closure
+forms.py      the canonical form of a value, which keys are hashed from
+classes.py    the form of a class or an annotation
+layers.py     the decorators, partials and methods around a function
 """

@@ -1,11 +1,13 @@
 """The values that are bound into a function, and their forms.
 
 Bound are the closure of each layer (layers.py), the arguments of a partial, the `self` or
-`cls` of a method, a callable object, and a decorator's defaults or attributes. Such a value has the
-form of an argument (forms.py), or one of these:
+`cls` of a method, a callable object, and a decorator's defaults or attributes. Such a value has one
+of the forms in forms.py, or one of these:
 
     a function                  its name, defaults and bound values; if local, also its code
-    a class, a module           its name; with a warning if the class is from a factory
+    a class, list[Page] ...     its name and fields (classes.py); with a warning if it is from a
+                                factory, and has more than fields
+    a module                    its name
     a view, collection, queue   its prefix, key or name
     a pattern, a deque ...      what the tables below say
     a handle, logger or lock    does not count; nor does a list or set that is only added to
@@ -15,7 +17,7 @@ form of an argument (forms.py), or one of these:
 Such an object is not refused, because most programs have only one client or connection. Nor is it
 taken apart: its sockets and timestamps would give each process keys of its own.
 
-Not here: when the values are read (identity.py).
+Not here: when the values are read (identity.py), and which can be arguments (arguments.py).
 Threading: each object by one thread at a time.
 """
 
@@ -26,15 +28,27 @@ import inspect
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain, pairwise, repeat
 from types import CellType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_args, get_origin
 
+from marram.api.codecs.declared import has_fields
 from marram.api.codecs.plain_classes import name_of
-from marram.api.memo.forms import NOTHING, Form, Forms, is_from_factory, json_of, package_of
+from marram.api.memo.classes import annotation_form, fields_form
+from marram.api.memo.forms import (
+    NOTHING,
+    Form,
+    Forms,
+    digest_of,
+    has_only_fields,
+    is_from_factory,
+    json_of,
+    package_of,
+)
 from marram.api.memo.layers import is_wrapper, layers_of, signature_of
 from marram.api.recipes.warning import warn
+from marram.errors import InvalidType
 
 # These tables name a class by its package and its own name, so that none has to be imported.
 _LOCKS: Final = ("Barrier", "Condition", "Event", "Lock", "RLock", "Semaphore")
@@ -59,6 +73,8 @@ _BY_ATTRIBUTES: Final = {
     ("marram", "TypedBase"): ("_prefix",),
     ("numpy", "dtype"): ("descr",),
     ("numpy", "ufunc"): ("__name__",),
+    ("pandas", "Timedelta"): ("asm8",),
+    ("pandas", "Timestamp"): ("asm8", "tzinfo"),
     ("re", "Pattern"): ("pattern", "flags"),
     ("zoneinfo", "ZoneInfo"): ("key",),
 }
@@ -245,6 +261,8 @@ class BoundForms(Forms):
         try:
             form = self.of(value, path)
             json_of(form)  # raises for an int that has too many digits for str()
+        except InvalidType:  # the refusal of an argument
+            raise
         except Exception:  # it contains itself, or is a proxy that is not bound yet
             form = self._unknown(value, path)
         finally:
@@ -254,9 +272,12 @@ class BoundForms(Forms):
     def _other(self, value: Any, path: str) -> Form:
         kind = type(value)
         if issubclass(kind, type):
-            if is_from_factory(value):
+            if is_from_factory(value) and not (has_fields(value) and has_only_fields(value)):
                 self._from_factory(value, path)
-            return ["class", name_of(value)]
+            return ["class", name_of(value), *self._fields_of(value)]
+        if package_of(kind) in ("types", "typing") and (origin := get_origin(value)) is not None:
+            name = self.of(origin, path) if isinstance(origin, type) else annotation_form(origin)
+            return ["alias", name, *(self.of(part, path) for part in get_args(value))]
         if kind in _BY_ITEMS:
             return [name_of(kind), self.of(_BY_ITEMS[kind](value), path)]
         for base in kind.__mro__:
@@ -273,6 +294,17 @@ class BoundForms(Forms):
         ):
             return self._function(value, path)
         return self._unknown(value, path)
+
+    def _fields_of(self, kind: type) -> tuple[Form, ...]:
+        return _hash_of_fields(kind)
+
+    def _if_it_has_a_key(self, value: object, path: str) -> list[Form]:
+        if type(value) is int or type(value) is str:  # HOT: the values of most enums
+            return [value]
+        forms = _SettingForms(self._ignored)
+        forms._functions = self._functions
+        form = forms._read(Bound(path, CellType(value)), path)
+        return [] if forms._doubts else [form, *forms.orders]
 
     def _from_factory(self, kind: type, path: str) -> None:
         self._doubts[path] = f"all classes from one factory have the name {name_of(kind)}"
@@ -336,6 +368,21 @@ class BoundForms(Forms):
         return layer is own or (
             type(layer) is type(own) is FunctionType and layer.__code__ is own.__code__
         )
+
+
+class _SettingForms(BoundForms):
+    """Makes the forms of an enum's values and a field's default, which may refer to their class."""
+
+    def _fields_of(self, kind: type) -> tuple[Form, ...]:
+        return ()
+
+
+@lru_cache(maxsize=256)
+def _hash_of_fields(kind: type) -> tuple[Form, ...]:
+    """Return the hash of a class's fields; nothing if it has none."""
+    forms = _SettingForms(frozenset())
+    fields = fields_form(kind, lambda value: forms._if_it_has_a_key(value, ""))
+    return (digest_of(json_of(fields)),) if fields else ()
 
 
 def _defaults_of(layer: Any, counted: Mapping[str, Any]) -> Iterator[Bound]:

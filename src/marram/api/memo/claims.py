@@ -9,10 +9,12 @@ the claim and wait. The claim is a lease: if its owner dies, a waiter takes over
 * Exceptions are not cached. An exception reaches its caller, and a waiter takes over.
 * A caller waits for at most two others. If a third has the claim, the function probably keeps
   failing. The caller then computes for itself, and stores nothing.
+* A caller that has waited for two seconds logs that, once.
 * If the store is too full for a claim, each caller computes for itself, too.
 * Forgetting a result deletes its claim, so a computation in flight is not stored.
 * The caller that computes a result gets it decoded from its bytes, just as later callers do. A
   stored result that cannot be decoded was written by other code, and is computed again.
+* A result that "auto" refuses is converted to JSON if that takes it, as releases up to 0.5 did.
 
 Not here: which key a call has (keys.py).
 Threading: any thread, task or process. For a task, a blocking handle is called on worker threads.
@@ -20,20 +22,39 @@ Threading: any thread, task or process. For a task, a blocking handle is called 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from itertools import count
 from typing import Any, Final, NamedTuple, TypeVar
 
-from marram.api.codecs.values import REFUSALS, Codec, decoded, decoded_many, encoded
+from marram.api.codecs.values import (
+    REFUSALS,
+    Codec,
+    KindCodec,
+    decoded,
+    decoded_many,
+    encoded,
+    value_codec,
+)
 from marram.api.handles.conditional import Outcome, Values
 from marram.api.handles.operations import Operations
 from marram.api.handles.writes import ttl_ms_of
-from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, changed, done, finished, rows
+from marram.api.memo.layers import without_loop
+from marram.api.memo.record import Record
+from marram.api.recipes.coroutines import (
+    AnyHandle,
+    AnyTransaction,
+    changed,
+    countdown,
+    done,
+    finished,
+    rows,
+)
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.retry import run
-from marram.errors import CrossSlot, Error, InvalidArgument, ServerError, StoreFull
+from marram.errors import CrossSlot, Error, InvalidArgument, InvalidType, ServerError, StoreFull
 from marram.foundation.arguments import LOCK_WAIT_S
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import Position
@@ -43,11 +64,16 @@ from marram.foundation.knobs import knob
 
 R = TypeVar("R")
 
+_logger = logging.getLogger("marram.memo")
+
+_JSON: Final = value_codec("json")
 _CLAIM: Final = b"/claim"
 _SHORT_BYTES: Final = 256
 _FOR_EVER: Final = 2**62
 _OWNERS_MAX: Final = 2  # how many other callers one waits for
 _POLL_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
+_SILENT_S: Final = 2.0  # how long a caller waits before it logs that
+_WAIT_S: Final = 1.0  # the longest wait for a change, so that the log is on time
 _PAGE_KEYS: Final = knob("memo.claims.page_keys", 1000)
 
 _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
@@ -69,36 +95,60 @@ class Results:
         self,
         db: AnyHandle,
         function: Callable[..., Any],
+        record: Record,
         values: Codec[Any],
         ttl_s: float | None,
         hold_s: float,
         *,
         for_tasks: bool,
     ) -> None:
-        """function: for tasks it may return an awaitable; for threads it must not."""
+        self.record = record
         self._db = db
         self._function = function
         self._values = values
         self._ttl = ttl_s
         self._hold = hold_s
+        self._for_tasks = for_tasks
         # A task must not block its event loop, so calls on a blocking handle run on a thread.
         self._uses_thread = for_tasks and not db._is_async
 
-    def call(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> Any:
-        """answer() for threads. HOT: it needs no coroutine unless callers meet."""
-        stored = db.get(key)
-        if stored is not None:
-            try:
-                return self._decoded(stored, key)
-            except WrongType:
-                pass
-        elif (made := self._compute_at_once(db, key, args, kwargs)) is not None:
-            return self._decoded(made, key)
+    def read(self, key: bytes, stored: bytes, args: Any, kwargs: Any) -> Any:
+        """answer() for a thread that has found a result."""
+        try:
+            return self._decoded(stored, key)
+        except WrongType:
+            pass
         return finished(self._answer(key, stored, args, kwargs))
+
+    def compute(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> Any:
+        """answer() for a thread that has found none. It takes two commits unless callers meet."""
+        claim, owner = key + _CLAIM, _owner_ids.new()
+        try:
+            if _claim_at_once(db, key, owner, self._hold):
+                with _Computing(self, key, owner):
+                    made = without_loop(self._function, self._function(*args, **kwargs))
+                    result = self._encoded(made)
+                    try:
+                        _commit(db, {claim: owner}, {key: result, claim: None}, self._ttl)
+                    except (StoreFull, InvalidArgument):  # there is no room, or it is too long
+                        db.compare_and_set(claim, owner, None)
+                return self._decoded(result, key)
+        except BaseException:  # also if the claim was interrupted: it may have committed
+            with suppress(Error):
+                db.compare_and_set(claim, owner, None)
+            raise
+        return finished(self._answer(key, None, args, kwargs))
 
     async def answer(self, key: bytes, args: Any, kwargs: Any) -> Any:
         """Return the result of a call: the stored one, another caller's, or one computed here."""
-        return await self._answer(key, await self._do(_get, key), args, kwargs)
+        result = await self._answer(key, await self._do(_get, key), args, kwargs)
+        if not self.record.is_checked:
+            await self.check_record()
+        return result
+
+    async def check_record(self) -> None:
+        """Warn if other code has had this function's name and version first."""
+        self.record.check(await self._do(self.record.first))
 
     async def forget(self, key: bytes) -> bool:
         """Delete a result and its claim; return whether there was a result."""
@@ -135,32 +185,21 @@ class Results:
                 pass
         return decoded(self._values, result, key)
 
-    def _compute_at_once(self, db: Operations, key: bytes, args: Any, kwargs: Any) -> bytes | None:
-        """Claim, compute and store a result, with two commits; None if the claim is refused."""
-        claim, owner = key + _CLAIM, _owner_ids.new()
+    def _encoded(self, made: object) -> bytes:
         try:
-            try:
-                if not _commit(db, {key: None, claim: None}, {claim: owner}, self._hold):
-                    return None
-            except (StoreFull, ServerError):  # a server of release 0.2 lacks the command
-                return None
-            with _Computing(self, key, owner):
-                result = encoded(self._values, self._function(*args, **kwargs), "result")
-                try:
-                    _commit(db, {claim: owner}, {key: result, claim: None}, self._ttl)
-                except (StoreFull, InvalidArgument):  # there is no room for it, or it is too long
-                    db.compare_and_set(claim, owner, None)
-        except BaseException:  # also if the claim was interrupted: it may have committed
-            with suppress(Error):
-                db.compare_and_set(claim, owner, None)
+            return encoded(self._values, made, "result")
+        except InvalidType:
+            if isinstance(self._values, KindCodec) and self._values.kind == "auto":
+                with suppress(InvalidType):
+                    return encoded(_JSON, made, "result")
             raise
-        return result
 
     async def _result(
         self, key: bytes, result: bytes | None, args: Any, kwargs: Any
     ) -> tuple[bytes, bool]:
         """Return the encoded result, and whether this call computed it. result: the stored one."""
         others: set[bytes] = set()
+        silence_left, is_logged = countdown(_SILENT_S), False
         while result is None:
             owner = _owner_ids.new()
             try:
@@ -183,6 +222,9 @@ class Results:
                 others.add(found.owner)
                 if len(others) > _OWNERS_MAX:
                     return await self._encoded_result(args, kwargs), True
+                if not is_logged and silence_left() <= 0:
+                    is_logged = True
+                    await self._do(_log_wait, key)
                 await self._wait(key, found.at)
                 result = await self._do(_get, key)
         return result, False
@@ -197,7 +239,9 @@ class Results:
         return result
 
     async def _encoded_result(self, args: Any, kwargs: Any) -> bytes:
-        return encoded(self._values, await done(self._function(*args, **kwargs)), "result")
+        made = self._function(*args, **kwargs)
+        made = await done(made) if self._for_tasks else without_loop(self._function, made)
+        return self._encoded(made)
 
     async def _wait(self, key: bytes, at: Position | None) -> None:
         if self._uses_thread:
@@ -205,7 +249,7 @@ class Results:
 
             await asyncio.sleep(_POLL_S)
         else:
-            await changed(self._db, key, at, self._hold / 3)
+            await changed(self._db, key, at, min(self._hold / 3, _WAIT_S))
 
     def _do(self, work: Callable[..., Awaitable[R]], *args: Any) -> Awaitable[R]:
         return self._do_on_thread(work, *args) if self._uses_thread else work(self._db, *args)
@@ -262,6 +306,15 @@ _owner_ids: Final = _OwnerIds()
 in_child(_owner_ids.reset)
 
 
+def _claim_at_once(db: Operations, key: bytes, owner: bytes, hold_s: float) -> bool:
+    """Claim a result with one commit; return False if that is refused."""
+    claim = key + _CLAIM
+    try:
+        return _commit(db, {key: None, claim: None}, {claim: owner}, hold_s).committed
+    except (StoreFull, ServerError):  # a server of release 0.2 lacks the command
+        return False
+
+
 def _commit(db: Operations, expected: Values, writes: Values, ttl: float | None) -> Outcome:
     """commit_if(), with a time to live for the keys that it puts."""
     return db._commit_if(expected, writes, None, ttl_ms_of(ttl), LOCK_WAIT_S, None)
@@ -294,6 +347,18 @@ async def _claim(db: AnyHandle, key: bytes, owner: bytes, hold_s: float) -> _Cla
 
     outcome: _ClaimOutcome = await run(db, work, _FOR_EVER)
     return outcome
+
+
+async def _log_wait(db: AnyHandle, key: bytes) -> None:
+    with suppress(Error):  # the claim may have ended just now
+        if (left_s := await done(db.ttl(key + _CLAIM))) is not None:
+            _logger.warning(
+                "memoize() has waited %.0f s for another caller that computes %s. It waits until "
+                "that has finished or, if its process has died, for %.0f s more",
+                _SILENT_S,
+                key.decode(),
+                left_s,
+            )
 
 
 async def _store_result(

@@ -6,7 +6,7 @@ memoize() hashes these forms into its keys, so the form of a value must never ch
     float bytes                 [type, hex]
     list tuple                  [type, the items]
     set frozenset dict          [type, the items, sorted]; the order of a dict is recorded apart
-    an enum                     [type, the member's name]
+    an enum                     [type, the member's name, and its value if that has a form]
     a date, Decimal, Path ...   [type, its repr()], where that describes it fully
     a dataclass                 [type, [[name, form], ...]] of its fields and other attributes
     a named tuple, a struct     the same, of its fields
@@ -14,13 +14,14 @@ memoize() hashes these forms into its keys, so the form of a value must never ch
     a secret of pydantic        [type, the form of the secret]
     a numpy array or scalar     [type, dtype, shape, a hash of the elements in C order]
 
-Other values have no form. Neither repr() nor a model's JSON would do for them: both abbreviate, so
-different arrays, and different secrets, have the same text.
+bound.py has the forms of functions, classes and some more types. Other values have none. Neither
+repr() nor a model's JSON would do for them: both abbreviate, so different arrays, and different
+secrets, have the same text.
 
 A class counts by its name, which the classes from one factory share. An object of such a class has
 a form all the same, but it is reported if the class has more than fields.
 
-Not here: what becomes of a value without a form (keys.py, identity.py).
+Not here: what becomes of a value without a form (bound.py, arguments.py).
 Threading: each object by one thread at a time.
 """
 
@@ -37,6 +38,7 @@ from hashlib import blake2b
 from types import FunctionType
 from typing import Any, Final, TypeAlias
 
+from marram.api.codecs.declared import is_named_tuple, newest
 from marram.api.codecs.plain_classes import name_of
 
 Form: TypeAlias = "bool | int | str | list[Form] | None"
@@ -73,17 +75,18 @@ def package_of(kind: type) -> str:
 
 
 def is_from_factory(kind: type) -> bool:
-    """Return whether a class cannot be found by its name, so that others may have that name."""
+    """Return whether neither a class nor a newer definition of it can be found by its name."""
     if not kind.__flags__ & _HEAP_TYPE:
         return False
     found: object = sys.modules.get(kind.__module__)
     name, bracket, _ = kind.__qualname__.partition("[")  # pydantic makes a subclass for Page[int]
     for part in name.split("."):
         found = getattr(found, part, None)
-    return found is not (kind.__base__ if bracket else kind)
+    named = kind.__base__ if bracket and kind.__base__ else kind
+    return found is not named and found is not newest(named)
 
 
-def _has_only_fields(kind: type) -> bool:
+def has_only_fields(kind: type) -> bool:
     """Return whether a class has no methods or attributes beside its fields, nor inherits any."""
     known = _GENERATED.union(getattr(kind, "__struct_fields__", ()), getattr(kind, "_fields", ()))
     if dataclasses.is_dataclass(kind):
@@ -121,7 +124,7 @@ class Forms(ABC):
         content = self._content(value, kind, path)
         if content is None:
             return self._other(value, path)
-        if is_from_factory(kind) and not _has_only_fields(kind):
+        if is_from_factory(kind) and not has_only_fields(kind):
             self._from_factory(kind, path)
         return [name_of(kind), *content]
 
@@ -132,6 +135,10 @@ class Forms(ABC):
     @abstractmethod
     def _from_factory(self, kind: type, path: str) -> None:
         """Report a class that its name does not identify."""
+
+    @abstractmethod
+    def _if_it_has_a_key(self, value: object, path: str) -> list[Form]:
+        """Return what identifies a value; nothing, and no complaint, if a part has no form."""
 
     def _attribute(self, value: Any, path: str) -> Form:
         """Return the form of a dataclass's attribute that is not a field."""
@@ -150,7 +157,9 @@ class Forms(ABC):
         if issubclass(kind, type):  # a metaclass may have the attributes that are looked for below
             return None
         if issubclass(kind, enum.Enum):
-            return [value.name or value.value]  # a Flag with only unnamed bits has no name
+            if not (name := value.name):  # a Flag with only unnamed bits
+                return [value.value]
+            return [name, *self._if_it_has_a_key(value._value_, path)]
         if dataclasses.is_dataclass(kind):
             return [self._dataclass(value, path)]
         package = package_of(kind)
@@ -158,7 +167,7 @@ class Forms(ABC):
             return [repr(value)]
         if package == "numpy":
             return _array(value, kind)
-        if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        if is_named_tuple(kind):
             return [self._fields(zip(value._fields, value, strict=True), path)]
         if hasattr(kind, "__struct_fields__"):
             names = value.__struct_fields__

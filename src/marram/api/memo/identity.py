@@ -3,7 +3,7 @@
 Two functions from one factory have the same name and code, and differ only in what they have bound
 (bound.py). These values are read when the function is decorated: if they were read at each
 call, a counter of calls would defeat the cache. A variable that is assigned after the `def` is read
-at the first call that finds it. Globals and code do not count.
+at the first call that finds it. Globals and code do not count; record.py notices other code.
 
 Release 0.4 counted only some variables of the outermost closure. These have kept their form and
 their place, so a function that binds nothing else has kept its keys.

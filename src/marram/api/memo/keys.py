@@ -3,6 +3,7 @@
     marram-memo/NAME/VERSION/{DIGEST}           a result
     marram-memo/NAME/VERSION/{DIGEST}/oORDER    a result that also depends on an order
 
+With track_code=True, VERSION ends with a + and the hash of the function's code (code.py).
 DIGEST is the hash of the function's identity and the arguments' forms, in which dicts are sorted.
 ORDER is the hash of their real orders, which a function can see. The braces are a hash tag: they
 keep the results for all orders, and their claims (claims.py), on one shard.
@@ -13,7 +14,7 @@ keep the results for all orders, and their claims (claims.py), on one shard.
 * What a release adds to a key never replaces a part of it. So a key of release 0.4 is still valid
   wherever it left nothing out, and is never read where it did.
 
-Not here: the bound values (identity.py), and the form of a value (forms.py).
+Not here: the bound values (identity.py), and the form of an argument (arguments.py).
 Threading: any thread.
 """
 
@@ -23,13 +24,13 @@ from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
 from inspect import Parameter
 from json.encoder import encode_basestring
-from types import CellType
+from types import EllipsisType, NoneType
 from typing import Any, Final
 from urllib.parse import quote
 
-from marram.api.codecs.plain_classes import name_of
-from marram.api.memo.bound import Bound, BoundForms, Memo
-from marram.api.memo.forms import Form, Forms, digest_of, json_of
+from marram.api.memo.arguments import CHOSEN, ArgumentForms
+from marram.api.memo.bound import Memo
+from marram.api.memo.forms import digest_of, json_of
 from marram.api.memo.identity import Identity
 from marram.api.memo.layers import (
     Handling,
@@ -39,7 +40,7 @@ from marram.api.memo.layers import (
     handling_of,
     signature_of,
 )
-from marram.api.recipes.warning import warn, warn_once
+from marram.api.recipes.warning import warn_once
 from marram.errors import InvalidArgument, InvalidType
 
 MEMO: Final = "marram-memo/"
@@ -47,15 +48,15 @@ MEMO: Final = "marram-memo/"
 
 _POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 
-# These take the place of parameters' names, and no parameter can have them.
-_CHOSEN: Final = "key="
-_AS_GIVEN: Final = ("*args", "**kwargs")
+_AS_GIVEN: Final = ("*args", "**kwargs")  # in the place of parameters' names, like CHOSEN
 
 
 class Keys:
     """The keys of one function.
 
+    name: what identifies it in the keys.
     all_prefix: what the keys of all its versions and closures begin with.
+    prefix: the same for this version.
     """
 
     def __init__(
@@ -65,30 +66,36 @@ class Keys:
         version: int | str,
         ignore: Set[str],
         key: Callable[..., object] | None,
+        code_hash: str | None,
     ) -> None:
-        """The arguments are those of memoize(). Raises InvalidType, InvalidArgument."""
+        """code_hash: None unless it is tracked. The other arguments are those of memoize().
+
+        Raises InvalidType, InvalidArgument.
+        """
         is_named = bool(name)  # then functions may share their results on purpose
-        self._name = name = name or function_name(function)
+        self.name = name = name or function_name(function)
         self._function = function
         self._choose = key
         self._signature = signature_of(function)
         parameters = self._signature.parameters
         self._ignored = {path for path in ignore if path.partition(".")[0] in parameters}
+        self._names = tuple(parameters)
         self._check()
         handlings = map(handling_of, decorators_of(function) if key is None else ())
         self._handling = max(handlings, default=Handling.FORWARDS)
         # The number of parameters, if each takes one positional argument.
         are_positional = all(each.kind in _POSITIONAL for each in parameters.values())
         self._positional = len(parameters) if are_positional else None
-        self._heads = {n: b"[%b," % json_of(n) for n in (*parameters, _CHOSEN, *_AS_GIVEN)}
+        self._heads = {n: b"[%b," % json_of(n) for n in (*parameters, CHOSEN, *_AS_GIVEN)}
         self._warned: set[str] = set()
         self._identity = Identity(name, function, self._signature, ignore, key is not None)
         self.all_prefix = f"{MEMO}{quote(name, safe='.<>')}/".encode()
-        self._prefix = self.all_prefix + f"{quote(str(version), safe='')}/".encode()
-        self._identity.check_decorators(function, self._prefix)
+        tracked = "" if code_hash is None else f"+{code_hash}"
+        self.prefix = self.all_prefix + f"{quote(str(version), safe='')}{tracked}/".encode()
+        self._identity.check_decorators(function, self.prefix)
         if not is_named:
-            self._identity.check_definition(function, self._prefix)
-        self.memo = Memo(function, self._prefix, self._identity.ignored)
+            self._identity.check_definition(function, self.prefix)
+        self.memo = Memo(function, self.prefix, self._identity.ignored)
 
     def key(self, /, *args: Any, **kwargs: Any) -> bytes:
         """Return the key of the result for these arguments. Raises InvalidType."""
@@ -102,10 +109,10 @@ class Keys:
             elif kind is str:
                 text = encode_basestring(value).encode(errors="surrogatepass")
             else:
-                forms = forms or _ArgumentForms(self._name, self._ignored, self._warned)
+                forms = forms or ArgumentForms(self.name, self._ignored, self._warned)
                 text = forms.json_of(value, name)
             parts.append(self._heads[name] + text + b"]")
-        key = b"%b{%b}" % (self._prefix, self._identity.digest(parts))
+        key = b"%b{%b}" % (self.prefix, self._identity.digest(parts))
         orders = [] if forms is None else forms.orders
         if self._handling and self._is_ambiguous(args, kwargs):
             orders.append([len(args), *sorted(kwargs)])
@@ -115,28 +122,45 @@ class Keys:
         """Return the prefix of a call's keys for all values of ORDER; None if it has only one."""
         return None if key.endswith(b"}") and not self._handling else key[: key.rindex(b"}") + 1]
 
+    def check_has_self(self, args: Any, kwargs: Any) -> None:
+        """Refuse shop.price.forget("tea"): Python does not pass the object to an attribute.
+
+        Raises InvalidType if the first argument may be meant for the second parameter.
+        """
+        first = next(iter(self._names), "")
+        owner = getattr(self._function, "__qualname__", "").rpartition(".")[0]
+        if first in ("self", "cls") and args and owner and not owner.endswith("<locals>"):
+            kinds = (args[0] if isinstance(args[0], type) else type(args[0])).__mro__
+            is_placeholder = type(args[0]) in (NoneType, EllipsisType, object)
+            is_own = is_placeholder or any(kind.__qualname__ == owner for kind in kinds)
+            if not is_own and self._fits((None, *args), kwargs):
+                raise InvalidType(
+                    f"forget() of the method {self.name} needs {first} as its first argument, "
+                    f"as in {self._function.__qualname__}.forget({first}, {args[0]!r:.60})"
+                )
+
     def _check(self) -> None:
-        first = next(iter(self._signature.parameters), "")
+        first = next(iter(self._names), "")
         if self._choose is None:
             if first in ("self", "cls") and first not in self._ignored:
                 raise InvalidArgument(
-                    f"{self._name} is a method: its results need key=, or ignore=({first!r},) if "
+                    f"{self.name} is a method: its results need key=, or ignore=({first!r},) if "
                     "they are the same for all objects"
                 )
         elif not callable(self._choose):
             raise InvalidType(f"key must be a function of the arguments, not {self._choose!r}")
         elif self._ignored:
             raise InvalidArgument(
-                f"key= replaces all arguments of {self._name}: "
+                f"key= replaces all arguments of {self.name}: "
                 f"take {', '.join(sorted(self._ignored))} out of ignore="
             )
 
     def _arguments(self, args: Any, kwargs: Any) -> Iterable[tuple[str, Any]]:
         """Return the names and values that identify a call. Raises TypeError."""
         if self._choose is not None:
-            return [(_CHOSEN, self._choose(*args, **kwargs))]
+            return [(CHOSEN, self._choose(*args, **kwargs))]
         if not kwargs and len(args) == self._positional:  # HOT: bind() would double the time
-            return zip(self._signature.parameters, args, strict=True)
+            return zip(self._names, args)  # noqa: B905 - their lengths are equal
         try:
             bound = self._signature.bind(*args, **kwargs)
         except TypeError as error:
@@ -145,7 +169,7 @@ class Keys:
                 raise
             if self._ignored:
                 raise InvalidType(
-                    f"the arguments don't fit {self._name} ({error}), so ignore= cannot find its "
+                    f"the arguments don't fit {self.name} ({error}), so ignore= cannot find its "
                     f"own: if the decorator {decorator} changes them, use key= instead"
                 ) from None
             return zip(_AS_GIVEN, (args, kwargs), strict=True)
@@ -166,7 +190,7 @@ class Keys:
             decorator = decorator_name(max(decorators_of(self._function), key=handling_of))
             warn_once(
                 f"memoize() cannot tell whether the decorator {decorator} adds an argument to "
-                f"{self._name}. If it does, ignore= leaves out another one than {min(ignored)}. "
+                f"{self.name}. If it does, ignore= leaves out another one than {min(ignored)}. "
                 "Use key= instead, or give that argument by name"
             )
         if kwargs and self._handling is Handling.CHANGES:
@@ -183,53 +207,7 @@ class Keys:
 
     def _is_default(self, value: Any, parameter: Parameter) -> bool:
         if type(value) is type(parameter.default):
-            json = _ArgumentForms(self._name, self._ignored, self._warned).json_of
+            json = ArgumentForms(self.name, self._ignored, self._warned).json_of
             with suppress(InvalidType):
                 return json(value, parameter.name) == json(parameter.default, parameter.name)
         return False
-
-
-class _ArgumentForms(Forms):
-    """Makes the forms of one call's arguments, and refuses a value that has none."""
-
-    def __init__(self, function: str, ignored: Set[str], warned: set[str]) -> None:
-        """function: its name. warned: the paths that have had their warning."""
-        super().__init__(ignored)
-        self._function = function
-        self._warned = warned
-
-    def json_of(self, value: Any, name: str) -> bytes:
-        """Return the bytes of an argument's form. Raises InvalidType."""
-        try:
-            return json_of(self.of(value, name))
-        except RecursionError:
-            raise self._refusal(name, "contains itself, or is nested too deeply") from None
-
-    def _other(self, value: Any, path: str) -> Form:
-        raise self._refusal(path, f"is of type {name_of(type(value))}, which has no key")
-
-    def _from_factory(self, kind: type, path: str) -> None:
-        if path not in self._warned:
-            self._warned.add(path)
-            warn(
-                f"memoize() cannot tell the results of {self._function} apart by the class of the "
-                f"argument {path}, because all classes from one factory have the name "
-                f"{name_of(kind)}. Define it at the top level of a module, or let key= return what "
-                "identifies it"
-            )
-
-    def _attribute(self, value: Any, path: str) -> Form:
-        # It is often a client or a lock, which release 0.4 accepted. So it is not refused.
-        forms = BoundForms(self._ignored)
-        ((*_, form),) = forms.of_own([Bound(path, CellType(value))])
-        self.orders += forms.orders
-        forms.warn(self._function, self._warned)
-        return form
-
-    def _refusal(self, path: str, fault: str) -> InvalidType:
-        if path.startswith(_CHOSEN):
-            return InvalidType(f"what key= of {self._function} returns, or a part of it, {fault}")
-        return InvalidType(
-            f"the argument {path} of {self._function} {fault}: pass key= a function that returns "
-            "what identifies it, or name it in ignore="
-        )

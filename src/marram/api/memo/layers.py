@@ -146,3 +146,24 @@ def return_type(function: Any) -> Any:
         return typing.get_type_hints(only_return, functions[-1].__globals__)["return"]
     except NameError as error:
         raise InvalidType(f"{functions[0].__qualname__}: {error}; pass value=") from error
+
+
+def without_loop(function: object, made: Any) -> Any:
+    """Return what a function has returned to a thread. Run an awaitable, unless it has to wait."""
+    if not (hasattr(made, "__await__") and inspect.isawaitable(made)):  # HOT: hasattr() is faster
+        return made
+    running = made.__await__()
+    try:
+        next(running)
+    except StopIteration as end:
+        return end.value
+    except RuntimeError as error:
+        if "event loop" not in str(error):  # as asyncio says when it finds none
+            raise
+    running.close()
+    decorator = decorator_name(function)
+    source = "the function" if decorator is None else f"the decorator {decorator}"
+    raise InvalidArgument(
+        f"{source} has returned a coroutine, which needs an event loop: memoize an `async def` "
+        "that awaits it"
+    )

@@ -4,7 +4,8 @@ The wrapper is a real function, so it works as a method and in frameworks. It is
 function is a coroutine function. A plain decorator around `async def` may return the coroutine or
 run it, and nothing tells which. So that wrapper is awaited exactly if an event loop is running.
 
-Not here: which key a call has (keys.py), and computing a result once (claims.py).
+Not here: which key a call has (keys.py), computing a result once (claims.py), and noticing that the
+function was edited (record.py).
 Threading: any thread, task or process.
 """
 
@@ -14,17 +15,19 @@ import dataclasses
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial, update_wrapper
-from inspect import isawaitable, iscoroutinefunction
+from inspect import iscoroutinefunction
 from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, Self, TypeVar, overload
 
-from marram.api.codecs.values import Codec, value_codec
+from marram.api.codecs.values import value_codec
 from marram.api.handles.operations import Operations
 from marram.api.memo.claims import Results
+from marram.api.memo.code import hash_of
 from marram.api.memo.keys import Keys
-from marram.api.memo.layers import decorator_name, is_awaited, layers_of, return_type
+from marram.api.memo.layers import is_awaited, layers_of, return_type
+from marram.api.memo.record import Record
 from marram.api.recipes.coroutines import AnyHandle, finished
 from marram.api.recipes.leases import checked_ttl
-from marram.errors import InvalidArgument, InvalidType
+from marram.errors import InvalidType
 from marram.foundation.arguments import Duration
 
 P = ParamSpec("P")
@@ -99,6 +102,7 @@ class Memoize:
     value: Any
     hold: Duration
     key: Callable[..., object] | None
+    track_code: bool
 
     def __post_init__(self) -> None:
         if callable(self.ttl):
@@ -114,18 +118,20 @@ class Memoize:
         """Return a wrapper that caches the results. Raises InvalidType, InvalidArgument."""
         ttl_s = None if self.ttl is None else checked_ttl(self.ttl)
         hold_s = checked_ttl(self.hold, "hold")
-        values = _annotated_codec(function) if self.value is None else value_codec(self.value)
-        keys = Keys(function, self.name, self.version, frozenset(self.ignore), self.key)
-        results = partial(Results, self.db, values=values, ttl_s=ttl_s, hold_s=hold_s)
+        values = value_codec(_format_of(function) if self.value is None else self.value)
+        code_hash = hash_of(function, values)
+        tracked = code_hash if self.track_code else None
+        keys = Keys(function, self.name, self.version, frozenset(self.ignore), self.key, tracked)
+        record = Record(function, keys.name, keys.prefix, code_hash)
+        results = partial(Results, self.db, function, record, values, ttl_s, hold_s)
         has_coroutine = any(map(iscoroutinefunction, layers_of(function)))
         if isinstance(self.db, Operations) and not is_awaited(function):
-            run = partial(_run_without_loop, function)
-            calls = _for_threads(self.db, keys, results(run, for_tasks=False))
+            calls = _for_threads(self.db, keys, results(for_tasks=False))
             if has_coroutine:
-                for_tasks = _for_tasks(keys, results(function, for_tasks=True))
+                for_tasks = _for_tasks(keys, results(for_tasks=True))
                 calls = _Calls(*map(_for_either, calls, for_tasks))
         elif has_coroutine:
-            calls = _for_tasks(keys, results(function, for_tasks=True))
+            calls = _for_tasks(keys, results(for_tasks=True))
         else:
             raise InvalidType("an asynchronous handle memoizes only coroutine functions: async def")
         wrapper = update_wrapper(calls.call, function)
@@ -143,23 +149,29 @@ class _Calls(NamedTuple):
     forget_all: Callable[..., Any]
 
 
-def _annotated_codec(function: Callable[..., Any]) -> Codec[Any]:
+def _format_of(function: Callable[..., Any]) -> object:
     kind = return_type(function)
-    try:
-        return value_codec(kind)
-    except InvalidType as error:
-        raise InvalidType(f'{error}; or pass memoize() a format, such as value="plain"') from None
+    return "auto" if kind is Any else kind
 
 
 def _for_threads(db: Operations, keys: Keys, results: Results) -> _Calls:
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return results.call(db, keys.key(*args, **kwargs), args, kwargs)
+        # HOT: it needs no coroutine unless callers meet. A recursion takes three frames a level.
+        key = keys.key(*args, **kwargs)
+        stored = db.get(key)
+        if stored is None:
+            result = results.compute(db, key, args, kwargs)
+        else:
+            result = results.read(key, stored, args, kwargs)
+        if not results.record.is_checked:
+            finished(results.check_record())
+        return result
 
     def forget(*args: Any, **kwargs: Any) -> bool:
-        return finished(_forget(results, keys, keys.key(*args, **kwargs)))
+        return finished(_forget(results, keys, args, kwargs))
 
     def forget_all() -> int:
-        return finished(results.forget_below(keys.all_prefix))
+        return finished(_forget_all(results, keys))
 
     return _Calls(wrapper, forget, forget_all)
 
@@ -169,10 +181,10 @@ def _for_tasks(keys: Keys, results: Results) -> _Calls:
         return await results.answer(keys.key(*args, **kwargs), args, kwargs)
 
     async def forget(*args: Any, **kwargs: Any) -> bool:
-        return await _forget(results, keys, keys.key(*args, **kwargs))
+        return await _forget(results, keys, args, kwargs)
 
     async def forget_all() -> int:
-        return await results.forget_below(keys.all_prefix)
+        return await _forget_all(results, keys)
 
     return _Calls(wrapper, forget, forget_all)
 
@@ -192,28 +204,15 @@ def _for_either(
     return wrapper
 
 
-async def _forget(results: Results, keys: Keys, key: bytes) -> bool:
+async def _forget(results: Results, keys: Keys, args: Any, kwargs: Any) -> bool:
+    keys.check_has_self(args, kwargs)
+    key = keys.key(*args, **kwargs)
     prefix = keys.in_any_order(key)
     return await results.forget(key) if prefix is None else await results.forget_below(prefix) > 0
 
 
-def _run_without_loop(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Call a function for a thread. If it returns an awaitable, run that, unless it has to wait."""
-    made = function(*args, **kwargs)
-    if not (hasattr(made, "__await__") and isawaitable(made)):  # HOT: hasattr() is much faster
-        return made
-    running = made.__await__()
+async def _forget_all(results: Results, keys: Keys) -> int:
     try:
-        next(running)
-    except StopIteration as end:
-        return end.value
-    except RuntimeError as error:
-        if "event loop" not in str(error):  # as asyncio says when it finds none
-            raise
-    running.close()
-    decorator = decorator_name(function)
-    source = "the function" if decorator is None else f"the decorator {decorator}"
-    raise InvalidArgument(
-        f"{source} has returned a coroutine, which needs an event loop: memoize an `async def` "
-        "that awaits it"
-    )
+        return await results.forget_below(keys.all_prefix)
+    finally:
+        results.record.is_checked = False  # the next call stores the record again

@@ -1,4 +1,4 @@
-"""typed(): a view of the keys below a prefix, with typed keys and values, on any handle.
+"""typed() and dict(): a view of the keys below a prefix, with typed keys and values, on any handle.
 
 coding.py       what a view contains; encodes arguments and decodes results
 aio_view.py     AsyncTypedDB, the view for asyncio

@@ -172,6 +172,23 @@ class TypedBase(Generic[K, V]):
         except TypeError as error:
             raise InvalidType(f"{by!r} cannot be added to {key!r}: {error}") from None
 
+    def _updated(self, key: K, data: bytes, function: Callable[[V], V | None]) -> V:
+        """Return what update() is to store. Raises InvalidArgument, WrongType."""
+        value: V = self._value(key, data)
+        parts = _parts_of(value)
+        returned = function(value)
+        if returned is None or returned is value:
+            return value
+        if isinstance(value, dict | list | set):
+            parts += _parts_of(value)
+            is_part = isinstance(returned, str | Number) or id(returned) in map(id, parts)
+            if is_part and self._data(value) != self._data(self._value(key, data)):
+                raise InvalidArgument(
+                    f"the function has changed the value of {key!r}, and also returned "
+                    f"{returned!r:.60}, which would replace all of it: return None or the new value"
+                )
+        return returned
+
     def _begin(self, prefix: Any) -> bytes:
         """Return what the stored keys with this prefix start with."""
         if prefix is None:
@@ -270,6 +287,12 @@ class unless_server_is_older:
         return isinstance(error, ServerError) and any(words in str(error) for words in refusals)
 
 
+def _parts_of(value: object) -> list[object]:
+    if isinstance(value, dict):
+        return [*value.values()]
+    return [*value] if isinstance(value, list | set) else []
+
+
 def without_own_keys(rows: list[Pair]) -> list[Pair]:
     """Return those rows of a scan that are not marram's own."""
     if rows:  # HOT: most chunks lie wholly before or after them
@@ -298,6 +321,20 @@ def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Co
     """Convert the arguments of typed() to those of a view. Raises InvalidType, Unsupported."""
     whole = prefix.encode() if isinstance(prefix, str) else bytes(prefix)
     return key_codec(key), value_codec(value), whole
+
+
+def prefix_of(name: str) -> bytes:
+    """Return the prefix of the view that dict() makes. Raises InvalidType, InvalidArgument."""
+    if not isinstance(name, str):
+        raise InvalidType(f'the name of a dict is a str, as in db.dict("users"), not {name!r:.60}')
+    if not name or "/" in name:  # "a" would have the keys of "a/b"
+        raise InvalidArgument(
+            f'{name!r} cannot name a dict: give a name without "/", or give typed() a prefix'
+        )
+    prefix = f"{name}/".encode()
+    if prefix.startswith(OWN_PREFIXES):
+        raise InvalidArgument(f"marram keeps its own keys under {name!r}: choose another name")
+    return prefix
 
 
 former_module(TypedEvent)

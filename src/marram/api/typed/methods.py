@@ -97,6 +97,7 @@ class TypedMethods(TypedBase[K, V]):
 
         function: gets the value, and returns the new one; or changes it in place, and returns None.
         If another writer changes the key meanwhile, it is called again with that writer's value.
+        One that changes the value and returns a part of it, as pop() does, raises InvalidArgument.
         default: what the function gets for a missing key. Without it that raises NotFound.
         ttl: a new time to live, in place of the present one. keep_ttl=False removes that.
 
@@ -242,9 +243,7 @@ class TypedMethods(TypedBase[K, V]):
             if data is None and default is MISSING:
                 raise NotFound(repr(key))
             # The default is decoded, too, so that the function changes a copy of it.
-            value: V = self._value(key, self._data(default) if data is None else data)
-            returned = function(value)
-            value = value if returned is None else returned
+            value = self._updated(key, self._data(default) if data is None else data, function)
             new = self._data(value)
             if self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=keep_ttl):
                 return value

@@ -1,0 +1,104 @@
+"""The forms of a call's arguments. They are those of bound values (bound.py), but stricter.
+
+A bound value that does not count, or counts only by its class, is refused as an argument, also if
+it is bound into a function that is passed. So is a view or a queue, whose name says nothing about
+its content. And since a program passes different values in turn, two more things count:
+
+* the default_factory of a defaultdict, and the maxlen of a deque
+* the globals that a lambda reads, such as the variable of a script's loop
+
+Not here: the key that is made of them (keys.py).
+Threading: each object by one thread at a time.
+"""
+
+from __future__ import annotations
+
+import dis
+from collections import defaultdict, deque
+from collections.abc import Set
+from functools import lru_cache
+from types import CellType, CodeType, FunctionType
+from typing import Any, Final
+
+from marram.api.codecs.plain_classes import name_of
+from marram.api.memo.bound import Bound, BoundForms
+from marram.api.memo.forms import NOTHING, Form, json_of, package_of
+from marram.api.recipes.warning import warn
+from marram.errors import InvalidType
+
+CHOSEN: Final = "key="
+"""The name of what key= returns. No parameter can have it."""
+
+_SETTINGS: Final[dict[type, str]] = {defaultdict: "default_factory", deque: "maxlen"}
+
+
+class ArgumentForms(BoundForms):
+    """Makes the forms of one call's arguments, and refuses a value that has none."""
+
+    def __init__(self, function: str, ignored: Set[str], warned: set[str]) -> None:
+        """function: its name. warned: the paths that have had their warning."""
+        super().__init__(ignored)
+        self._memoized = function
+        self._warned = warned
+
+    def json_of(self, value: Any, name: str) -> bytes:
+        """Return the bytes of an argument's form. Raises InvalidType."""
+        try:
+            return json_of(self.of(value, name))
+        except RecursionError:
+            raise self._refusal(name, "contains itself, or is nested too deeply") from None
+
+    def _other(self, value: Any, path: str) -> Form:
+        kind = type(value)
+        if (kind is object and self._is_quiet) or kind.__name__ == "_NoValueType":
+            return NOTHING  # a default that stands for "not given"; the second is numpy's
+        is_ours = any(package_of(base) == "marram" for base in kind.__mro__)
+        form = NOTHING if is_ours else super()._other(value, path)
+        if form is NOTHING:
+            return self._unknown(value, path)
+        return [form, self.of(getattr(value, _SETTINGS[kind]), path)] if kind in _SETTINGS else form
+
+    def _unknown(self, value: Any, path: str) -> Form:
+        raise self._refusal(path, f"is of type {name_of(type(value))}, which has no key")
+
+    def _parts(self, layers: list[Any], path: str) -> tuple[list[Form], list[Bound]]:
+        names, bound = super()._parts(layers, path)
+        inner = layers[-1]
+        if type(inner) is FunctionType and inner.__name__ == "<lambda>":
+            read = filter(inner.__globals__.__contains__, _globals_read(inner.__code__))
+            bound += [Bound(name, CellType(inner.__globals__[name])) for name in read]
+        return names, bound
+
+    def _from_factory(self, kind: type, path: str) -> None:
+        if path not in self._warned:
+            self._warned.add(path)
+            warn(
+                f"memoize() cannot tell the results of {self._memoized} apart by the class of the "
+                f"argument {path}, because all classes from one factory have the name "
+                f"{name_of(kind)}. Define it at the top level of a module, or let key= return what "
+                "identifies it"
+            )
+
+    def _attribute(self, value: Any, path: str) -> Form:
+        # It is often a client or a lock, which release 0.4 accepted. So it is not refused.
+        forms = BoundForms(self._ignored)
+        ((*_, form),) = forms.of_own([Bound(path, CellType(value))])
+        self.orders += forms.orders
+        forms.warn(self._memoized, self._warned)
+        return form
+
+    def _refusal(self, path: str, fault: str) -> InvalidType:
+        if path.startswith(CHOSEN):
+            return InvalidType(f"what key= of {self._memoized} returns, or a part of it, {fault}")
+        return InvalidType(
+            f"the argument {path} of {self._memoized} {fault}: pass key= a function that returns "
+            "what identifies it, or name it in ignore="
+        )
+
+
+@lru_cache(maxsize=256)
+def _globals_read(code: CodeType) -> tuple[str, ...]:
+    steps = dis.get_instructions(code)
+    names = {step.argval for step in steps if step.opname == "LOAD_GLOBAL"}
+    inner = (_globals_read(each) for each in code.co_consts if isinstance(each, CodeType))
+    return tuple(sorted(names.union(*inner)))

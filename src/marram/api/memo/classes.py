@@ -1,0 +1,70 @@
+"""The forms of types: an annotation by the names in it, and a class by its fields.
+
+A class that is passed as a schema decides a result by its fields' names, types, defaults and
+descriptions, and by those of the classes in them. Its methods and its docstring do not count.
+
+Not here: the forms of the defaults themselves (bound.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import typing
+from collections.abc import Callable
+from types import FunctionType, UnionType
+from typing import Any
+
+from marram.api.codecs.declared import (
+    classes_named,
+    field_types,
+    has_fields,
+    is_model,
+    is_named_tuple,
+)
+from marram.api.codecs.plain_classes import name_of
+from marram.api.memo.forms import Form
+
+
+def annotation_form(annotation: object) -> Form:
+    """Return the form of an annotation, which is the same for Optional[int] and `int | None`."""
+    origin = typing.get_origin(annotation)
+    if origin is not None:
+        name = "|" if origin in (typing.Union, UnionType) else annotation_form(origin)
+        return [name, *map(annotation_form, typing.get_args(annotation))]
+    if isinstance(annotation, str | int | None):
+        return annotation
+    if isinstance(annotation, type | FunctionType):
+        return name_of(annotation)
+    return str(getattr(annotation, "__qualname__", name_of(type(annotation))))
+
+
+def fields_form(outer: type, form_of: Callable[[object], Form]) -> list[Form]:
+    """Return the fields of a class, and of the classes in them. form_of: for their settings."""
+    return [
+        [
+            name_of(kind),
+            [[name, annotation_form(hint)] for name, hint in field_types(kind).items()],
+            [[name, *map(form_of, values)] for name, values in _settings(kind).items()],
+        ]
+        for kind in filter(has_fields, classes_named([outer]))
+    ]
+
+
+def _settings(kind: Any) -> dict[str, list[object]]:
+    """Return what a class says of each field beside its type; of an enum, the members' values."""
+    if issubclass(kind, enum.Enum):
+        return {name: [member.value] for name, member in kind.__members__.items()}
+    if is_model(kind):
+        return {
+            name: [field.default, field.alias, field.description, *field.metadata]
+            for name, field in kind.model_fields.items()
+        }
+    if dataclasses.is_dataclass(kind):
+        return {field.name: [field.default] for field in dataclasses.fields(kind)}
+    if hasattr(kind, "__struct_fields__"):
+        return {"": [kind.__struct_encode_fields__, *kind.__struct_defaults__]}
+    if is_named_tuple(kind):
+        return {"": [kind._fields, *getattr(kind, "_field_defaults", {}).values()]}
+    return {"": [kind.__required_keys__]}

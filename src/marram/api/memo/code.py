@@ -1,0 +1,96 @@
+"""The hash of a function's code, and of the format of its results.
+
+It is taken from the code object that runs, so it needs no source file. Line numbers, the file's
+name, comments and docstrings do not count; nor do other functions, globals or decorators. Python's
+bytecode changes even between its patch releases, so a hash is valid only for one value of PYTHON.
+
+Not here: what is done with the hash (record.py, keys.py).
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import dis
+import re
+import sys
+from bisect import bisect_left
+from collections.abc import Iterator
+from functools import lru_cache
+from inspect import getargs
+from itertools import pairwise
+from types import CodeType, FunctionType
+from typing import Any, Final
+
+from marram.api.codecs.plain import PlainCodec
+from marram.api.codecs.values import Codec, KindCodec
+from marram.api.memo.classes import annotation_form
+from marram.api.memo.forms import Form, digest_of, json_of
+from marram.api.memo.layers import layers_of
+
+PYTHON: Final = "{}-{}.{}.{}{}".format(
+    sys.implementation.name, *sys.version_info[:3], "-O" * sys.flags.optimize
+)
+"""What has compiled the code, such as "cpython-3.12.1". -O leaves out assertions."""
+
+_PADDING: Final = ("NOP", "EXTENDED_ARG")  # a NOP marks a line that has no other instruction
+_ABOUT_A_CLASS: Final = ("__doc__", "__firstlineno__")
+_FUSED: Final = re.compile(r"(?:LOAD|STORE)_FAST(?:_BORROW)?")
+
+
+def hash_of(function: object, values: Codec[Any]) -> str:
+    """Return the hash, in hex. A function that is not written in Python counts by its name."""
+    inner = layers_of(function)[-1]
+    code = _code_hash(inner.__code__) if type(inner) is FunctionType else annotation_form(inner)
+    return digest_of(json_of([PYTHON, code, _format_form(values)]))
+
+
+def _format_form(values: Codec[Any]) -> Form:
+    if isinstance(values, KindCodec):
+        return annotation_form(values.kind.__name__ if values.kind in (str, bytes) else values.kind)
+    if isinstance(values, PlainCodec):  # it may name more classes later
+        return "plain"
+    return [annotation_form(values.encode), annotation_form(values.decode)]
+
+
+@lru_cache(maxsize=1024)
+def _code_hash(code: CodeType) -> str:
+    bytecode = dis.Bytecode(code)
+    steps = [step for step in bytecode if step.opname not in _PADDING]
+    skipped = {
+        step.offset
+        for before, after in pairwise(steps)
+        if after.opname == "STORE_NAME" and after.argval in _ABOUT_A_CLASS
+        for step in (before, after)
+    }
+    parts = [part for step in steps if step.offset not in skipped for part in _parts(step, code)]
+    offsets = [offset for offset, _, _ in parts]
+    # An offset depends on the padding before it. The number of instructions before it does not.
+    instructions: list[Form] = [
+        [name, bisect_left(offsets, argument) if isinstance(argument, int) else argument]
+        for _, name, argument in parts
+    ]
+    handlers: list[Form] = [
+        [bisect_left(offsets, offset) for offset in entry[:3]]
+        for entry in vars(bytecode)["exception_entries"]
+    ]
+    return digest_of(json_of([repr(getargs(code)), instructions, handlers]))
+
+
+def _parts(step: dis.Instruction, code: CodeType) -> Iterator[tuple[int, str, int | str]]:
+    """Yield the offset, name and argument of an instruction. Only a jump's argument is an int."""
+    if step.opcode in dis.hasjrel:
+        yield step.offset, step.opname, step.argval
+    elif step.opcode in dis.hasconst:  # by value, because a docstring shifts the indexes
+        yield step.offset, step.opname, _constant(code.co_consts[step.arg or 0])
+    elif len(names := _FUSED.findall(step.opname)) > 1:  # Python fuses two only within a line
+        yield from ((step.offset, *each) for each in zip(names, step.argval, strict=True))
+    else:
+        yield step.offset, step.opname, step.argrepr or str(step.arg)
+
+
+def _constant(value: object) -> str:
+    if isinstance(value, CodeType):
+        return _code_hash(value)
+    if isinstance(value, frozenset):  # its order differs by process
+        return repr(sorted(map(repr, value)))
+    return repr(value)

@@ -1,0 +1,71 @@
+"""The record of which code has claimed a function's name and version, and the warning of others.
+
+    marram-memo/NAME/VERSION/PYTHON/claim    the hash of the code (code.py), a space, its file
+
+* A process checks the record before it first returns a result. So code that has only ever raised
+  leaves none, and can be corrected without a warning.
+* The first record stays until forget_all() deletes it. That counts no key that ends with /claim as
+  a result, also in release 0.5.
+* If a record is lost or cannot be written, only the warning is lost: no result's key depends on it.
+
+Threading: any thread or task. First calls that overlap each check the record.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import FunctionType
+from typing import Final
+
+from marram.api.memo.code import PYTHON
+from marram.api.memo.layers import layers_of
+from marram.api.recipes.coroutines import AnyHandle, done
+from marram.api.recipes.warning import warn_once
+from marram.errors import Error
+
+_NO_FILE: Final = "an interactive session"
+
+
+class Record:
+    """What this process would record for one function.
+
+    is_checked: whether it has been compared with the stored record.
+    """
+
+    def __init__(self, function: object, name: str, prefix: bytes, code_hash: str) -> None:
+        """prefix: that of the keys of this name and version."""
+        inner = layers_of(function)[-1]
+        # Not co_filename, which is another one for each run of a notebook's cell.
+        file = inner.__globals__.get("__file__") if type(inner) is FunctionType else None
+        self._file = str(file or _NO_FILE).encode(errors="replace").decode()
+        self._name = name
+        self._hash = code_hash
+        self._key = prefix + f"{PYTHON}/claim".encode()
+        self.is_checked = False
+
+    async def first(self, db: AnyHandle) -> bytes | None:
+        """Return the stored record. If there is none, store this one, unless that has to wait."""
+        with suppress(Error):
+            if (found := await done(db.get(self._key))) is not None:
+                return found
+            own = f"{self._hash} {self._file}".encode()
+            outcome = await done(db.commit_if({self._key: None}, {self._key: own}, timeout=0))
+            return outcome.values.get(self._key)
+        return None
+
+    def check(self, first: bytes | None) -> None:
+        """Warn if what first() has returned is the record of other code."""
+        code_hash, _, file = (first or b"").decode(errors="replace").partition(" ")
+        if first is not None and code_hash != self._hash:
+            cause = (
+                "its code or the format of its results was edited"
+                if file == self._file
+                else f"the first function of that name was another one, in {file}"
+            )
+            # With the hashes, each further edit in a notebook gets its own warning.
+            warn_once(
+                f"memoize() may return other code's results for {self._name}, because {cause} "
+                f"(hash {code_hash:.8}, now {self._hash:.8}). Raise version= after an edit, give "
+                "another function its own name=, or pass track_code=True, which does both"
+            )
+        self.is_checked = True
