@@ -6,7 +6,10 @@ import os
 import signal
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import islice
 
 import pytest
 
@@ -30,16 +33,29 @@ def handle(job):
     elif job.value == "wait for the stop":
         while not job.should_stop:
             time.sleep(0.01)
+    elif job.value == "stop":
+        made.stop()
+    elif job.value == "wait for the others":
+        while db.get(b"done") != b"2":
+            time.sleep(0.01)
     db.increment(b"done")
+    db.increment(b"by/%d" % os.getpid())
 
-def worker(grace=100, time_limit=None):
-    global db
+def worker(grace=100, time_limit=None, **options):
+    global db, made
     db = marram.open("data", shared=True, linger=0)
     queue = db.queue("jobs", lease=3, time_limit=time_limit)
-    return marram.Worker({queue: handle}, grace=grace)
+    made = marram.Worker({queue: handle}, grace=grace, **options)
+    return made
 
 def limited():
     return worker(0.1, 2)
+
+def on_the_main_thread():
+    return worker(0.1, 2, same_thread=True)
+
+def two_slots():
+    return worker(0.1, concurrency=2)
 
 async def for_asyncio():
     db = await marram.open_async("data", shared=True, linger=0)
@@ -104,8 +120,28 @@ def number_at(db, key):
 def test_processes_empty_the_queue(db, tmp_path, function):
     db.queue("jobs").put_many(range(20))
     with working(tmp_path, f"app:{function}", "--processes", "2", "--until-empty") as process:
-        assert outcome(process) == (0, "")
+        code, log = outcome(process)
+    assert (code, log.count(" is done, after ")) == (0, 20), log
+    assert all(" INFO " in line for line in log.splitlines()), log
     assert (db[b"done"], db.queues()) == (b"20", [])
+
+
+def jobs_by_process(db):
+    return sorted(int(count) for _, count in db.scan(b"by/"))
+
+
+def test_a_process_is_replaced_after_its_jobs_and_after_a_stop_of_its_own(db, tmp_path):
+    db.queue("jobs").put_many(["stop", *range(5)])
+    with working(tmp_path, "app:worker", "--max-jobs", "3", "--until-empty") as process:
+        code, log = outcome(process)
+    assert (code, jobs_by_process(db), db.queues()) == (0, [1, 2, 3], []), log
+
+
+def test_the_last_job_of_a_process_is_not_cut_off_and_holds_up_no_others(db, tmp_path):
+    db.queue("jobs").put_many(["wait for the others", 1, 2])
+    with working(tmp_path, "app:two_slots", "--max-jobs", "2", "--until-empty") as process:
+        code, log = outcome(process)
+    assert (code, jobs_by_process(db), db.queues()) == (0, [1, 2], []), log
 
 
 def test_a_mistake_ends_the_command_with_one_error(db, tmp_path):
@@ -143,10 +179,12 @@ def test_a_second_signal_releases_the_running_job(db, tmp_path):
     queue.put("sleep")
     with working(tmp_path, "app:worker") as process:
         number_at(db, b"pid")
-        process.send_signal(signal.SIGINT)
-        assert "stopping after" in process.stderr.readline()
-        process.send_signal(signal.SIGINT)
-        assert outcome(process)[0] == 0
+        began = time.monotonic()
+        with ThreadPoolExecutor(1) as thread:
+            logged = thread.submit(any, ("at once" in line for line in process.stderr))
+            until(lambda: logged.done() or process.send_signal(signal.SIGINT), "the second stop")
+        assert time.monotonic() - began > 1  # until then, the signals were repeats of the first
+        process.wait(60)
     assert queue.take(0).releases == 1
 
 
@@ -154,6 +192,7 @@ def test_a_second_signal_releases_the_running_job(db, tmp_path):
     ("function", "value", "logged", "reason"),
     [
         ("limited", "sleep", "exited with code 1", "time limit"),
+        ("on_the_main_thread", "sleep", "exited with code 1", "time limit"),
         ("for_asyncio", "sleep", "exited with code 1", "time limit"),
         ("limited", "hold the GIL", "time limit; killing it", "its worker was lost"),
     ],
@@ -182,7 +221,7 @@ def test_the_pause_before_a_restart_grows(db, tmp_path):
         child = number_at(db, b"pid")
         (tmp_path / "app.py").write_text("raise SystemExit(7)")
         os.kill(child, signal.SIGKILL)
-        lines = [process.stderr.readline() for _ in range(3)]
+        lines = list(islice((line for line in process.stderr if " INFO " not in line), 3))
         process.terminate()
         assert outcome(process)[0] == 0
     assert "was ended by signal 9; starting another in 0.25 s" in lines[0]

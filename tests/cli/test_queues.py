@@ -41,7 +41,7 @@ def fill(db, name="mails"):
         else:
             db.put(lease, b"0123456789abcdef web1:77 %d" % (now_ms - 200_000), 600)
         if state == "lost":  # so that the next take() does not requeue it
-            queue._waited._requeue_at_ns = 2**62
+            queue._waited._claims._requeue_at_ns = 2**62
     ids["ready"] = queue.put(ESCAPE)
     ids["delayed"] = queue.put({"is": "delayed"}, delay=3 * 3600)
     ids["due"] = queue.put({"is": "due"})
@@ -220,3 +220,17 @@ def test_list_has_the_queues_of_all_shards(cli, tmp_path):
                 fill(db, name_on(node))
         queues = json.loads(cli.ok("queue", "list", "--json", "--connect", address))["queues"]
     assert [list(queue["jobs"].values()) for queue in queues] == [[2, 1, 1, 1, 1]] * 2
+
+
+def test_show_takes_the_consoles_short_id_and_prints_a_dead_jobs_traceback(cli, tmp_path):
+    def handle(job):
+        raise LookupError(ESCAPE)
+
+    with marram.open(tmp_path, durability="none") as db:
+        jobs = db.queue("mails", attempts=1)
+        id_ = jobs.put_many(range(3))[1]
+        marram.Worker({jobs: handle}).run(until_empty=True)
+    shown = cli.ok("queue", "show", "mails", id_.split("-")[2], "--dir", tmp_path)
+    assert (id_ in shown, "\x1b" in shown) == (True, False)
+    assert ", in handle\n    raise LookupError(ESCAPE)\n" in shown
+    assert "has no job" in cli("queue", "show", "mails", "0" * 12, "--dir", tmp_path).error

@@ -186,7 +186,7 @@ def test_a_waiting_take_gets_a_new_job_and_then_one_whose_lease_ends(db):
         waiting = thread.submit(jobs.take, DEADLINE_S)
         id_ = jobs.put("a")
         job = waiting.result()
-    job._lease.end() if isinstance(db, Blocking) else job._waited._lease.end()
+    job._delivery.lease.end()
     assert db.expire(b"marram-queues/{x}/held/%s.1" % id_.encode(), 0.05)
     again = jobs.take(DEADLINE_S)
     assert (again.id, again.attempt) == (id_, 2)

@@ -83,6 +83,7 @@ class Summary:
 
     attempts: how many it has used. reason: why it last failed; "" if it never has.
     due_ms: of a ready or delayed job. worker, running_s: of a taken one, unless 0.4 runs it.
+    traceback: the end of a dead job's; "" if it has none.
     """
 
     id: str
@@ -92,6 +93,7 @@ class Summary:
     due_ms: int | None
     worker: str | None
     running_s: float | None
+    traceback: str
 
 
 def figures(t: Ranges, name: str) -> Figures:
@@ -173,6 +175,7 @@ def _summary(t: Ranges, keys: QueueKeys, row: Row, leases: dict[bytes, bytes]) -
         due_ms or None,
         worker or None,
         _seconds_since(t, taken_ms),
+        deliveries.traceback,
     )
 
 

@@ -7,7 +7,7 @@
                               |                           v   | requeue, if the lease has expired
                               +-------------------------- taken -----> done
                                                             |
-                                 without attempts left      v          revive makes it ready again
+                            bury; without attempts left     v          revive makes it ready again
                                                            dead
 
 A delivery is named by the job's id and `times`, the count of its deliveries. A step that ends a
@@ -30,6 +30,7 @@ from marram.commands.steps import AGAIN, FOR_EVER_MS, Keys, Number, Result, Row,
 from marram.foundation.coding.queue_keys import (
     LOST,
     REASON_CHARS,
+    TRACEBACK_CHARS,
     Deliveries,
     QueueKeys,
     attempts_of,
@@ -46,7 +47,7 @@ ROOT: Final = re.compile(rb"marram-queues/\{[^{}/]+\}/")
 
 OK: Final = b"ok"
 ALONE: Final = b"alone"
-"""take() has left the oldest job, because it may have killed its last worker."""
+"""take() has left the oldest job to a worker of 0.5 that runs no other: its last one was lost."""
 SEARCH: Final = b"search"
 """drop() needs the time at which the job is due."""
 
@@ -66,7 +67,7 @@ def take(t: Keys, root: bytes, holder: bytes, lease_ms: int, is_alone: int) -> R
     """Claim the oldest ready job: [id, state, value]. Or [AGAIN] after requeue(); or [ALONE].
 
     holder: a random id and the worker's name, for the lease.
-    is_alone: 0 if the job would share its process with others that it could take down.
+    is_alone: 1; only workers of 0.5 send 0, and get [ALONE].
     """
     keys = QueueKeys(root)
     return _claim(t, keys, holder, lease_ms, is_alone) or _wait(t, keys)
@@ -96,11 +97,12 @@ def untake(t: Keys, root: bytes, holder: bytes, start: bytes) -> Result:
     return [leases[-1][0][len(keys.held) :]] if len(leases) > _PAGE else []
 
 
-def requeue(t: Keys, root: bytes, attempts: int, start: bytes) -> Result:
-    """Make some jobs ready whose delay or lease has ended: [start, is_more_due].
+def requeue(t: Keys, root: bytes, attempts: int, start: bytes) -> list[bytes]:
+    """Make some jobs ready whose delay or lease has ended: [start, is_more_due, *lost].
 
     attempts: of the jobs whose producer gave none.
     start: b"", or the last reply's, which is b"" once all taken jobs have been examined.
+    lost: for each job whose lease had expired, the key of its new state, ready or dead.
     """
     keys = QueueKeys(root)
     due = [key for key, _ in t.rows(keys.delayed, _MOVED_MAX) if due_of(key) <= t.now_ms]
@@ -110,11 +112,15 @@ def requeue(t: Keys, root: bytes, attempts: int, start: bytes) -> Result:
     taken = t.rows(keys.taken, _PAGE + 1, start)
     left_ms = _leases_left_ms(t, keys, taken[:_PAGE])
     lost = [at for at in range(len(left_ms)) if not left_ms[at]]
-    for at in lost[:_MOVED_MAX]:
-        _requeue_lost(t, keys, taken[at], attempts)
+    moved = [_requeue_lost(t, keys, taken[at], attempts) for at in lost[:_MOVED_MAX]]
     end = lost[_MOVED_MAX] if len(lost) > _MOVED_MAX else _PAGE
     onward = id_of(taken[end][0]) if end < len(taken) else b""
-    return [onward, OK if len(due) == _MOVED_MAX else b""]
+    return [onward, OK if len(due) == _MOVED_MAX else b"", *filter(None, moved)]
+
+
+def requeue_0_5(t: Keys, root: bytes, attempts: int, start: bytes) -> Result:
+    """requeue(), with the reply that workers of 0.5 expect: [start, is_more_due]."""
+    return requeue(t, root, attempts, start)[:2]
 
 
 def _claim(t: Keys, keys: QueueKeys, holder: bytes, lease_ms: int, is_alone: int) -> list[bytes]:
@@ -153,12 +159,14 @@ def _leases_left_ms(t: Keys, keys: QueueKeys, taken: list[Row]) -> list[int]:
     return t.left_ms([keys.lease(id_of(key), read_deliveries(state).times) for key, state in taken])
 
 
-def _requeue_lost(t: Keys, keys: QueueKeys, taken: Row, attempts: int) -> None:
+def _requeue_lost(t: Keys, keys: QueueKeys, taken: Row, attempts: int) -> bytes:
+    """Return the key of the job's new state; b"" if it is not lost after all."""
     id_, deliveries = id_of(taken[0]), read_deliveries(taken[1])
-    if t.get(taken[0]) == taken[1] and t.get(keys.lease(id_, deliveries.times)) is None:
-        t.delete(taken[0])
-        deliveries.reason = LOST
-        _put_failed(t, keys, id_, deliveries, attempts, 0)
+    if t.get(taken[0]) != taken[1] or t.get(keys.lease(id_, deliveries.times)) is not None:
+        return b""
+    t.delete(taken[0])
+    deliveries.reason = LOST
+    return _put_failed(t, keys, id_, deliveries, attempts, 0)
 
 
 # -- ending a delivery -----------------------------------------------------------------------------
@@ -195,13 +203,30 @@ def retry(
     return [OK]
 
 
-def release(t: Keys, root: bytes, id_: bytes, times: int, due_ms: int) -> Result:
-    """Give a job back without using an attempt: [OK]. due_ms: as for retry()."""
+def bury(t: Keys, root: bytes, id_: bytes, times: int, reason: bytes, traceback: bytes) -> Result:
+    """Make a job dead, whatever attempts it has left: [OK]."""
+    keys = QueueKeys(root)
+    deliveries = _end(t, keys, id_, times)
+    if deliveries is None:
+        return []
+    deliveries.reason = reason.decode("utf-8", "replace")
+    has_both = deliveries.reason and traceback
+    t.put(keys.dead + id_, deliveries.encode() + (b"\0" + traceback if has_both else b""))
+    return [OK]
+
+
+def release(t: Keys, root: bytes, id_: bytes, times: int, due_ms: int, clears: int = 0) -> Result:
+    """Give a job back without using an attempt: [OK].
+
+    due_ms: as for retry(). clears: 1 to forget why the job last failed.
+    """
     keys = QueueKeys(root)
     deliveries = _end(t, keys, id_, times)
     if deliveries is None:
         return []
     deliveries.releases += 1
+    if clears:
+        deliveries.reason = ""
     t.put(keys.waiting(id_, due_ms), deliveries.encode())
     return [OK]
 
@@ -219,9 +244,12 @@ def _end(t: Keys, keys: QueueKeys, id_: bytes, times: int) -> Deliveries | None:
 
 def _put_failed(
     t: Keys, keys: QueueKeys, id_: bytes, deliveries: Deliveries, attempts: int, due_ms: int
-) -> None:
+) -> bytes:
+    """Put the state of a job whose attempt has failed, and return its key."""
     is_dead = deliveries.attempts >= attempts_of(id_, attempts)
-    t.put(keys.dead + id_ if is_dead else keys.waiting(id_, due_ms), deliveries.encode())
+    key = keys.dead + id_ if is_dead else keys.waiting(id_, due_ms)
+    t.put(key, deliveries.encode())
+    return key
 
 
 def _delete_value(t: Keys, keys: QueueKeys, id_: bytes) -> None:
@@ -360,17 +388,21 @@ _DATA: Final = Text(0, UNLIMITED)  # the store has its own limit
 _FLAG: Final = Number(0, 1)
 _TIME: Final = Number(0, FOR_EVER_MS - 1)
 _COUNT: Final = Number(1, UNLIMITED)
+_REASON: Final = Text(0, 4 * REASON_CHARS)
 _HOLDER: Final = Text(1, 512)
 _CLAIM: Final = (_HOLDER, Number(1, FOR_EVER_MS), _FLAG)
 
 TAKE: Final = Step("take", take, *_CLAIM)
 READY: Final = Step("ready", ready, writes=False)
 UNTAKE: Final = Step("untake", untake, _HOLDER, _START)
-REQUEUE: Final = Step("requeue", requeue, _COUNT, _START)
+REQUEUE: Final = Step("requeue-and-list", requeue, _COUNT, _START)
+REQUEUE_0_5: Final = Step("requeue", requeue_0_5, _COUNT, _START)
 DONE: Final = Step("done", done, _ID, _COUNT)
 DONE_AND_TAKE: Final = Step("done-and-take", done_and_take, _ID, _COUNT, *_CLAIM)
-RETRY: Final = Step("retry", retry, _ID, _COUNT, _TIME, _COUNT, Text(0, 4 * REASON_CHARS))
+RETRY: Final = Step("retry", retry, _ID, _COUNT, _TIME, _COUNT, _REASON)
+BURY: Final = Step("bury", bury, _ID, _COUNT, _REASON, Text(0, 4 * TRACEBACK_CHARS))
 RELEASE: Final = Step("release", release, _ID, _COUNT, _TIME)
+RELEASE_AND_CLEAR: Final = Step("release-and-clear", release, _ID, _COUNT, _TIME, _FLAG)
 ADD: Final = Step("add", add, _ID, _TIME, _DATA)
 FIRE: Final = Step("fire", fire, _ID, _TIME, _ID, _DATA)
 SWEEP: Final = Step("sweep", sweep, _START)
@@ -380,8 +412,8 @@ DROP: Final = Step("drop", drop, _ID, _TIME, _FLAG)
 DROP_LISTED: Final = Step("drop-listed", drop_listed, _ID, Text(1, 16), _TIME, Number(0, UNLIMITED))
 
 STEPS: Final = (
-    *(TAKE, READY, UNTAKE, REQUEUE),
-    *(DONE, DONE_AND_TAKE, RETRY, RELEASE),
+    *(TAKE, READY, UNTAKE, REQUEUE, REQUEUE_0_5),
+    *(DONE, DONE_AND_TAKE, RETRY, BURY, RELEASE, RELEASE_AND_CLEAR),
     *(ADD, FIRE, SWEEP),
     *(COUNTS, REVIVE, DROP, DROP_LISTED),
 )

@@ -340,7 +340,7 @@ def test_a_page_of_many_rows_is_whole_however_libpq_delivers_it(db, monkeypatch,
 def queue(db: Any) -> Any:
     """A queue that does not look for due jobs, as for a second after it has done so."""
     made = db.queue("jöbs", bytes)
-    made._waited._requeue_at_ns = 2**63
+    made._waited._claims._requeue_at_ns = 2**63
     return made
 
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import sys
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, tzinfo
 from random import Random
 from zoneinfo import ZoneInfo
 
 import pytest
 
 import marram
-from marram.api.queues.workers import schedules
-from marram.api.recipes import stepping
+from marram.api.handles import operations
 from marram.api.recipes.coroutines import finished
 from tests.simulated.disk import MemoryEnv
 
@@ -24,8 +23,7 @@ class Site:
 
     def __init__(self, monkeypatch, start, **when):
         self.env = MemoryEnv(wall_ms=int(start.timestamp() * 1000))
-        for module in (stepping, schedules):
-            monkeypatch.setattr(module, "posix_env", lambda: self.env)
+        monkeypatch.setattr(operations, "posix_env", lambda: self.env)
         self.db = marram.open("/data", env=self.env, durability="none")
         self.jobs, self.when = self.db.queue("x", "str", attempts=1), when
         self.workers = [self.new_worker() for _ in range(3)]
@@ -39,8 +37,7 @@ class Site:
         """Let time pass, and each worker do what its keeper does; return the number of jobs."""
         self.env.advance(minutes * MINUTE_MS)
         for schedule in self.workers:
-            while schedule.next_ms <= self.env.wall_ms():
-                finished(schedule.fire())
+            finished(schedule.keep())
         return sum(self.jobs.counts())
 
     def firings(self, minutes):
@@ -95,6 +92,39 @@ def test_a_firing_that_is_late_into_the_repeated_hour_is_not_doubled(monkeypatch
     assert [site.look(), site.look(15 * 60 + 10)] == [0, 1]  # at the second 02:10
     site.jobs.take().done()
     assert site.firings(6 * 60) == []
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_schedule_goes_on_after_a_clock_was_a_year_ahead(monkeypatch, caplog, restarts):
+    site = Site(monkeypatch, datetime(2028, 1, 1, 0, 20, tzinfo=BERLIN), every=3600)
+    assert site.look() == 0
+    site.env = MemoryEnv(wall_ms=site.env.wall_ms() - 365 * 24 * 60 * MINUTE_MS)
+    if restarts:
+        site.workers = [site.new_worker() for _ in range(3)]
+    assert [site.look(), site.look(39), site.look(1)] == [0, 0, 1]
+    assert "so a clock is wrong" in caplog.text
+    site.jobs.take().done()
+    assert [site.look(59), site.look(1)] == [0, 1]
+    site.db.close()
+
+
+def test_a_clock_that_is_a_little_ahead_doubles_no_firing(monkeypatch):
+    site = Site(monkeypatch, datetime(2027, 1, 1, 0, 20, tzinfo=BERLIN), every=3600)
+    assert [site.look(), site.look(40)] == [0, 1]
+    site.jobs.take().done()
+    site.env = MemoryEnv(wall_ms=site.env.wall_ms() - 5 * MINUTE_MS)
+    site.workers = [site.new_worker()]
+    assert [site.look(), site.look(10)] == [0, 0]
+    site.db.close()
+
+
+def test_a_zone_of_pytz_counts_by_its_name(monkeypatch):
+    class Pytz(tzinfo):  # whose arithmetic keeps one offset, and which has no fold
+        zone, localize = "Europe/Berlin", None
+
+    noon = datetime(2027, 10, 30, 12, tzinfo=BERLIN)
+    site = Site(monkeypatch, noon, cron="30 2 * * *", zone=Pytz())
+    assert site.firings(48 * 60) == ["31 02:30+0200", "01 02:30+0100"]
 
 
 def test_a_wrong_schedule_is_refused_at_once(tmp_path, monkeypatch):

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import multiprocessing
 import os
 import signal
+import sqlite3
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial, wraps
 
 import pytest
 
 import marram
+from marram.api.queues.outages import Outage
+from marram.api.queues.workers.slots import Slots
 from marram.api.recipes.stepping import Stepper
-from marram.commands.queue_steps import DONE, DONE_AND_TAKE, READY
+from marram.commands.queue_steps import DONE, DONE_AND_TAKE, READY, TAKE, UNTAKE
+from marram.foundation.env import stop_signals
 from tests.e2e.cluster import until
 from tests.server.serving import DEADLINE_S
 from tests.system import IS_WINDOWS, not_on_windows
@@ -137,7 +142,8 @@ def test_a_stop_lets_jobs_finish_within_the_grace_and_releases_the_others(db):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_begins_the_grace_and_a_second_one_ends_it(db, number):
+def test_a_signal_begins_the_grace_and_a_second_one_ends_it(db, number, monkeypatch):
+    monkeypatch.setattr(stop_signals, "_REPEAT_NS", 0)
     jobs, before, is_over = db.queue("x"), signal.getsignal(number), threading.Event()
     jobs.put(1)
 
@@ -151,6 +157,22 @@ def test_a_signal_begins_the_grace_and_a_second_one_ends_it(db, number):
     is_over.set()
     assert signal.getsignal(number) is before
     assert states(jobs) == [("ready", 1, "")]
+
+
+def test_one_request_to_stop_keeps_the_grace_also_if_it_arrives_as_two_signals(db, monkeypatch):
+    monkeypatch.setattr(stop_signals, "_REPEAT_NS", 3600 * 10**9)
+    jobs = db.queue("x")
+    jobs.put(1)
+
+    def handle(job):
+        worker.stop()
+        signal.raise_signal(signal.SIGTERM)
+        signal.raise_signal(signal.SIGTERM)
+        until(lambda: job.should_stop, "the stop")
+
+    worker = marram.Worker({jobs: handle}, grace=3600, same_thread=True)
+    worker.run()
+    assert db.count() == 0
 
 
 @not_on_windows("it forks")
@@ -230,28 +252,350 @@ def test_a_stuck_thread_fails_its_attempt_and_ends_the_run(db, caplog):
     assert states(limited) == [("dead", "stuck", "it exceeded its time limit of 0.01 seconds")]
     assert states(other) == [("ready", "innocent", "")]
     assert "in hang_here" in caplog.text
+    assert "in hang_here" in limited.entries()[0].traceback
     is_over.set()
     until(lambda: len(deadlines) == 2, "the handler's end")
     assert [type(each) for each in deadlines] == [int, type(None)]
 
 
-def test_a_job_whose_worker_was_lost_runs_alone(db):
-    jobs, company = db.queue("x", "str"), {}
-    jobs.put("suspect")
-    suspect = jobs.take()
-    jobs.put_many(["early"] * 3, ahead=60)
-    jobs.put_many(["late"] * 3)
-    db.delete(b"marram-queues/{x}/held/%s.1" % suspect.id.encode())
+def lose(db, jobs, count=1):
+    """Take the first jobs, and let their leases expire."""
+    for job in [jobs.take() for _ in range(count)]:
+        root = b"marram-queues/{%s}/" % jobs.name.encode()
+        assert db.delete(root + b"held/%s.%d" % (job.id.encode(), job.attempt))
+
+
+def test_a_suspect_runs_beside_other_jobs_also_beside_one_that_waits_for_them(db):
+    mails, reports = db.queue("mails", attempts=2), db.queue("reports")
+    mails.put("suspect")
+    lose(db, mails)
+    reports.put_many(["report", "part"])
     together = threading.Barrier(3)
+    handlers = dict.fromkeys([db.queue("mails"), reports], lambda job: together.wait(DEADLINE_S))
+    marram.Worker(handlers, concurrency=3).run(until_empty=True)
+    assert db.count() == 0
+
+
+@pytest.mark.parametrize(
+    ("attempts", "losses", "most"), [(5, 1, 3), (5, 2, 1), (2, 1, 1), (100, 3, 1)]
+)
+def test_one_suspect_runs_at_a_time_and_waiting_uses_no_attempt(db, attempts, losses, most):
+    jobs, running, seen = db.queue("x", attempts=attempts), set(), []
+    jobs.put_many(range(3))
+    for _ in range(losses):
+        lose(db, db.queue("x"), 3)
 
     def handle(job):
-        if job.value != "suspect":
-            together.wait(DEADLINE_S)  # so the other slots are used before it, and after it
-        company[job.value] = jobs.counts().taken
+        running.add(job.value)
+        if not seen:
+            until(lambda: len(running) == 3 or jobs.counts().delayed == 2 or seen, "the others")
+        seen.append((len(running), job.attempt - job.releases))
+        running.remove(job.value)
 
-    marram.Worker({db.queue("x", "str"): handle}, concurrency=4).run(until_empty=True)
-    assert list(company) == ["early", "suspect", "late"]
-    assert company["suspect"] == 1
+    marram.Worker({jobs: handle}, concurrency=4).run(until_empty=True)
+    assert max(count for count, _ in seen) == most
+    assert [used for _, used in seen] == [losses + 1] * 3
+
+
+def test_a_job_is_no_longer_suspect_once_its_handler_has_released_it(db):
+    jobs, together = db.queue("x", attempts=2), threading.Barrier(2)
+    jobs.put_many(range(2))
+    lose(db, jobs, 2)
+    jobs = db.queue("x")
+    for job in [jobs.take(), jobs.take()]:
+        job.release()
+    marram.Worker({jobs: lambda job: together.wait(DEADLINE_S)}, concurrency=2).run(
+        until_empty=True
+    )
+    assert db.count() == 0
+
+
+def test_a_release_past_the_time_limit_uses_an_attempt(db):
+    jobs = db.queue("x", time_limit=0.01, attempts=2, backoff=0)
+    jobs.put("never ends")
+
+    def handle(job):
+        until(lambda: job.should_stop, "the time limit")
+        job.release()
+
+    marram.Worker({jobs: handle}).run(until_empty=True)
+    assert [entry[1:] for entry in jobs.entries()] == [
+        ("dead", "never ends", 2, "it exceeded its time limit of 0.01 seconds")
+    ]
+
+
+def test_a_job_is_completed_if_the_transaction_that_was_to_do_that_has_failed(db):
+    def handle(job):
+        def effect(t):
+            if t.get(b"effect") is None:
+                db.put(b"effect", b"of another worker")
+                job.done(on=t)
+
+        db.run(effect)
+
+    jobs = db.queue("x", attempts=1)
+    jobs.put_many(range(2))
+    with jobs.take() as job:
+        handle(job)
+    db.delete(b"effect")
+    assert jobs.counts() == (1, 0, 0, 0)
+    with working(marram.Worker({jobs: handle})):
+        until(lambda: not any(jobs.counts()), "the job to be completed")
+
+
+def test_a_jobs_block_may_end_before_the_transaction_that_completes_it(db):
+    jobs = db.queue("x")
+    jobs.put(1)
+    job = jobs.take()
+    with db.transaction() as t, job:
+        t.put(b"effect", b"1")
+        job.done(on=t)
+    assert list(db) == [b"effect"]
+
+
+@pytest.mark.parametrize("slow_step", [TAKE, DONE_AND_TAKE])
+def test_a_stop_at_once_waits_for_a_claim_in_flight_and_gives_its_job_back(
+    db, monkeypatch, slow_step
+):
+    jobs, seen, run = db.queue("x", attempts=1), [], Stepper.run
+    jobs.put_many(range(2))
+    worker = marram.Worker({jobs: lambda job: seen.append(job.value)}, grace=0)
+    is_ending = threading.Event()
+
+    async def slow(self, step, *args):
+        found = await run(self, step, *args)
+        if step is slow_step:
+            worker.stop()
+            assert is_ending.wait(DEADLINE_S)
+        return found
+
+    def note_the_end(slots):
+        is_ending.set()
+        return are_stepping(slots)
+
+    are_stepping = Slots.are_stepping.fget
+    monkeypatch.setattr(Slots, "are_stepping", property(note_the_end))
+    monkeypatch.setattr(Stepper, "run", slow)
+    monkeypatch.setattr("marram.api.queues.claims._REQUEUE_NS", 10**15)
+    worker.run()
+    assert jobs.counts() == (2 - len(seen), 0, 0, 0)
+    job = jobs.take()
+    assert job.attempt - job.releases == 1
+
+
+def test_a_claim_that_could_not_be_undone_during_an_outage_is_undone_after_it(db, monkeypatch):
+    jobs, run, failures = db.queue("x", attempts=1), Stepper.run, [UNTAKE, TAKE]
+    jobs.put(1)
+
+    async def fail(self, step, *args):
+        if failures[-1:] != [step]:
+            return await run(self, step, *args)
+        if failures.pop() is TAKE:
+            await run(self, step, *args)
+        raise marram.OutcomeUnknown("the owner was killed")
+
+    monkeypatch.setattr(Stepper, "run", fail)
+    assert jobs.take(timeout=DEADLINE_S).attempt == 1
+
+
+def test_a_job_that_is_dropped_should_stop_and_one_that_is_done_need_not(db):
+    jobs = db.queue("x", lease=0.3)
+    jobs.put_many(["done", "dropped"])
+    done, dropped = jobs.take(), jobs.take()
+    with db.transaction() as t:
+        done.done(on=t)
+    jobs.drop(dropped.id)
+    until(lambda: dropped.should_stop and done._delivery.lease.is_lost, "the next renewal")
+    assert not done.should_stop
+
+
+def test_a_job_should_stop_once_an_outage_has_outlasted_its_lease(db, monkeypatch):
+    def away(*_):
+        raise marram.ConnectionLost("away")
+
+    monkeypatch.setattr(type(db), "expire_many", away)
+    jobs = db.queue("x", lease=0.05)
+    jobs.put(1)
+    job = jobs.take()
+    until(lambda: job.should_stop, "the lease to end")
+
+
+@pytest.mark.parametrize("since", ["the start", "the end of a job"])
+def test_a_queue_whose_store_is_away_holds_up_no_other(db, monkeypatch, since):
+    away, other, run = db.queue("away", lease=0.05), db.queue("other"), Stepper.run
+    is_away, seen = threading.Event(), []
+
+    async def fail(self, step, *args):
+        if b"away" in self.root and is_away.is_set():
+            raise marram.ConnectionLost("away")
+        return await run(self, step, *args)
+
+    def handle(job):
+        is_away.set()
+        db.delete(b"marram-queues/{away}/held/%s.1" % job.id.encode())
+
+    monkeypatch.setattr(Stepper, "run", fail)
+    away.put(1)
+    other.put("job")
+    if since == "the start":
+        is_away.set()
+    worker = marram.Worker({away: handle, other: lambda job: seen.append(job.value)}, grace=0)
+    worker.schedule(away, "first", 0, every=0.01)
+    worker.schedule(other, "second", "scheduled", every=0.01)
+    with working(worker):
+        until(lambda: {*seen} == {"job", "scheduled"}, "the other queue's jobs")
+
+
+def test_each_error_is_known_to_pass_or_to_end_a_worker():
+    passing = (
+        "Behind ConnectionLost Locked NoReplicas NotLeader OutOfMemory OutcomeUnknown StoreFull"
+    )
+    lasting = """Error BackupFailed Closed Conflict Corruption CrossSlot Forked InvalidArgument
+        InvalidType JobLost LockLost LogGone NoElement NotAStore NotFound ProtocolError ReadOnly
+        Reentered ServerError StoreFailed Unsupported UnsupportedFormat WorkerStuck WrongType"""
+
+    def passes(error):
+        with suppress(type(error)):
+            Outage("x").note(error)
+            return True
+        return False
+
+    kinds = {name: getattr(marram, name) for name in marram.__all__}
+    found = {
+        name: passes(kind("text"))
+        for name, kind in kinds.items()
+        if isinstance(kind, type) and issubclass(kind, marram.Error)
+    }
+    assert found == dict.fromkeys(passing.split(), True) | dict.fromkeys(lasting.split(), False)
+    for reply in ("BUSY a script", "LOADING data", "MASTERDOWN link", "ERR max number of clients"):
+        assert passes(marram.ServerError(reply))
+    for reply in ("NOPERM no", "NOAUTH no", "BUSYKEY exists", "ERR syntax error"):
+        assert not passes(marram.ServerError(reply))
+
+
+def test_the_start_and_each_end_are_logged_and_lost_and_dead_jobs_are_warnings(db, caplog):
+    jobs = db.queue("x", attempts=1)
+    dead, lost, fine, failing = (jobs.put(n, attempts=2 if n == 1 else 1) for n in (0, 1, 2, 0))
+    lose(db, jobs, 2)
+    reason = "ZeroDivisionError: division by zero"
+    caplog.set_level(logging.INFO, "marram.queue")
+    marram.Worker({db.queue("x"): lambda job: 1 / job.value}).run(until_empty=True)
+    assert [(each.levelname, each.message.partition(", after")[0]) for each in caplog.records] == [
+        ("INFO", "the worker starts: queues ['x'], schedules [], concurrency 1"),
+        ("WARNING", f"job {dead} of the queue 'x' has lost its worker, and is dead"),
+        ("WARNING", f"job {lost} of the queue 'x' has lost its worker, and will run again"),
+        ("INFO", f"job {lost} of the queue 'x' (attempt 2) is done"),
+        ("INFO", f"job {fine} of the queue 'x' (attempt 1) is done"),
+        ("ERROR", f"job {failing} of the queue 'x' (attempt 1) has failed"),
+        ("WARNING", f"job {failing} of the queue 'x' (attempt 1) is dead: {reason}"),
+        ("INFO", f"job {failing} of the queue 'x' (attempt 1) is dead"),
+    ]
+
+
+def test_a_dead_job_keeps_the_end_of_its_traceback_until_it_runs_again(db):
+    def handle(job):
+        raise LookupError("a\0b" + "c" * 10_000 + "the end")
+
+    jobs = db.queue("x", attempts=1)
+    id_ = jobs.put(1)
+    marram.Worker({jobs: handle}).run(until_empty=True)
+    (dead,) = jobs.entries()
+    assert (len(dead.reason), dead.reason[:17]) == (500, "LookupError: a?bc")
+    assert (len(dead.traceback), dead.traceback[-9:]) == (4000, "cthe end\n")
+    jobs.revive(id_)
+    with jobs.take():
+        assert [(entry.reason, entry.traceback) for entry in jobs.entries()] == [(dead.reason, "")]
+
+
+def test_the_initializer_runs_once_on_each_thread_before_its_first_job(db):
+    jobs, local, together, begun = db.queue("x"), threading.local(), threading.Barrier(3), []
+    jobs.put_many(range(6))
+
+    def initialize():
+        local.number = threading.get_ident()
+        begun.append(local.number)
+
+    def handle(job):
+        together.wait(DEADLINE_S)
+        assert local.number == threading.get_ident()
+
+    marram.Worker({jobs: handle}, concurrency=3, initializer=initialize).run(until_empty=True)
+    assert (db.count(), len(begun), len({*begun})) == (0, 3, 3)
+
+
+@pytest.mark.parametrize("same_thread", [False, True])
+def test_an_initializer_that_raises_ends_the_run_and_uses_no_attempt(db, same_thread):
+    jobs = db.queue("x")
+    jobs.put(1)
+    with pytest.raises(ZeroDivisionError):
+        marram.Worker({jobs: print}, initializer=lambda: 1 / 0, same_thread=same_thread).run()
+    assert jobs.take().attempt == 1
+
+
+# -- on the caller's thread ------------------------------------------------------------------------
+
+
+def test_handlers_on_the_callers_thread_can_use_what_is_bound_to_it(db):
+    jobs = db.queue("x", attempts=1)
+    jobs.put_many(["SELECT 1", "exit", "interrupt", "SELECT 2"])
+
+    def handle(job):
+        if job.value in ("exit", "interrupt"):
+            raise {"exit": SystemExit, "interrupt": KeyboardInterrupt}[job.value]
+        connection.execute(job.value)
+
+    with closing(sqlite3.connect(":memory:")) as connection:
+        marram.Worker({jobs: handle}, same_thread=True).run(until_empty=True)
+    assert [entry.reason for entry in jobs.entries()] == ["SystemExit", "KeyboardInterrupt"]
+
+
+@pytest.mark.parametrize("signals", [True, False])
+def test_ctrl_c_interrupts_a_handler_on_the_callers_thread_and_releases_its_job(
+    db, monkeypatch, signals
+):
+    monkeypatch.setattr(stop_signals, "_REPEAT_NS", 0)
+    jobs, ends = db.queue("x", attempts=1), []
+    jobs.put(1)
+
+    def handle(job):
+        signal.raise_signal(signal.SIGINT)
+        until(lambda: job.should_stop, "the stop")
+        signal.raise_signal(signal.SIGINT)
+
+    try:
+        marram.Worker({jobs: handle}, same_thread=True, grace=3600).run(signals=signals)
+    except KeyboardInterrupt as error:
+        ends.append(error)
+    assert (len(ends), states(jobs)) == (0 if signals else 1, [("ready", 1, "")])
+
+
+def test_a_stuck_handler_on_the_callers_thread_loses_its_job_before_it_returns(db, monkeypatch):
+    monkeypatch.setattr("marram.api.queues.workers.threads.CLEAN_UP_S", 0)
+    jobs = db.queue("x", time_limit=0.01, attempts=1)
+    jobs.put(1)
+    handlers = {jobs: lambda job: until(lambda: jobs.counts().dead, "the job to be dead")}
+    with pytest.raises(marram.WorkerStuck):
+        marram.Worker(handlers, same_thread=True, grace=0).run()
+    assert states(jobs) == [("dead", 1, "it exceeded its time limit of 0.01 seconds")]
+
+
+@not_on_windows("it signals one thread")
+def test_an_idle_worker_on_the_callers_thread_notices_a_signal_to_another_thread(db):
+    def is_idle():
+        frame = sys._current_frames()[threading.main_thread().ident]
+        return (frame.f_code.co_name, frame.f_back.f_code.co_name) == ("get", "_serve")
+
+    def signal_this_thread():
+        until(is_idle, "the worker to wait")
+        signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+    with ThreadPoolExecutor(1) as thread:
+        signalled = thread.submit(signal_this_thread)
+        marram.Worker({db.queue("x"): print}, same_thread=True).run()
+        assert signalled.exception() is None
+
+
+# -- failures of the store, and mistakes -----------------------------------------------------------
 
 
 def test_a_job_whose_completion_is_in_doubt_does_not_run_again(db, monkeypatch, caplog):
@@ -326,7 +670,7 @@ def test_an_idle_worker_logs_an_outage_once(db, monkeypatch, caplog):
     monkeypatch.setattr("marram.api.queues.workers.run._IDLE_S", 0.01)
     with working(marram.Worker({db.queue("x"): print})):
         until(lambda: len(failures) >= 4, "several attempts")
-    assert caplog.messages == ["the worker waits for its store: away"]
+    assert caplog.messages == ["the queue 'x' waits for its store: away"]
 
 
 def test_wrong_arguments_are_refused_at_the_start(db):
@@ -346,6 +690,8 @@ def test_wrong_arguments_are_refused_at_the_start(db):
         ({jobs: lambda to, text: None}, {}, "one argument, the job"),
         ({jobs: print}, {"concurrency": 0}, "concurrency"),
         ({jobs: print}, {"grace": -1}, "grace"),
+        ({jobs: print}, {"initializer": 1}, "initializer"),
+        ({jobs: print}, {"same_thread": True, "concurrency": 2}, "one job at a time"),
     ):
         with pytest.raises(marram.InvalidArgument, match=text):
             marram.Worker(handlers, **options)

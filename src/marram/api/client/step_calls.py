@@ -63,6 +63,8 @@ def is_declined(error: Error, step: Step, shards: Shards) -> bool:
     if is_replica or text.startswith("ERR unknown command") or (is_denied and "'step'" in text):
         shards.no_steps_until_ns = posix_env().monotonic_ns() + _ASK_AGAIN_NS
         return True
+    if text.startswith("ERR unknown step"):  # a server of an earlier release, which has the others
+        return True
     return is_denied or isinstance(error, Locked | NoReplicas | StoreFailed)  # it may only read
 
 

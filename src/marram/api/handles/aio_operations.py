@@ -64,6 +64,7 @@ from marram.foundation.arguments import (
 )
 from marram.foundation.coding.batch import DELETE_RANGE
 from marram.foundation.coding.position import Position
+from marram.foundation.env import posix_env
 from marram.storage.engines.contract import Progress
 from marram.storage.store.read.counting import type_number
 from marram.storage.tools.verify import Report
@@ -636,6 +637,10 @@ class AsyncOperations(AsyncHandleOperators):
     def _shard_of(self, key: bytes) -> object:
         """Return a hashable that is the same for all keys of a shard; None without a server."""
         return None
+
+    def _wall_ms(self) -> int:
+        """Return the time of day for this handle's delays, retries and schedules."""
+        return posix_env().wall_ms()
 
     async def _step(
         self, step: Step, root: bytes, args: Sequence[Argument], now_ms: int, wait_ms: int

@@ -2,64 +2,47 @@
 
 put() writes two keys, the job's value and its state, in one batch. That can be the caller's own
 transaction or batch, so that the job exists if and only if the data it belongs to does. All other
-changes are steps (commands/queue_steps.py), each one commit and one round trip. There is no
-background process: take() also requeues the jobs whose lease has expired or whose delay is over.
+changes are steps (commands/queue_steps.py), each one commit and one round trip.
 
-* A job has one worker at a time. The worker loses the job if it does not renew the lease in time.
-  The store's clock decides that, not the workers' clocks.
-* The oldest ready job is delivered first. While others are ready, a job whose delay or lease has
-  ended is noticed within a second. In transactions (stepping.py) that also holds for a job that is
-  put ahead or retried, and competing workers can be off by a few places.
-* After `attempts` deliveries a job becomes a dead letter, also if its workers crashed. The
-  producer's `attempts` is stored with the job. Only a job that has none gets the worker's.
-* If take() is cancelled while it claims a job, or its reply is lost, the claim is undone.
+After `attempts` deliveries a job becomes a dead letter, also if its workers crashed. The producer's
+`attempts` is stored with the job. Only a job that has none gets the worker's.
 
 A delay uses the clock of the process that asks for it; a wrong clock makes the job early or late.
 
-Not here: ending a job (aio_jobs.py), listing jobs (entries.py), and running handlers (workers/).
+Not here: taking a job (claims.py), listing jobs (entries.py), and running handlers (workers/).
 Threading: threads or tasks may share a queue. A job is used by one of them at a time.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
+from collections.abc import Iterable
 from functools import partial
 from math import ceil
 from numbers import Real
-from typing import Any, Final, Generic, Self, TypeVar, overload
+from typing import Any, Generic, Self, TypeVar, overload
 
-from marram.api.codecs.values import Codec, decoded, encoded
+from marram.api.codecs.values import Codec, encoded
 from marram.api.handles.writes import BatchWrites
-from marram.api.queues.aio_jobs import AsyncJob, Terms, delay_ms
+from marram.api.queues.aio_jobs import AsyncJob
+from marram.api.queues.claims import Claims
+from marram.api.queues.deliveries import Terms, delay_ms
 from marram.api.queues.entries import Counts, Entry, read_entries
-from marram.api.queues.ids import new_holder, new_id
+from marram.api.queues.ids import new_id
 from marram.api.recipes.coroutines import (
     AnyHandle,
     Writer,
-    backoff,
-    countdown,
     done,
     is_transaction,
-    pause,
     rows,
     with_snapshot,
 )
 from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.stepping import Stepper
 from marram.commands import queue_steps as steps
-from marram.commands.steps import AGAIN, Argument, Step
-from marram.errors import (
-    ConnectionLost,
-    Error,
-    InvalidArgument,
-    InvalidType,
-    NotLeader,
-    OutcomeUnknown,
-)
+from marram.commands.steps import Argument
+from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import former_module
-from marram.foundation.arguments import NOT_GIVEN, Duration, check_seconds, renamed, to_seconds
+from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.coding.queue_keys import (
     STATES,
     QueueKeys,
@@ -68,18 +51,8 @@ from marram.foundation.coding.queue_keys import (
     id_of,
     root_of,
 )
-from marram.foundation.env import posix_env
-
-_logger = logging.getLogger("marram.queue")
 
 V = TypeVar("V")
-
-OUTAGE: Final = (ConnectionLost, NotLeader, OutcomeUnknown)
-"""The errors after which a worker waits for its server."""
-
-_ATTEMPTS: Final = 5  # if neither the producer nor the worker gives a number
-_REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
-_UNDECODABLE_DELAY_S: Final = 60.0  # so that its attempts outlast a deployment
 
 
 class AsyncQueue(Generic[V]):
@@ -107,21 +80,20 @@ class AsyncQueue(Generic[V]):
         """The queue's name."""
         self._db = db
         self._values = values
-        self._attempts = _checked_attempts(attempts)
         self._keys = QueueKeys(root_of(name))
         self._steps = Stepper(db, self._keys.root)
         self._terms = Terms(
+            db,
             self._steps,
             self._keys,
             db._job_steps,
             name,
             checked_ttl(lease, "lease"),
-            self._attempts or _ATTEMPTS,
+            _checked_attempts(attempts),
             None if time_limit is None else checked_ttl(time_limit, "time_limit"),
             delay_ms(backoff, "backoff") / 1000,
         )
-        self._lease_ms = check_seconds(lease, "lease")
-        self._requeue_at_ns = 0  # when to check for due jobs, even if others are ready
+        self._claims = Claims(self._terms)
 
     async def put(
         self,
@@ -193,16 +165,14 @@ class AsyncQueue(Generic[V]):
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        found = await self._wait_for(self._claim, renamed("timeout", timeout, None, timeout_s))
-        return await self._deliver(found, False) if found else None
+        found = await self._claims.take(self._values, renamed("timeout", timeout, None, timeout_s))
+        return None if found is None else AsyncJob(found)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> AsyncJob[V]:
-        while (job := await self._deliver(await self._wait_for(self._claim, None), True)) is None:
-            pass
-        return job
+        return AsyncJob(await self._claims.take_next(self._values))
 
     async def counts(self) -> Counts:
         """Return the number of jobs in each state, at one point in time.
@@ -231,7 +201,8 @@ class AsyncQueue(Generic[V]):
     async def drop(self, job_id: str) -> bool:
         """Delete a job in any state. Return False if no job has this id.
 
-        A worker that has the job gets JobLost when it tries to complete it.
+        A worker that has the job sets its `should_stop` when it next renews the lease, and gets
+        JobLost when it tries to complete it.
         """
         id_ = _checked_id(job_id)
         found = await self._steps.run(steps.DROP, (id_, first_due_of(id_), 0)) if id_ else []
@@ -246,7 +217,7 @@ class AsyncQueue(Generic[V]):
 
     def __reduce__(self) -> Any:
         terms = self._terms
-        options = terms.lease_s, self._attempts, terms.time_limit_s, terms.backoff_s
+        options = terms.lease_s, terms.attempts, terms.time_limit_s, terms.backoff_s
         return AsyncQueue, (self._db, self.name, self._values, *options)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -254,22 +225,18 @@ class AsyncQueue(Generic[V]):
         names = "_db", "name", "_values", "_lease_s", "_attempts"
         AsyncQueue.__init__(self, *(state[name] for name in names))
 
-    # -- adding ------------------------------------------------------------------------------------
+    # -- private -----------------------------------------------------------------------------------
 
     def _new_job(
         self, value: V, delay: Duration, attempts: int | None, unique: str | None, ahead: Duration
     ) -> tuple[bytes, int, bytes]:
         """Return a job's id, when it is due or 0, and its bytes. Raises InvalidArgument."""
-        now_ms, wait_ms, ahead_s = (
-            posix_env().wall_ms(),
-            delay_ms(delay),
-            to_seconds(ahead, "ahead"),
-        )
+        now_ms, wait_ms, ahead_s = self._db._wall_ms(), delay_ms(delay), to_seconds(ahead, "ahead")
         if not abs(ahead_s) < 10**9:
             raise InvalidArgument(f"ahead must be a number of seconds below 10**9, not {ahead!r}")
         if unique is not None and not isinstance(unique, str):
             raise InvalidType(f'unique must be a str such as "doc/7", not {unique!r}')
-        attempts = _checked_attempts(attempts) or self._attempts
+        attempts = _checked_attempts(attempts) or self._terms.attempts
         id_ = new_id(max(0, now_ms - int(ahead_s * 1000)), now_ms + wait_ms, unique, attempts)
         return id_, wait_ms and now_ms + wait_ms, encoded(self._values, value, "job")
 
@@ -287,112 +254,6 @@ class AsyncQueue(Generic[V]):
             what = "a batch cannot read the queue" if isinstance(on, BatchWrites) else f"not {on!r}"
             raise InvalidArgument(f"with unique=, on= needs a transaction: {what}")
         return await self._steps.run_on(on, steps.ADD, args)
-
-    # -- taking; Worker uses these, too ------------------------------------------------------------
-
-    async def _wait_for(
-        self,
-        attempt: Callable[[float], Awaitable[list[bytes]]],
-        timeout: Duration | None,
-        *,
-        is_patient: bool = True,
-    ) -> list[bytes]:
-        """Return the first reply of attempt(wait_s) that has something; [] after the timeout.
-
-        The first attempt does not wait, because a call that may wait needs a connection of its own.
-
-        is_patient: whether to log an outage and wait for its end, instead of raising it.
-        """
-        time_left, wait_s = countdown(timeout), 0.0
-        pause_s: Callable[[], float] | None = None
-        while True:
-            try:
-                if posix_env().monotonic_ns() >= self._requeue_at_ns:
-                    await self._requeue()
-                found = await attempt(wait_s)
-            except OUTAGE as error:
-                if not is_patient or time_left() <= 0:
-                    raise
-                if pause_s is None:
-                    _logger.warning("the queue %r waits for its server: %s", self.name, error)
-                    pause_s = outage_pauses()
-                await pause(self._db, max(0, min(time_left(), pause_s())))
-                wait_s = 0
-                continue
-            if found == [AGAIN]:
-                self._requeue_at_ns, wait_s = 0, 0
-            elif found or not (wait_s or time_left() > 0):
-                return found
-            else:  # after the timeout, a last attempt finds what became due during the wait
-                wait_s = max(0, min(time_left(), max(1.0, self._terms.lease_s / 3)))
-
-    async def _requeue(self) -> None:
-        """Make the jobs ready whose lease has expired, and some whose delay is over."""
-        started_ns, start = posix_env().monotonic_ns(), b""
-        while True:
-            start, is_more_due = await self._steps.run(steps.REQUEUE, (self._terms.attempts, start))
-            if not start:
-                break
-        self._steps.first = b""
-        self._requeue_at_ns = 0 if is_more_due else started_ns + _REQUEUE_NS
-
-    async def _claim(self, wait_s: float, is_alone: bool = True) -> list[bytes]:
-        """Return the reply of the step take()."""
-        return await self._claiming(steps.TAKE, (), is_alone, wait_s)
-
-    async def _claiming(
-        self, step: Step, before: tuple[Argument, ...], is_alone: bool, wait_s: float = 0
-    ) -> list[bytes]:
-        """Run a step that may claim a job, and undo that if its outcome is not known."""
-        holder, sql = new_holder(), self._terms.sql
-        try:
-            if sql is not None:
-                lease = b"%s %d" % (holder, posix_env().wall_ms())
-                if claimed := await sql.claim(self._keys, self._steps.first, lease, self._lease_ms):
-                    self._steps.first = claimed[0]
-                    return [claimed[0], b"1", claimed[1]]
-            args = *before, holder, self._lease_ms, int(is_alone)
-            return await self._steps.run(step, args, wait_s)
-        except BaseException as error:
-            if isinstance(error, OutcomeUnknown) or not isinstance(error, Error):
-                with suppress(Error):  # otherwise the lease expires
-                    await self._steps.run_pages(steps.UNTAKE, holder)
-            raise
-
-    async def _done_and_claim(self, job: AsyncJob[V], is_alone: bool) -> list[bytes]:
-        """Complete a job. If it can be done in the same step, also claim one. Raises JobLost."""
-        if self._terms.sql is not None or posix_env().monotonic_ns() >= self._requeue_at_ns:
-            await job.done()
-            return []
-        found = await self._claiming(steps.DONE_AND_TAKE, (job._id, job.attempt), is_alone)
-        job._ended(found)
-        return found[1:]
-
-    async def _deliver(self, claimed: list[bytes], skips: bool) -> AsyncJob[V] | None:
-        """Return the job that a step has claimed.
-
-        skips: if it cannot be decoded, log that and return None, instead of raising WrongType.
-        """
-        id_, state, data = claimed
-        job: AsyncJob[V] = AsyncJob(self._terms, id_, state)
-        try:
-            job.value = decoded(self._values, data, job.id)
-        except Exception as error:  # a program's own codec may raise anything
-            if not skips:
-                await job.retry(reason=str(error))
-                raise
-            reason = f"cannot be decoded: {error.__cause__ or error}"
-            _logger.error("job %s of the queue %r %s", job.id, self.name, reason)
-            with suppress(Error):  # otherwise the lease expires
-                await job.retry(max(_UNDECODABLE_DELAY_S, job._backoff_s()), reason)
-            return None
-        job.keep(self._terms.lease_s)
-        return job
-
-
-def outage_pauses() -> Callable[[], float]:
-    """Return a function that gives the pauses between the attempts to reach a server."""
-    return backoff(0.05, 2.0)
 
 
 def _checked_attempts(attempts: int | None) -> int | None:

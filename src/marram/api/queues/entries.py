@@ -63,6 +63,8 @@ class Entry(_Fields[V]):
     reason: why it last failed; "" if it never has.
     """
 
+    traceback: str = ""
+    """The end of the traceback of a dead job, if its last attempt has raised or was stuck."""
     due_at: datetime | None = None
     """When a delayed job is due; for a ready one, when it was first due."""
     taken_at: datetime | None = None
@@ -97,6 +99,7 @@ async def entries_of(
         name = id_.decode(errors="replace")
         value = _value_of(values, data, name)
         entry = Entry(name, state, value, deliveries.times, deliveries.reason)
+        entry.traceback = deliveries.traceback
         if state in ("ready", "delayed"):
             entry.due_at = _time(first_due_of(id_) if state == "ready" else due_of(listed[at][0]))
         elif leases and (lease := leases[at]) is not None:

@@ -1,6 +1,6 @@
 """Queue and Job, for threads. They run the coroutines of their asyncio twins without an event loop.
 
-Not here: how the queue works (aio_queue.py, aio_jobs.py).
+Not here: how the queue works (aio_queue.py, claims.py, deliveries.py).
 Threading: a queue from any thread; a job by one thread at a time.
 """
 
@@ -11,12 +11,12 @@ from typing import Generic, Self, TypeVar, overload
 
 from marram.api.codecs.values import Codec
 from marram.api.handles.operations import Operations
-from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.aio_queue import AsyncQueue
+from marram.api.queues.deliveries import Delivery
 from marram.api.queues.entries import Counts, Entry
 from marram.api.recipes.coroutines import AnyTransaction, Writer, finished
 from marram.former_names import former_module
-from marram.foundation.arguments import NOT_GIVEN, Duration
+from marram.foundation.arguments import NOT_GIVEN, Duration, renamed
 
 V = TypeVar("V")
 
@@ -62,8 +62,9 @@ class Queue(Generic[V]):
         delay: the seconds until the job can be taken.
         on: a transaction or batch; the job is added if and only if that commits.
         attempts: for this job, in place of the queue's.
-        unique: if a ready or delayed job has this key, add none, and return the id of that one. A
-            job that is running or dead does not count. `on` has to be a transaction then.
+        unique: if the last job that was added with this key is ready or delayed, add none, and
+            return its id. One that is running or dead does not count, and may be retried beside
+            the new one. `on` has to be a transaction then.
         ahead: order the job as if it had been put so many seconds earlier; negative for later.
 
         Raises InvalidType if `value` is not of the queue's type.
@@ -108,14 +109,15 @@ class Queue(Generic[V]):
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        found = finished(self._waited.take(timeout_s, timeout=timeout))
+        timeout = renamed("timeout", timeout, None, timeout_s)
+        found = finished(self._waited._claims.take(self._waited._values, timeout))
         return None if found is None else Job(found)
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Job[V]:
-        return Job(finished(self._waited.__anext__()))
+        return Job(finished(self._waited._claims.take_next(self._waited._values)))
 
     def counts(self) -> Counts:
         """Return the number of jobs in each state, at one point in time.
@@ -139,7 +141,8 @@ class Queue(Generic[V]):
     def drop(self, job_id: str) -> bool:
         """Delete a job in any state. Return False if no job has this id.
 
-        A worker that has the job gets JobLost when it tries to complete it.
+        A worker that has the job sets its `should_stop` when it next renews the lease, and gets
+        JobLost when it tries to complete it.
         """
         return finished(self._waited.drop(job_id))
 
@@ -151,39 +154,39 @@ class Job(Generic[V]):
     """A taken job. `with job` calls done() at the end, or retry() after an exception.
 
     If the block is left by KeyboardInterrupt or SystemExit, it calls release() instead; but only
-    ten times for each job, and not after the job's time limit.
+    ten times for each job.
     """
 
-    __slots__ = ("_waited",)
+    __slots__ = ("_delivery",)
 
-    def __init__(self, waited: AsyncJob[V]) -> None:
+    def __init__(self, delivery: Delivery[V]) -> None:
         """Use take() of a queue."""
-        self._waited = waited
+        self._delivery = delivery
 
     @property
     def value(self) -> V:
         """The value that was passed to put()."""
-        return self._waited.value
+        return self._delivery.value
 
     @property
     def attempt(self) -> int:
         """1 for the first delivery, and higher for each later one; usable as a fencing token."""
-        return self._waited.attempt
+        return self._delivery.attempt
 
     @property
     def id(self) -> str:
         """The id that put() returned."""
-        return self._waited.id
+        return self._delivery.id_.decode()
 
     @property
     def releases(self) -> int:
         """How many of the earlier deliveries were released, and so have used no attempt."""
-        return self._waited.releases
+        return self._delivery.releases
 
     @property
     def should_stop(self) -> bool:
-        """Whether the job is past its time limit, or its Worker is stopping."""
-        return self._waited.should_stop
+        """Whether the job is past its time limit, lost or dropped, or its Worker is stopping."""
+        return self._delivery.should_stop
 
     def done(self, on: AnyTransaction | None = None) -> None:
         """Complete the job, which deletes it from the queue.
@@ -192,7 +195,7 @@ class Job(Generic[V]):
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
-        finished(self._waited.done(on))
+        finished(self._delivery.done(on))
 
     def retry(self, delay: Duration | None = None, reason: str = "") -> None:
         """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
@@ -203,32 +206,32 @@ class Job(Generic[V]):
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
-        finished(self._waited.retry(delay, reason))
+        finished(self._delivery.retry(delay, reason))
 
     def release(self, delay: Duration = 0) -> None:
-        """Return the job to the queue without using an attempt.
+        """Return the job to the queue without using an attempt, unless it is past its time limit.
 
         delay: the seconds until it can be taken again.
 
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
-        finished(self._waited.release(delay))
+        finished(self._delivery.release(delay))
 
     def renew(self) -> None:
         """Extend the lease to its full length from now. Raises JobLost if it has been lost."""
-        finished(self._waited.renew())
+        finished(self._delivery.renew())
 
     def __enter__(self) -> Self:
-        finished(self._waited.__aenter__())
+        self._delivery.lease.enter()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, *_: object
     ) -> None:
-        finished(self._waited.__aexit__(kind, error, *_))
+        finished(self._delivery.leave(error))
 
     def __repr__(self) -> str:
-        return repr(self._waited).replace("Async", "", 1)
+        return f"<marram.Job {self.id} attempt {self.attempt}: {self.value!r:.60}>"
 
 
 former_module(Queue, Job)

@@ -23,6 +23,7 @@ import threading
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from marram.api.recipes.coroutines import AnyHandle, done, finished
@@ -76,8 +77,15 @@ class Lease:
             import asyncio
 
             loop = asyncio.get_running_loop()
-        self._kept = _Kept(self._db, loop, self.ttl, key, posix_env().monotonic_ns(), until_ns)
+        now_ns = posix_env().monotonic_ns()
+        self._kept = _Kept(self._db, loop, self.ttl, key, now_ns, now_ns, until_ns)
         _renewer.add(self._kept)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether a renewal has found the key gone, or none has succeeded for a whole TTL."""
+        kept = self._kept
+        return kept is not None and posix_env().monotonic_ns() - kept.alive_ns > kept.ttl * 1e9
 
     def lift_limit(self) -> None:
         """Renew the key beyond the time limit that keep() was given."""
@@ -119,6 +127,7 @@ def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
 class _Kept:
     """A key to renew. loop: that of an asynchronous handle. renewed_ns: None while in flight.
 
+    alive_ns: when the last renewal began that has succeeded; -inf once the key is gone.
     asked_ns: when its loop was asked to renew it; None once the loop has begun, or that is logged.
     """
 
@@ -127,6 +136,7 @@ class _Kept:
     ttl: float
     key: bytes
     renewed_ns: int | None
+    alive_ns: float
     until_ns: int | None
     asked_ns: int | None = None
 
@@ -247,6 +257,7 @@ class _Renewer:
                 except Error:
                     continue  # the store may be unreachable; try again in the next round
                 for kept, is_alive in zip(part, alive, strict=True):
+                    kept.alive_ns = began_ns if is_alive else -inf
                     if not is_alive:
                         self.leases.pop(kept, None)
         finally:

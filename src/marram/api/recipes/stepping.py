@@ -1,8 +1,9 @@
 """Stepper: runs the steps of one queue or lock, next to the store if it can, else in a transaction.
 
 The handle runs a step where its store is (_step()). It declines on etcd and PostgreSQL, on a server
-of 0.4, for a user without the right, on a replica, and during an exclusive transaction. The step
-then runs here, and starts again whenever it needs something more (commands/fetching.py).
+that lacks the step, for a user without the right, on a replica, and during an exclusive
+transaction. The step then runs here, and starts again whenever it needs something more
+(commands/fetching.py).
 
 A server parks a step that has to wait. Otherwise the caller waits on the change feed.
 
@@ -61,7 +62,7 @@ class Stepper:
     ) -> list[bytes] | None:
         """As run(), but None if the step has found nothing to do."""
         wait_ms = int(wait_s * 1000) + 1 if wait_s > 0 else 0
-        found = await done(self.db._step(step, self.root, args, posix_env().wall_ms(), wait_ms))
+        found = await done(self.db._step(step, self.root, args, self.db._wall_ms(), wait_ms))
         if found is None:
             found = await self.in_transaction(lambda t: self._noting(step, t, args))
         if not isinstance(found, Wait):
@@ -133,7 +134,7 @@ class _FetchedKeys(Keys):
         known: Mapping[bytes, bytes],
         spreads: bool,
     ) -> None:
-        self.now_ms = posix_env().wall_ms()
+        self.now_ms = stepper.db._wall_ms()
         self._stepper = stepper
         self._transaction = transaction
         self._reader = transaction._reader

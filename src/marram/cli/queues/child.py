@@ -19,10 +19,11 @@ from importlib import import_module
 from inspect import isawaitable, signature
 from typing import NoReturn
 
+from marram.api.queues.outages import logger
 from marram.api.queues.workers.aio_worker import AsyncWorker
 from marram.api.queues.workers.plan import Plan
 from marram.api.queues.workers.worker import Worker
-from marram.cli.queues.supervisor import UNTIL_EMPTY, Report
+from marram.cli.queues.supervisor import Report
 from marram.errors import Error, WorkerStuck
 from marram.foundation.env import posix_env
 from marram.foundation.env.supervised import Supervision
@@ -31,7 +32,7 @@ from marram.foundation.env.supervised import Supervision
 def main() -> None:
     """Run the worker that the parent has named."""
     parent = Supervision()
-    name, until_empty = parent.arguments[0], UNTIL_EMPTY in parent.arguments
+    name, until_empty = parent.arguments[0], parent.arguments[1] == "1"
     function = _function_of(name)
     try:
         made = function()
@@ -80,8 +81,13 @@ def _function_of(name: str) -> Callable[[], object]:
 def _supervised(plan: Plan, parent: Supervision) -> Iterator[None]:
     """The time of the worker's run, in which the parent knows its deadlines and can stop it."""
     plan.check()
-    # This does nothing if the program has configured logging.
-    logging.basicConfig(format="%(asctime)s worker %(process)d %(levelname)s %(message)s")
+    if not logging.root.handlers:  # otherwise the program has configured logging
+        logging.basicConfig(format="%(asctime)s worker %(process)d %(levelname)s %(message)s")
+        logger.setLevel(logger.level or logging.INFO)
+    plan.owns_process = True
+    plan.max_jobs = int(parent.arguments[2]) or None
+    plan.on_spent = lambda: parent.report(Report.SPENT, posix_env().monotonic_ns())
+    plan.on_empty = lambda: parent.report(Report.EMPTY, 0)
     plan.on_deadline = lambda at_ns: parent.report(Report.DEADLINE, at_ns or 0)
     parent.on_stop(plan.stop)
     parent.report(Report.RUNNING, plan.grace_ns)

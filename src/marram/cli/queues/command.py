@@ -26,7 +26,7 @@ from marram.cli.render import plain
 from marram.commands import queue_figures
 from marram.commands.queue_figures import STATES, Ranges, Summary
 from marram.commands.queue_steps import DROP_LISTED, OK
-from marram.foundation.coding.queue_keys import QueueKeys, root_of
+from marram.foundation.coding.queue_keys import QueueKeys, id_of, root_of
 from marram.foundation.env.paths import is_url
 
 if TYPE_CHECKING:
@@ -66,7 +66,13 @@ def queue() -> None:
     help="How many worker processes to run [1].",
 )
 @click.option("--until-empty", is_flag=True, help="Exit once no job is ready or taken.")
-def work(function: str, processes: int, until_empty: bool) -> int:
+@click.option(
+    "--max-jobs",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Replace each process after it has run so many jobs.",
+)
+def work(function: str, processes: int, until_empty: bool, max_jobs: int | None) -> int:
     """Run worker processes until SIGTERM or Ctrl-C.
 
     Each process imports MODULE, also from the current directory, and calls FUNCTION without
@@ -79,7 +85,7 @@ def work(function: str, processes: int, until_empty: bool) -> int:
     module, _, name = function.partition(":")
     if module.endswith(".py") or not all(map(str.isidentifier, [*module.split("."), name])):
         raise click.UsageError(f"{function!r} is not MODULE:FUNCTION, such as shop.jobs:worker")
-    return Supervisor(function, processes, until_empty).run()
+    return Supervisor(function, processes, until_empty, max_jobs or 0).run()
 
 
 # -- looking ---------------------------------------------------------------------------------------
@@ -160,9 +166,13 @@ def jobs(
 @_name_argument
 @click.argument("id_", metavar="ID")
 def show(location: Location, as_json: bool, name: str, id_: str) -> None:
-    """Print one job of the queue NAME, with its whole value."""
+    """Print one job of the queue NAME, with its whole value, and a dead job's traceback.
+
+    ID may also be the short id that the web console shows.
+    """
     with location.open(read_only=True) as db:
-        job = _read(db, name, partial(queue_figures.job, name=name, id_=os.fsencode(id_)))
+        whole = _whole_id(db, name, os.fsencode(id_))
+        job = _read(db, name, partial(queue_figures.job, name=name, id_=whole))
         found = _with_values(db, name, [] if job is None else [job])
     if not found:
         raise click.ClickException(f"the queue {name!r} has no job {id_!r}; it may be done")
@@ -171,6 +181,14 @@ def show(location: Location, as_json: bool, name: str, id_: str) -> None:
         print_json(asdict(job) | {"value": plain(value)})
     else:
         click.echo(tables.of_job(job, value))
+
+
+def _whole_id(db: Handle, name: str, id_: bytes) -> bytes:
+    """Return the id whose random part is `id_`, or else `id_`. It may read all ids."""
+    if b"-" in id_:
+        return id_
+    keys = (key for chunk in db._key_chunks(QueueKeys(root_of(name)).job) for key, _ in chunk)
+    return next((found for found in map(id_of, keys) if found.split(b"-")[2:3] == [id_]), id_)
 
 
 def _read(db: Handle, name: str, look: Callable[[Ranges], T]) -> T:
@@ -253,7 +271,8 @@ def drop(
 ) -> None:
     """Delete jobs of the queue NAME.
 
-    The handler of a taken job is not interrupted, but it can no longer complete the job.
+    The handler of a taken job is not interrupted. It sees `should_stop` within a third of the
+    lease, and can no longer complete the job.
     """
     if bool(ids) == (state is not None):
         raise click.UsageError("give the ids of jobs, or --state")

@@ -3,6 +3,9 @@
 * The first child starts alone. If a child fails before its worker has ever run, as with a wrong
   name or option, the command ends with that child's exit code.
 * Afterwards a child that ends is restarted, after a pause that grows while it keeps failing.
+* With --until-empty, only a child that has reported its queues empty is not restarted.
+* A child that has run its --max-jobs is replaced at once. If its last jobs keep its other slots
+  idle for longer than the grace period, its successor starts beside it.
 * A child reports the time by which it will have raised WorkerStuck. If it misses that by a margin,
   it cannot run Python code any more, and is killed. The same holds for a child that is to stop.
 
@@ -21,9 +24,8 @@ from typing import Final
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
 from marram.foundation.env.forks import handle_signal
+from marram.foundation.env.stop_signals import StopSignals
 from marram.foundation.env.supervised import Supervised
-
-UNTIL_EMPTY: Final = "--until-empty"
 
 _TICK_S: Final = 0.1
 _MARGIN_NS: Final = 5 * 10**9  # for a child to give back its jobs, and exit by itself
@@ -38,15 +40,19 @@ class Report(IntEnum):
     RUNNING = 0  # its worker's grace period
     DEADLINE = 1  # when a running job will be stuck, by the monotonic clock; 0 for never
     ENDING = 2  # when its worker's run ended
+    EMPTY = 3  # 0: its queues are empty
+    SPENT = 4  # when a slot has become free for good, because it has started its last job
 
 
 class _Child:
-    """One worker process. grace_ns: None until its worker runs."""
+    """One worker process. grace_ns: None until its worker runs. spent_ns: see Report."""
 
     def __init__(self, arguments: list[str], now_ns: int) -> None:
         self.process = Supervised("marram.cli.queues.child", arguments)
         self.started_ns = now_ns
         self.grace_ns: int | None = None
+        self.is_empty = False
+        self.spent_ns: int | None = None
         self._deadlines_ns: dict[str, int] = {}  # by what it means to miss them
         self._is_killed = False
 
@@ -57,6 +63,10 @@ class _Child:
                 self.grace_ns = number
             elif kind == Report.DEADLINE:
                 self._deadlines_ns["is stuck beyond a job's time limit"] = number
+            elif kind == Report.EMPTY:
+                self.is_empty = True
+            elif kind == Report.SPENT:
+                self.spent_ns = self.spent_ns or number
             else:
                 self._deadlines_ns["does not exit"] = number
         for problem, deadline_ns in self._deadlines_ns.items():
@@ -73,11 +83,15 @@ class _Child:
 
 
 class _Place:
-    """A place for one child at a time. has_run: whether a worker has ever run in it."""
+    """A place for one child at a time.
 
-    def __init__(self) -> None:
+    has_run: whether a worker has ever run in it. is_replaced: another place has its next child.
+    """
+
+    def __init__(self, *, has_run: bool = False) -> None:
         self.child: _Child | None = None
-        self.has_run = False
+        self.has_run = has_run
+        self.is_replaced = False
         self.start_at_ns = 0
         self.pause_ns = 0
 
@@ -85,13 +99,14 @@ class _Place:
 class Supervisor:
     """Keeps a number of worker processes running."""
 
-    def __init__(self, function: str, processes: int, until_empty: bool) -> None:
-        self._arguments = [function, *([UNTIL_EMPTY] if until_empty else [])]
-        self._until_empty = until_empty
+    def __init__(self, function: str, processes: int, until_empty: bool, max_jobs: int) -> None:
+        """max_jobs: 0 for no limit."""
+        self._arguments = [function, str(int(until_empty)), str(max_jobs)]
         self._places = [_Place() for _ in range(processes)]  # until they are needed no more
         self._has_run = False
-        self._stops_asked = 0
-        self._stops_sent = 0
+        self._signals = StopSignals()
+        self._has_sent_stop = False
+        self._has_sent_at_once = False
         self._exit_code = 0
 
     def run(self) -> int:
@@ -100,28 +115,34 @@ class Supervisor:
         with ExitStack() as undo:
             undo.callback(self._close)
             for number in (signal.SIGTERM, signal.SIGINT):
-                undo.callback(handle_signal(number, self._ask_to_stop))
+                undo.callback(handle_signal(number, self._signals.count))
             while self._places:
                 self._tick(posix_env().monotonic_ns())
                 posix_env().wait(_TICK_S)
         return self._exit_code
 
-    def _ask_to_stop(self) -> None:
-        self._stops_asked += 1
+    @property
+    def _is_stopping(self) -> bool:
+        return self._signals.has_any or self._exit_code != 0
+
+    def _stop(self, now_ns: int, *, at_once: bool) -> None:
+        if not self._exit_code:
+            _log("stopping at once" if at_once else "stopping after the running jobs")
+        for place in self._places:
+            if place.child is not None:
+                place.child.stop(now_ns, at_once=at_once)
 
     def _tick(self, now_ns: int) -> None:
-        if self._stops_sent < min(self._stops_asked, 2):
-            self._stops_sent += 1
-            at_once = self._stops_sent > 1
-            if not self._exit_code:
-                _log("stopping at once" if at_once else "stopping after the running jobs")
-            for place in self._places:
-                if place.child is not None:
-                    place.child.stop(now_ns, at_once=at_once)
+        if self._is_stopping and not self._has_sent_stop:
+            self._has_sent_stop = True
+            self._stop(now_ns, at_once=False)
+        elif self._signals.at_once and not self._has_sent_at_once:
+            self._has_sent_at_once = True
+            self._stop(now_ns, at_once=True)
         for at, place in enumerate(self._places.copy()):
             if place.child is not None:
                 self._watch(place, place.child, now_ns)
-            elif self._stops_asked:
+            elif self._is_stopping:
                 self._places.remove(place)
             elif now_ns >= place.start_at_ns and (self._has_run or at == 0):
                 self._start(place, now_ns)
@@ -140,16 +161,21 @@ class Supervisor:
         if child.grace_ns is not None:
             self._has_run = place.has_run = True
         if code is None:
+            is_idle = child.spent_ns is not None and now_ns > child.spent_ns + (child.grace_ns or 0)
+            if is_idle and not place.is_replaced:
+                place.is_replaced = True
+                self._places.append(_Place(has_run=True))
             return
         place.child = None
         child.process.close()
-        if self._stops_asked or (self._until_empty and place.has_run and code == 0):
+        if self._is_stopping or child.is_empty or place.is_replaced:
             self._places.remove(place)
+        elif child.spent_ns is not None and code == 0:
+            place.pause_ns = 0
         elif code >= 0 and not place.has_run:
             if code == 0:  # otherwise the child has said why
                 _log(f"{self._arguments[0]} has exited before it has returned a Worker")
             self._exit_code = code or 1
-            self._stops_asked = 1
         else:
             if now_ns - child.started_ns >= _STEADY_NS:
                 place.pause_ns = 0

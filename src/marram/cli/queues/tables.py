@@ -41,9 +41,11 @@ def of_jobs(jobs: Sequence[tuple[Summary, bytes]]) -> str:
 
 
 def of_job(job: Summary, value: bytes) -> str:
-    """One job, with a line for each fact."""
+    """One job, with a line for each fact, and then its traceback."""
     facts = _facts(job, value, None)
-    return _table([[f"{name}:", text] for name, text in facts.items() if text != "-"])
+    table = _table([[f"{name}:", text] for name, text in facts.items() if text != "-"])
+    traceback = "\n".join(map(_safe, job.traceback.splitlines()))
+    return f"{table}\n\n{traceback}" if traceback else table
 
 
 def _facts(job: Summary, value: bytes, limit: int | None) -> dict[str, str]:

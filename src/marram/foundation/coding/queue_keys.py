@@ -34,6 +34,7 @@ LOST: Final = "its worker was lost"
 """The reason of a job whose lease has expired."""
 
 REASON_CHARS: Final = 500
+TRACEBACK_CHARS: Final = 4000
 
 _RELEASED: Final = re.compile(rb"\[released ([0-9]{1,18})\](?: |$)")
 _DUE: Final = re.compile(rb"([0-9]{15})-[0-9]+-[0-9a-f]+(?:-o(-?[0-9]{1,15}))?")
@@ -135,14 +136,16 @@ class Deliveries:
     times: how often the job has been taken. It is the fencing token, so it only grows.
     releases: how many of those deliveries were given back without using an attempt.
     reason: why the job last failed; "" if it never has.
+    traceback: the end of a dead job's. It follows a zero byte, and encode() leaves it out.
     """
 
-    __slots__ = ("reason", "releases", "times")
+    __slots__ = ("reason", "releases", "times", "traceback")
 
     def __init__(self, times: int, releases: int = 0, reason: str = "") -> None:
         self.times: int = times
         self.releases: int = releases
         self.reason: str = reason
+        self.traceback: str = ""
 
     @property
     def attempts(self) -> int:
@@ -155,18 +158,19 @@ class Deliveries:
         if self.releases or self.reason.startswith("[released "):
             value += b" [released %d]" % self.releases
         if self.reason:
-            value += b" " + self.reason[:REASON_CHARS].encode("utf-8", "replace")
+            value += b" " + self.reason[:REASON_CHARS].replace("\0", "?").encode("utf-8", "replace")
         return value
 
 
 def read_deliveries(value: bytes) -> Deliveries:
     """Decode the value of a state key. Raises ValueError."""
     times, _, rest = value.partition(b" ")
-    released = _RELEASED.match(rest) if rest else None
-    if released is None:
-        return Deliveries(int(times), 0, rest.decode("utf-8", "replace"))
-    reason = rest[released.end() :].decode("utf-8", "replace")
-    return Deliveries(int(times), int(released[1]), reason)
+    found = Deliveries(int(times))
+    if rest:
+        if released := _RELEASED.match(rest):
+            found.releases, rest = int(released[1]), rest[released.end() :]
+        found.reason, _, found.traceback = rest.decode("utf-8", "replace").partition("\0")
+    return found
 
 
 def read_lease(value: bytes) -> tuple[str, int]:

@@ -11,6 +11,7 @@
     wrappers.py       base classes for a File or an Env that changes a few methods of another
     children.py       its child processes
     supervised.py     child processes that run a program's code, and end with their parent
+    stop_signals.py   when a second signal is a second request to stop
     ticks.py          its monotonic clock
     paths.py          `~` and URLs in the paths that people write
     installation.py   the command that installs an extra

@@ -87,7 +87,7 @@ function columnsOf(name, state, change) {
     state === "taken" && ["Worker", undefined, (job) => marked(job.worker ?? "–")],
     state === "taken" && ["Running", "number", (job) => seconds(job.running_s)],
     ["Attempts", "number", (job) => count(job.attempts)],
-    ["Last failure", "code", (job) => job.reason && marked(job.reason)],
+    ["Last failure", "code", (job) => job.reason && html`<span title=${job.traceback}>${marked(job.reason)}</span>`],
     ["Actions", "mute", (job) => html`<span class="row-actions">
       ${state === "dead" && action("Revive", job)}${action("Drop", job)}</span>`],
   ].filter(Boolean);

@@ -3,9 +3,11 @@
     worker.py      Worker, whose handlers run on threads
     aio_worker.py  AsyncWorker, whose handlers are coroutines
     plan.py        what both are given: handlers, schedules and limits
+    slots.py       the states of a slot, in which one job runs
     run.py         one call of run(): claims jobs, ends them, watches time limits, and stops
-    slots.py       which queue gets the next free slot
     schedules.py   periodic jobs
+    shell.py       what a run needs of threads or tasks
+    threads.py     that, for Worker
 
 The logic is written once, as coroutines that run on both kinds of handle (recipes/coroutines.py).
 """

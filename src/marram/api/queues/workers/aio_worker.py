@@ -14,22 +14,23 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import tzinfo
 from inspect import isawaitable
 from types import CoroutineType, FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.aio_queue import AsyncQueue
+from marram.api.queues.deliveries import Delivery
 from marram.api.queues.queue import Queue
-from marram.api.queues.workers.plan import Plan, Route
-from marram.api.queues.workers.run import Run, Shell, Slot
-from marram.api.queues.workers.schedules import Schedule, times_of
+from marram.api.queues.workers.plan import Plan, Route, route_of
+from marram.api.queues.workers.run import Run
+from marram.api.queues.workers.schedules import times_of
+from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work
+from marram.api.queues.workers.slots import Slot
 from marram.errors import InvalidType
 from marram.former_names import former_module
 from marram.foundation.arguments import Duration
 from marram.foundation.env.forks import exit_child, fork_count
 
 T = TypeVar("T")
-
-_CLEAN_UP_S: Final = 1.0  # for the `finally` blocks of handlers that a stop has cancelled
 
 
 class AsyncWorker:
@@ -52,7 +53,7 @@ class AsyncWorker:
         """
         if not isinstance(handlers, Mapping):
             raise InvalidType(f"give a handler for each queue, as in {{mails: send}}: {handlers!r}")
-        routes = [Route(_checked(each), handler) for each, handler in handlers.items()]
+        routes = [route_of(_checked(each), handler, AsyncJob) for each, handler in handlers.items()]
         self._plan = Plan(routes, concurrency, grace)
 
     def schedule(
@@ -66,7 +67,7 @@ class AsyncWorker:
         zone: str | tzinfo = "UTC",
     ) -> None:
         """Put a job with `value` periodically; see Worker.schedule()."""
-        self._plan.add(Schedule(_checked(queue), name, value, times_of(every, cron, zone)))
+        self._plan.schedule(_checked(queue), name, value, times_of(every, cron, zone))
 
     async def run(self, *, until_empty: bool = False, signals: bool = True) -> None:
         """Run jobs until stop(), SIGTERM or Ctrl-C; see Worker.run().
@@ -75,7 +76,7 @@ class AsyncWorker:
         cancelled, it cancels the handlers at once, and releases their jobs.
         """
         with self._plan.running(signals):
-            await Run(self._plan, _Tasks(), until_empty).run()
+            await Run(self._plan, _Tasks(), until_empty).supervise()
 
     def stop(self) -> None:
         """Claim no more jobs, and set `should_stop` of those that run. It does not wait.
@@ -101,16 +102,16 @@ class _Tasks(Shell):
         self._own: list[asyncio.Future[None]] = []
         self._handlers: set[asyncio.Task[BaseException | None]] = set()
 
-    def start(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
+    def start(self, name: str, work: Work) -> None:
         self._own.append(asyncio.ensure_future(work()))
 
-    def inbox(self) -> asyncio.Queue[Any]:
+    def inbox(self) -> asyncio.Queue[T]:
         return asyncio.Queue()
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def call(self, slot: Slot, route: Route, job: AsyncJob[Any]) -> BaseException | None:
+    async def call(self, slot: Slot, route: Route, job: Delivery[object]) -> BaseException | None:
         slot.runner = task = asyncio.create_task(_outcome(route, job))
         self._handlers.add(task)
         task.add_done_callback(self._handlers.discard)
@@ -130,14 +131,14 @@ class _Tasks(Shell):
         for task in self._own:
             task.cancel()
         tasks: list[asyncio.Future[Any]] = [*self._own, *self._handlers]
-        await asyncio.wait(tasks, timeout=_CLEAN_UP_S)
+        await asyncio.wait(tasks, timeout=CLEAN_UP_S)
 
 
-async def _outcome(route: Route, job: AsyncJob[Any]) -> BaseException | None:
+async def _outcome(route: Route, job: Delivery[object]) -> BaseException | None:
     """Await a handler, and return what it raises. SystemExit would otherwise end the loop."""
     forks, failure = fork_count(), None
     try:
-        result = route.handler(job)
+        result = route.run(job)
         if not isawaitable(result):
             raise InvalidType("the handler is no coroutine function: use marram.Worker")
         await result

@@ -12,70 +12,112 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod, signature
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
-from marram.api.queues.aio_jobs import delay_ms
+from marram.api.codecs.values import Codec, encoded
 from marram.api.queues.aio_queue import AsyncQueue
-from marram.api.queues.workers.schedules import Schedule
+from marram.api.queues.claims import Claims
+from marram.api.queues.deliveries import Delivery, delay_ms
+from marram.api.queues.workers.schedules import Schedule, Times
 from marram.errors import Closed, InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
 from marram.foundation.env.forks import handle_signal
+from marram.foundation.env.stop_signals import StopSignals
+
+J = TypeVar("J")
 
 
 class Route(NamedTuple):
-    """A queue, and the program's function for its jobs."""
+    """A queue as a run sees it. values: decodes its jobs. run: calls the program's function."""
 
-    queue: AsyncQueue[Any]
-    handler: Callable[[Any], object]
+    claims: Claims
+    values: Codec[object]
+    run: Callable[[Delivery[object]], object]
+
+
+def route_of(
+    queue: AsyncQueue[Any], handler: Callable[[J], object], as_job: Callable[[Delivery[Any]], J]
+) -> Route:
+    """as_job: Job or AsyncJob. Raises InvalidType."""
+    if not callable(handler):
+        raise InvalidType(f"the handler for {queue.name!r} is no function: {handler!r:.60}")
+    if isgeneratorfunction(handler) or isasyncgenfunction(handler):
+        raise InvalidType(f"the handler for {queue.name!r} yields, so it would never run")
+    if not _takes_a_job(handler):
+        raise InvalidType(f"the handler for {queue.name!r} must take one argument, the job")
+    return Route(queue._claims, queue._values, lambda job: handler(as_job(job)))
+
+
+def _nothing() -> None:
+    """The default of a callback."""
 
 
 class Plan:
     """The settings of a worker.
 
     stop_at_ns: when the grace period ends; None unless a stop has been requested.
+
+    These are for a process that has no other purpose, such as one of `marram queue work`:
+
+    owns_process: whether to end the process if a handler keeps run() from returning.
+    max_jobs: the run starts so many jobs, and ends when they have.
+    on_spent: called whenever a slot has become free for good, because of `max_jobs`.
+    on_empty: called when `until_empty` ends the run.
     on_deadline: gets the monotonic time at which a running job will be stuck, or None, whenever
         that changes. A parent process uses it to kill a worker that cannot react.
     """
 
-    def __init__(self, routes: list[Route], concurrency: int, grace: Duration) -> None:
+    def __init__(
+        self,
+        routes: list[Route],
+        concurrency: int,
+        grace: Duration,
+        initializer: Callable[[], object] | None = None,
+    ) -> None:
         """Raises InvalidArgument."""
         if isinstance(concurrency, bool) or not isinstance(concurrency, int) or concurrency < 1:
             raise InvalidArgument(f"concurrency must be an integer from 1 on, not {concurrency!r}")
-        for queue, handler in routes:
-            if not callable(handler):
-                raise InvalidType(f"the handler for {queue.name!r} is no function: {handler!r:.60}")
-            if isgeneratorfunction(handler) or isasyncgenfunction(handler):
-                raise InvalidType(f"the handler for {queue.name!r} yields, so it would never run")
-            if not _takes_a_job(handler):
-                raise InvalidType(f"the handler for {queue.name!r} must take one argument, the job")
+        if not (initializer is None or callable(initializer)):
+            raise InvalidType(f"initializer must be a function, not {initializer!r:.60}")
         self.routes: list[Route] = routes
         self.concurrency: int = concurrency
         self.grace_ns: int = delay_ms(grace, "grace") * 10**6
-        self.schedules: list[Schedule[Any]] = []
+        self.initializer: Callable[[], object] = initializer or _nothing
+        self.schedules: list[Schedule] = []
         self.stop_at_ns: int | None = None
+        self.owns_process: bool = False
+        self.max_jobs: int | None = None
+        self.on_spent: Callable[[], None] = _nothing
+        self.on_empty: Callable[[], None] = _nothing
         self.on_deadline: Callable[[int | None], None] | None = None
         self._is_running = threading.Lock()
 
-    def add(self, schedule: Schedule[Any]) -> None:
-        """Add a schedule. Raises InvalidArgument if its queue has one of this name."""
+    def __str__(self) -> str:
+        queues = [route.claims.terms.name for route in self.routes]
+        schedules = [schedule.name for schedule in self.schedules]
+        return f"queues {queues}, schedules {schedules}, concurrency {self.concurrency}"
+
+    def schedule(self, queue: AsyncQueue[Any], name: str, value: object, times: Times) -> None:
+        """Add a schedule. Raises InvalidArgument, also if its queue has one of this name."""
+        schedule = Schedule(queue._terms, name, encoded(queue._values, value, "job"), times)
         for other in self.schedules:
-            if (other.queue.name, other.name) == (schedule.queue.name, schedule.name):
-                what = f"{schedule.name.decode()!r} for the queue {schedule.queue.name!r}"
-                raise InvalidArgument(f"this worker already has a schedule {what}")
+            if (other.terms.name, other.name) == (schedule.terms.name, schedule.name):
+                raise InvalidArgument(f"this worker already has a {schedule}")
         self.schedules.append(schedule)
 
     def check(self) -> None:
         """Raise InvalidArgument if a run would have nothing to do, and Closed if it could not."""
         if not (self.routes or self.schedules):
             raise InvalidArgument("this worker has no queue and no schedule")
-        for queue in [each.queue for each in self.routes] + [each.queue for each in self.schedules]:
+        served = [route.claims.terms for route in self.routes]
+        for terms in served + [schedule.terms for schedule in self.schedules]:
             try:
-                queue._db._check_open()
+                terms.db._check_open()
             except Closed:
                 raise Closed(
-                    f"the handle of the queue {queue.name!r} is closed: in a function that returns "
+                    f"the handle of the queue {terms.name!r} is closed: in a function that returns "
                     "a worker, open the store without `with`"
                 ) from None
 
@@ -87,8 +129,20 @@ class Plan:
             self.stop_at_ns = posix_env().monotonic_ns() + self.grace_ns
 
     @contextmanager
-    def running(self, signals: bool) -> Iterator[None]:
-        """The time of one run. signals: on the main thread, SIGTERM and SIGINT stop it."""
+    def running(self, signals: bool, cut_off: Callable[[], None] = _nothing) -> Iterator[None]:
+        """The time of one run.
+
+        signals: on the main thread, SIGTERM or SIGINT begins the grace period; a second ends it.
+        cut_off: called in the handler of that second signal.
+        """
+        received = StopSignals()
+
+        def on_signal() -> None:
+            received.count()
+            self.stop(received.at_once)
+            if received.at_once:
+                cut_off()
+
         self.check()
         if not self._is_running.acquire(blocking=False):
             raise InvalidArgument("this worker is already running; raise its concurrency instead")
@@ -97,12 +151,8 @@ class Plan:
             if signals and threading.current_thread() is threading.main_thread():
                 for number in system.STOP_SIGNALS:
                     if signal.getsignal(number) is not None:  # else C code has it, for good
-                        undo.callback(handle_signal(number, self._signal))
+                        undo.callback(handle_signal(number, on_signal))
             yield
-
-    def _signal(self) -> None:
-        """The first signal begins the grace period, and the second one ends it."""
-        self.stop(at_once=self.stop_at_ns is not None)
 
     def _end(self) -> None:
         self.stop_at_ns = None

@@ -4,6 +4,9 @@ A schedule is declared in code. The store has only the time of its last firing a
 which one step checks and advances (commands/queue_steps.py). So the workers need no leader, and
 after any downtime one job is put. The workers' wall clocks decide when a schedule is due.
 
+A firing that lies a little in the future comes from a worker whose clock is ahead, and counts. One
+that lies more than ten minutes ahead would silence the schedule, so it is logged and passed over.
+
 Threading: one thread or task at a time for each object.
 """
 
@@ -11,52 +14,80 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import UTC, datetime, tzinfo
-from typing import Final, Generic, TypeVar
+from typing import Final
 from urllib.parse import quote
 
-from marram.api.codecs.values import encoded
-from marram.api.queues.aio_queue import AsyncQueue
+from marram.api.queues.deliveries import Terms
 from marram.api.queues.ids import new_id
+from marram.api.queues.outages import Outage, logger
 from marram.commands.queue_steps import FIRE, ID_BYTES
 from marram.commands.steps import FOR_EVER_MS
-from marram.errors import InvalidArgument, InvalidType, Unsupported
+from marram.errors import Error, InvalidArgument, InvalidType, Unsupported
 from marram.foundation.arguments import Duration, check_seconds
 from marram.foundation.env import posix_env
 from marram.foundation.env.installation import install_command
 
-V = TypeVar("V")
-
 Times = Callable[[int], int]
 """Returns the first time of a schedule after a time. Both are milliseconds since 1970."""
 
+_AHEAD_MAX_MS: Final = 600_000
 _EXAMPLE: Final = 'such as "30 2 * * *": minute, hour, day, month, day of the week'
 
 
-class Schedule(Generic[V]):
-    """One schedule. next_ms: when to call fire()."""
+class Schedule:
+    """One schedule. data: its jobs' value."""
 
-    def __init__(self, queue: AsyncQueue[V], name: str, value: V, times: Times) -> None:
+    def __init__(self, terms: Terms, name: str, data: bytes, times: Times) -> None:
         """Raises InvalidArgument."""
         if not isinstance(name, str):
             raise InvalidType(f"a schedule's name must be a str, not {name!r}")
-        self.queue: AsyncQueue[V] = queue
-        self.name: bytes = quote(name, safe="").encode()
-        if not 0 < len(self.name) <= ID_BYTES:
+        self.terms: Terms = terms
+        self.name: str = name
+        self._key = quote(name, safe="").encode()
+        if not 0 < len(self._key) <= ID_BYTES:
             raise InvalidArgument(
                 f"a schedule's name must be short and not empty, not {name!r:.60}"
             )
-        self._data = encoded(queue._values, value, "job")
+        self._data = data
         self._times = times
-        self._last_ms = 0  # as far as this worker knows; the first fire() only finds out
-        self.next_ms: int = 0
+        self._outage = Outage(terms.name)
+        self._stored_ms = 0  # when it last fired, as far as this worker knows
+        self._after_ms = 0  # the same, unless that is in the future
+        self._next_ms = 0  # so the first step only finds out when it last fired
 
-    async def fire(self) -> None:
-        """Put the job, unless another worker has been quicker."""
-        now_ms = posix_env().wall_ms()
-        id_ = new_id(now_ms, now_ms, None, self.queue._attempts)
-        found = await self.queue._steps.run(FIRE, (self.name, self._last_ms, id_, self._data))
-        self._last_ms = int(found[0])
-        self.next_ms = self._times(self._last_ms)
+    def __str__(self) -> str:
+        return f"schedule {self.name!r} for the queue {self.terms.name!r}"
+
+    @property
+    def is_due(self) -> bool:
+        """Whether its next time has come."""
+        return self._next_ms <= self.terms.db._wall_ms()
+
+    async def keep(self) -> float:
+        """Put the job if it is due, and no other worker is quicker. Return the seconds to wait."""
+        try:
+            while self.is_due:
+                await self._fire()
+            self._outage.end()
+        except Error as error:
+            self._outage.note(error)
+            return self._outage.pause_s()
+        now_ms = self.terms.db._wall_ms()
+        if self._after_ms > now_ms + _AHEAD_MAX_MS:
+            text = "the %s has fired %d minutes from now, so a clock is wrong; going by this one"
+            logger.warning(text, self, (self._after_ms - now_ms) // 60_000)
+            self._count_from(now_ms)
+        return max(0, self._next_ms - now_ms) / 1000
+
+    async def _fire(self) -> None:
+        now_ms = self.terms.db._wall_ms()
+        id_ = new_id(now_ms, now_ms, None, self.terms.attempts)
+        found = await self.terms.steps.run(FIRE, (self._key, self._stored_ms, id_, self._data))
+        self._stored_ms = int(found[0])
+        self._count_from(self._stored_ms)
+
+    def _count_from(self, after_ms: int) -> None:
+        self._after_ms, self._next_ms = after_ms, self._times(after_ms)
 
 
 def times_of(every: Duration | None, cron: str | None, zone: str | tzinfo) -> Times:
@@ -97,7 +128,11 @@ def _cron_times(cron: str | None, zone: tzinfo) -> Times:
 
 def _zone_of(zone: str | tzinfo) -> tzinfo:
     if isinstance(zone, tzinfo):
-        return zone
+        # A zone of pytz has one fixed offset unless its localize() is called, so use its name.
+        name = getattr(zone, "zone", None) if hasattr(zone, "localize") else None
+        if name is None:
+            return zone
+        zone = str(name)
     if zone == "UTC":  # which needs no database of time zones
         return UTC
     from zoneinfo import ZoneInfo

@@ -1,87 +1,168 @@
-"""Slots: a worker runs one job in each, and its queues stand in line for the free ones.
+"""Slots: a worker runs one job in each. This is their state machine.
 
-The line is first come, first served, so no queue starves. A queue may ask for a slot `alone`: it
-then waits until all slots are free, the others wait behind it, and none gets a slot until this one
-is shared or freed.
+              claim()             start()             finish()
+       FREE ----------> CLAIMING ---------> RUNNING ----------> ENDING
+        ^                  |                 |   ^                | |
+        |                  |     mark_late() |   +----------------+ |  start(), of a job that the
+        |                  |                 v                      |  last one's step has claimed
+        |                  |               LATE, and on as RUNNING  |
+        +------------------+----------------------------------------+  free()
 
-Not here: threads, tasks and jobs (run.py).
+    close() moves each RUNNING or LATE slot to ABANDONED, for good. The run then ends its job.
+
+So each job is ended by one party: by its slot if finish() came first, and else by the run.
+
+A suspect is a job that may have killed its last workers (deliveries.py). One slot at a time runs a
+suspect. So the jobs that a poison job has taken along twice never run beside it again.
+
+Not here: threads, tasks and the store (run.py).
 Threading: any thread. The lock is never held while waiting, so an event loop may use it too.
 """
 
 from __future__ import annotations
 
 import threading
-from collections import deque
-from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar
+from enum import IntEnum
 
-S = TypeVar("S")
-
-Grant = Callable[[S], None]
-"""Gives a slot to a queue, without blocking. It also identifies that queue."""
+from marram.api.queues.deliveries import Delivery
+from marram.api.queues.workers.plan import Plan
 
 
-class Slots(Generic[S]):
-    """The free slots, and the line for them. grants: how many slots have been given out so far."""
+class State(IntEnum):
+    """What a slot does."""
 
-    def __init__(self, slots: Iterable[S]) -> None:
-        self._lock = threading.Lock()
-        self._free = list(slots)  # a stack, so that a worker with little to do uses few of them
-        self._count = len(self._free)
-        self._line: deque[tuple[Grant[S], bool]] = deque()
-        self._alone: S | None = None
-        self._is_paused = False
-        self.grants: int = 0
+    FREE = 0  # it waits for a queue that may have a job
+    CLAIMING = 1  # a claim is in flight
+    RUNNING = 2  # its handler runs
+    LATE = 3  # its handler runs, and has been asked to end at its time limit
+    ENDING = 4  # the job's end is in flight, and perhaps the next claim with it
+    ABANDONED = 5  # its handler has outlasted the run
+
+
+class Slot:
+    """A place for one job.
+
+    job: while its handler runs. runner: the Shell's, to interrupt that handler or show its stack.
+    """
+
+    __slots__ = ("job", "runner", "state")
+
+    def __init__(self) -> None:
+        self.state = State.FREE
+        self.job: Delivery[object] | None = None
+        self.runner: object = None
+
+
+class Slots:
+    """The slots of one run. started: how many handlers have been called."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self._lock = threading.Lock()  # guards all below, and the slots' states and jobs
+        self._all: list[Slot] = []
+        self._counts = [0] * len(State)
+        self._is_closed = False
+        self.started = 0
 
     @property
     def are_free(self) -> bool:
-        """Whether no slot is given out."""
-        return len(self._free) == self._count
-
-    def is_alone(self, slot: S) -> bool:
-        """Whether no other slot can be given out at present."""
-        return self._count == 1 or self._alone is slot
-
-    def ask(self, grant: Grant[S], *, alone: bool = False) -> None:
-        """Join the line. grant() is called once, now or later."""
+        """Whether no slot has a job, or a step in flight."""
         with self._lock:
-            self._line.append((grant, alone))
-            self._give_out()
+            return self._counts[State.FREE] == len(self._all)
 
-    def may_keep(self, grant: Grant[S]) -> bool:
-        """Whether a queue may use a slot for its next job, because no other one waits."""
+    @property
+    def are_stepping(self) -> bool:
+        """Whether a claim or the end of a job is in flight."""
         with self._lock:
-            is_open = not self._is_paused and self._alone is None
-            return is_open and all(waiting == (grant, False) for waiting in self._line)
+            return bool(self._counts[State.CLAIMING] or self._counts[State.ENDING])
 
-    def share(self, slot: S) -> None:
-        """Let the other slots be used beside this one."""
+    @property
+    def is_any_late(self) -> bool:
+        """Whether a handler is past its time limit."""
+        return self._counts[State.LATE] > 0
+
+    @property
+    def are_spent(self) -> bool:
+        """Whether the plan's `max_jobs` have been started."""
+        return self.started == self._plan.max_jobs
+
+    @property
+    def may_start(self) -> bool:
+        """Whether further jobs are wanted."""
+        return not (self._is_closed or self.are_spent) and self._plan.stop_at_ns is None
+
+    def running(self) -> list[tuple[Slot, Delivery[object]]]:
+        """Return the slots whose handlers run, with their jobs."""
+        return [(slot, job) for slot in self._all if (job := slot.job) is not None]
+
+    def add(self) -> Slot | None:
+        """Return a new slot if none is free, and the plan allows another."""
         with self._lock:
-            if self._alone is slot:
-                self._alone = None
-            self._give_out()
+            if self._counts[State.FREE] or len(self._all) == self._plan.concurrency:
+                return None
+            self._all.append(slot := Slot())
+            self._counts[State.FREE] += 1
+            return slot
 
-    def free(self, slot: S) -> None:
-        """Take a slot back."""
+    def claim(self, slot: Slot) -> None:
+        """Note that a slot is about to claim a job."""
         with self._lock:
-            if self._alone is slot:
-                self._alone = None
-            self._free.append(slot)
-            self._give_out()
+            self._move(slot, State.CLAIMING)
 
-    def pause(self, is_paused: bool) -> None:
-        """Give out no slots, or do so again."""
+    def start(self, slot: Slot, job: Delivery[object]) -> bool:
+        """Return whether the slot may call the job's handler. If not, it gives the job back."""
         with self._lock:
-            self._is_paused = is_paused
-            self._give_out()
+            if not self.may_start:
+                return False
+            if job.is_suspect and any(other.is_suspect for _, other in self.running()):
+                return False
+            self._move(slot, State.RUNNING)
+            self.started += 1
+            slot.job = job
+            self._report_deadline(job)
+            return True
 
-    def _give_out(self) -> None:
-        while self._line and self._free and not self._is_paused and self._alone is None:
-            grant, alone = self._line[0]
-            if alone and not self.are_free:
-                return
-            self._line.popleft()
-            slot = self._free.pop()
-            self._alone = slot if alone else None
-            self.grants += 1
-            grant(slot)
+    def mark_late(self, slot: Slot, job: Delivery[object]) -> bool:
+        """Return whether the slot still runs this job, and was not known to be late."""
+        with self._lock:
+            if slot.job is not job or slot.state is not State.RUNNING:
+                return False
+            self._move(slot, State.LATE)
+            return True
+
+    def finish(self, slot: Slot, job: Delivery[object]) -> bool:
+        """Note that the handler has ended. Return whether the job is still the slot's to end."""
+        with self._lock:
+            slot.job = None
+            self._report_deadline(job)
+            if slot.state is State.ABANDONED:
+                return False
+            self._move(slot, State.ENDING)
+            return True
+
+    def free(self, slot: Slot) -> None:
+        """Note that a slot has no step in flight any more."""
+        with self._lock:
+            if slot.state in (State.CLAIMING, State.ENDING):
+                self._move(slot, State.FREE)
+
+    def close(self) -> list[tuple[Slot, Delivery[object]]]:
+        """Start no more jobs. Return those that still run, for the caller to end."""
+        with self._lock:
+            self._is_closed = True
+            abandoned = self.running()
+            for slot, _ in abandoned:
+                self._move(slot, State.ABANDONED)
+            return abandoned
+
+    def _move(self, slot: Slot, state: State) -> None:
+        self._counts[slot.state] -= 1
+        self._counts[state] += 1
+        slot.state = state
+
+    def _report_deadline(self, changed: Delivery[object]) -> None:
+        """Report when a job will be stuck. That cannot wait for a tick: C code may keep the GIL."""
+        plan = self._plan
+        if plan.on_deadline is not None and changed.deadline_ns is not None:
+            deadlines = [job.deadline_ns for _, job in self.running() if job.deadline_ns]
+            plan.on_deadline(min(deadlines) + plan.grace_ns if deadlines else None)

@@ -1,35 +1,27 @@
 """Worker: runs the jobs of queues on threads.
 
-Python cannot kill a thread. So at a time limit or a stop, a handler is only asked to return, by
-job.should_stop. The threads are daemons: one that does not return ends with the process.
-
-Not here: the logic (run.py), and killing a process that is stuck (`marram queue work`).
+Not here: the logic (run.py), the threads (threads.py), and killing a process that is stuck
+(`marram queue work`).
 Threading: run() on one thread at a time; stop() from any.
 """
 
 from __future__ import annotations
 
-import queue
-import sys
-import threading
-import traceback
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from datetime import tzinfo
-from inspect import isawaitable, iscoroutinefunction
-from typing import Any, Generic, TypeVar
+from inspect import iscoroutinefunction
+from typing import Any, TypeVar
 
-from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.aio_queue import AsyncQueue
 from marram.api.queues.queue import Job, Queue
-from marram.api.queues.workers.plan import Plan, Route
-from marram.api.queues.workers.run import Run, Shell, Slot
-from marram.api.queues.workers.schedules import Schedule, times_of
+from marram.api.queues.workers.plan import Plan, route_of
+from marram.api.queues.workers.run import Run
+from marram.api.queues.workers.schedules import times_of
+from marram.api.queues.workers.threads import SameThread, Threads
 from marram.api.recipes.coroutines import finished
-from marram.errors import InvalidType
+from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import former_module
 from marram.foundation.arguments import Duration
-from marram.foundation.env import posix_env
-from marram.foundation.env.forks import exit_child, fork_count
 
 T = TypeVar("T")
 
@@ -47,20 +39,29 @@ class Worker:
         *,
         concurrency: int = 1,
         grace: Duration = 25.0,
+        initializer: Callable[[], object] | None = None,
+        same_thread: bool = False,
     ) -> None:
         """handlers: a function for each queue, as in `Worker({mails: send})`.
 
         concurrency: how many jobs run at once.
         grace: the seconds that a running job gets after a stop, or after its time limit.
+        initializer: called once on each thread that calls handlers, before its first job. If it
+            raises, the worker stops, and run() raises that.
+        same_thread: call the handlers on the thread that calls run(), one at a time. run() then
+            cannot return before the handler does.
         """
         if not isinstance(handlers, Mapping):
             raise InvalidType(f"give a handler for each queue, as in {{mails: send}}: {handlers!r}")
-        routes = [Route(_checked(each), handler) for each, handler in handlers.items()]
-        for route in routes:
-            if iscoroutinefunction(route.handler):
-                what = f"the handler for {route.queue.name!r} is a coroutine function"
+        routes = [route_of(_checked(each), handler, Job) for each, handler in handlers.items()]
+        for queue, handler in handlers.items():
+            if iscoroutinefunction(handler):
+                what = f"the handler for {queue.name!r} is a coroutine function"
                 raise InvalidType(f"{what}: use marram.AsyncWorker")
-        self._plan = Plan(routes, concurrency, grace)
+        self._plan = Plan(routes, concurrency, grace, initializer)
+        if same_thread and concurrency > 1:
+            raise InvalidArgument("same_thread=True runs one job at a time: leave out concurrency=")
+        self._is_same_thread = same_thread
 
     def schedule(
         self,
@@ -80,10 +81,10 @@ class Worker:
 
         A time is skipped while the previous job waits or runs. After downtime, one job is put.
         """
-        self._plan.add(Schedule(_checked(queue), name, value, times_of(every, cron, zone)))
+        self._plan.schedule(_checked(queue), name, value, times_of(every, cron, zone))
 
     def run(self, *, until_empty: bool = False, signals: bool = True) -> None:
-        """Run jobs until stop(), SIGTERM or Ctrl-C. A second signal ends the grace period.
+        """Run jobs until stop(), SIGTERM or Ctrl-C. A later signal ends the grace period.
 
         until_empty: also return once no job is ready or taken.
         signals: whether to handle these signals meanwhile. Only the main thread can.
@@ -91,8 +92,13 @@ class Worker:
         The worker outlives an outage of its server. Raises WorkerStuck if a handler has not
         returned `grace` seconds after its time limit; let that end the process.
         """
-        with self._plan.running(signals):
-            finished(Run(self._plan, _Threads(), until_empty).run())
+        if self._is_same_thread:
+            shell = SameThread(self._plan)
+            with self._plan.running(signals, shell.cut_off):
+                shell.serve(Run(self._plan, shell, until_empty).supervise)
+        else:
+            with self._plan.running(signals):
+                finished(Run(self._plan, Threads(), until_empty).supervise())
 
     def stop(self) -> None:
         """Claim no more jobs, and set `should_stop` of those that run. It does not wait.
@@ -108,55 +114,6 @@ def _checked(given: Queue[T]) -> AsyncQueue[T]:
     if not isinstance(given, Queue):
         raise InvalidType(f"a worker needs what db.queue() returns, not {given!r:.60}")
     return given._waited
-
-
-class _Inbox(Generic[T]):
-    """An Inbox whose get() blocks."""
-
-    def __init__(self) -> None:
-        self._items: queue.SimpleQueue[T] = queue.SimpleQueue()
-
-    def put_nowait(self, item: T, /) -> None:
-        self._items.put(item)
-
-    async def get(self) -> T:
-        return self._items.get()
-
-
-class _Threads(Shell):
-    """The Shell whose coroutines block instead of suspending."""
-
-    def start(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
-        # Not a thread of the Env's: it runs the program's code, which may import and fork.
-        threading.Thread(target=lambda: finished(work()), name=name, daemon=True).start()
-
-    def inbox(self) -> _Inbox[Any]:
-        return _Inbox()
-
-    async def sleep(self, seconds: float) -> None:
-        posix_env().wait(seconds)
-
-    async def call(self, slot: Slot, route: Route, job: AsyncJob[Any]) -> BaseException | None:
-        slot.runner = threading.get_ident()
-        forks, failure = fork_count(), None
-        try:
-            if isawaitable(route.handler(Job(job))):
-                raise InvalidType("the handler has returned an awaitable: use marram.AsyncWorker")
-        except BaseException as error:  # no signal reaches this thread, so sys.exit() is a failure
-            failure = error
-        if fork_count() != forks:
-            exit_child(failure)
-        return failure
-
-    def interrupt(self, slot: Slot) -> None:
-        """A thread cannot be interrupted."""
-
-    def stack_of(self, slot: Slot) -> str:
-        frames = [frame for ident, frame in sys._current_frames().items() if ident == slot.runner]
-        return "".join(line for frame in frames for line in traceback.format_stack(frame))
-
-    async def finish(self) -> None:
-        """The threads end by themselves."""
 
 
 former_module(Worker)

@@ -72,6 +72,7 @@ _JOB: Final = _record(
     due_ms=_or_null("integer"),
     worker=_or_null("string"),
     running_s=_or_null("number"),
+    traceback=_TEXT,
 )
 _ANSWER: Final = _record(
     queues={"type": "array", "items": _FIGURES, "maxItems": _QUEUES_MAX},

@@ -1,0 +1,200 @@
+"""Claims: the taking of a queue's jobs, for take() and for workers.
+
+There is no background process: each claim first requeues the jobs whose lease has expired or whose
+delay is over, unless that was done within the last second.
+
+* A job has one worker at a time. The worker loses the job if it does not renew the lease in time.
+  The store's clock decides that, not the workers' clocks.
+* The oldest ready job is delivered first. While others are ready, a job whose delay or lease has
+  ended is noticed within a second. In transactions (stepping.py) that also holds for a job that is
+  put ahead or retried, and competing workers can be off by a few places.
+* A claim that is cancelled, or whose reply is lost, is undone: at once, or before the next one.
+
+Not here: ending a job (deliveries.py), and running handlers (workers/).
+Threading: threads or tasks may share one object.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from marram.api.codecs.values import Codec, decoded
+from marram.api.queues.deliveries import ATTEMPTS, DONE_TEXT, Delivery, Terms
+from marram.api.queues.ids import new_holder
+from marram.api.queues.outages import Outage, is_away, logger
+from marram.api.recipes.coroutines import AnySnapshot, countdown, pause, rows, with_snapshot
+from marram.commands import queue_steps as steps
+from marram.commands.steps import AGAIN, Argument, Step
+from marram.errors import Error, OutcomeUnknown
+from marram.foundation.arguments import Duration, check_seconds
+from marram.foundation.coding.queue_keys import id_of
+from marram.foundation.env import posix_env
+
+V = TypeVar("V")
+
+Claimed = list[bytes]
+"""The reply of the step take(): a job's id, state and value; or [] if there was none."""
+
+_REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
+_UNDECODABLE_DELAY_S: Final = 60.0  # so that its attempts outlast a deployment
+
+
+class Claims:
+    """See the module's header."""
+
+    def __init__(self, terms: Terms) -> None:
+        self.terms = terms
+        self._steps = terms.steps
+        self._lease_ms = check_seconds(terms.lease_s, "lease")
+        self._requeue_at_ns = 0  # when to check for due jobs, even if others are ready
+        self._in_doubt: set[bytes] = set()  # the holders of the claims that are yet to be undone
+
+    async def take(self, values: Codec[V], timeout: Duration | None) -> Delivery[V] | None:
+        """See Queue."""
+        claimed = await self.claim(timeout)
+        return await self.deliver(claimed, values, skips=False)
+
+    async def take_next(self, values: Codec[V]) -> Delivery[V]:
+        """Wait for the next job that can be decoded."""
+        while (job := await self.deliver(await self.claim(None), values)) is None:
+            pass
+        return job
+
+    def claim(self, timeout: Duration | None) -> Awaitable[Claimed]:
+        """Claim the next job. Until the timeout, wait for one, and for a server that is away."""
+        return self._wait_for(partial(self._claim, steps.TAKE, ()), timeout, is_patient=True)
+
+    async def complete_and_claim(self, job: Delivery[V]) -> Claimed:
+        """Complete a job. If it can be done in the same step, also claim one. Raises JobLost."""
+        if self.terms.sql is not None or posix_env().monotonic_ns() >= self._requeue_at_ns:
+            await job.done()
+            return []
+        found = await self._claim(steps.DONE_AND_TAKE, (job.id_, job.attempt), 0)
+        job.ended(found, DONE_TEXT)
+        return found[1:]
+
+    async def deliver(
+        self, claimed: Claimed, values: Codec[V], *, skips: bool = True
+    ) -> Delivery[V] | None:
+        """Return the job that a step has claimed, if it has. One that cannot be decoded is retried.
+
+        skips: log such a job and return None, instead of raising WrongType.
+        """
+        if len(claimed) < 3:
+            return None
+        id_, state, data = claimed
+        job: Delivery[V] = Delivery(self.terms, id_, state)
+        try:
+            job.value = decoded(values, data, id_.decode())
+        except Exception as error:  # a program's own codec may raise anything
+            if not skips:
+                await job.retry(None, str(error))
+                raise
+            reason = f"cannot be decoded: {error.__cause__ or error}"
+            logger.error("%s %s", job, reason)
+            with suppress(Error):  # otherwise the lease expires
+                await job.retry(max(_UNDECODABLE_DELAY_S, job.backoff_s), reason)
+            return None
+        job.keep()
+        return job
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait for a job to be ready, without claiming it; return whether one is."""
+        look = partial(self._steps.run, steps.READY, ())
+        return bool(await self._wait_for(look, timeout_s, is_patient=False))
+
+    async def has_work(self) -> bool:
+        """Whether a job is ready, due or taken."""
+        db, keys = self.terms.db, self.terms.keys
+
+        async def look(snapshot: AnySnapshot) -> bool:
+            due = keys.waiting(b"", db._wall_ms() + 1)
+            for prefix, stop in ((keys.ready, None), (keys.taken, None), (keys.delayed, due)):
+                if await rows(snapshot.scan(prefix, stop=stop, limit=1)):
+                    return True
+            return False
+
+        return await with_snapshot(db, look)
+
+    async def sweep(self) -> None:
+        """Delete the unique keys that workers of 0.4 have left behind."""
+        await self._steps.run_pages(steps.SWEEP)
+
+    async def undo(self) -> None:
+        """Undo the claims whose outcome is not known. No handler has seen their jobs."""
+        for holder in self._in_doubt.copy():
+            await self._steps.run_pages(steps.UNTAKE, holder)
+            self._in_doubt.discard(holder)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    async def _wait_for(
+        self,
+        attempt: Callable[[float], Awaitable[list[bytes]]],
+        timeout: Duration | None,
+        *,
+        is_patient: bool,
+    ) -> list[bytes]:
+        """Return the first reply of attempt(wait_s) that has something; [] after the timeout.
+
+        The first attempt does not wait, because a call that may wait needs a connection of its own.
+
+        is_patient: whether to log an outage and wait for its end, instead of raising it.
+        """
+        time_left, wait_s, outage = countdown(timeout), 0.0, None
+        while True:
+            try:
+                if posix_env().monotonic_ns() >= self._requeue_at_ns:
+                    await self._requeue()
+                found = await attempt(wait_s)
+            except Error as error:
+                if not (is_patient and is_away(error) and time_left() > 0):
+                    raise
+                outage = outage or Outage(self.terms.name)
+                outage.note(error)
+                await pause(self.terms.db, max(0, min(time_left(), outage.pause_s())))
+                wait_s = 0
+                continue
+            if found == [AGAIN]:
+                self._requeue_at_ns, wait_s = 0, 0
+            elif found or not (wait_s or time_left() > 0):
+                return found
+            else:  # after the timeout, a last attempt finds what became due during the wait
+                wait_s = max(0, min(time_left(), max(1.0, self.terms.lease_s / 3)))
+
+    async def _requeue(self) -> None:
+        """Make the jobs ready whose lease has expired, and some whose delay is over."""
+        await self.undo()
+        terms, started_ns, start = self.terms, posix_env().monotonic_ns(), b""
+        while True:
+            args = terms.attempts or ATTEMPTS, start
+            start, is_more_due, *lost = await self._steps.run(steps.REQUEUE, args)
+            for key in lost:
+                fate = "is dead" if key.startswith(terms.keys.dead) else "will run again"
+                text = "job %s of the queue %r has lost its worker, and %s"
+                logger.warning(text, id_of(key).decode(errors="replace"), terms.name, fate)
+            if not start:
+                break
+        self._steps.first = b""
+        self._requeue_at_ns = 0 if is_more_due else started_ns + _REQUEUE_NS
+
+    async def _claim(self, step: Step, before: tuple[Argument, ...], wait_s: float) -> list[bytes]:
+        """Run a step that may claim a job. before: its first arguments."""
+        holder, terms = new_holder(), self.terms
+        try:
+            if terms.sql is not None:
+                lease, first = b"%s %d" % (holder, terms.db._wall_ms()), self._steps.first
+                if claimed := await terms.sql.claim(terms.keys, first, lease, self._lease_ms):
+                    self._steps.first = claimed[0]
+                    return [claimed[0], b"1", claimed[1]]
+            return await self._steps.run(step, (*before, holder, self._lease_ms, 1), wait_s)
+        except BaseException as error:
+            if isinstance(error, OutcomeUnknown) or not isinstance(error, Error):
+                self._in_doubt.add(holder)
+                self._requeue_at_ns = 0
+                with suppress(Error):  # the next _requeue() tries again
+                    await self.undo()
+            raise

@@ -1,0 +1,292 @@
+"""Delivery: a job from its claim to its end. Job and AsyncJob show a part of it to the program.
+
+* A job is complete once done() has committed, and is never delivered after that. Until then it is
+  delivered again if its worker fails, as long as it has attempts left.
+* Only the worker that took the job last can end it. An earlier worker gets JobLost, and so does
+  its transaction. `attempt`, which grows with each delivery, tells the workers apart.
+* The worker keeps the job for as long as it lives, because the lease is renewed (leases.py); but
+  not beyond the queue's time limit.
+* A delivery counts as ended only when its commit is known.
+
+Not here: which worker gets which job (claims.py), and the commits (commands/queue_steps.py).
+Threading: one thread or task at a time for each object. A Worker may end a job whose handler still
+runs; the store then decides between the two.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from traceback import format_exception
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from marram.api.handles.job_steps import JobSteps
+from marram.api.handles.writes import BatchWrites
+from marram.api.queues.outages import Outage, logger
+from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, pause
+from marram.api.recipes.leases import Lease
+from marram.api.recipes.stepping import Stepper
+from marram.commands.queue_steps import BURY, DONE, RELEASE, RELEASE_AND_CLEAR, RETRY
+from marram.errors import Error, InvalidArgument, JobLost
+from marram.foundation.arguments import Duration, to_seconds
+from marram.foundation.coding.queue_keys import (
+    LOST,
+    REASON_CHARS,
+    TRACEBACK_CHARS,
+    QueueKeys,
+    attempts_of,
+    read_deliveries,
+)
+from marram.foundation.env import posix_env
+
+V = TypeVar("V")
+T = TypeVar("T")
+
+ATTEMPTS: Final = 5
+"""How many attempts a job has if neither its producer nor its worker gives a number."""
+DONE_TEXT: Final = "is done"
+
+_BACKOFF_MAX_S: Final = 3600.0
+_RELEASES_MAX: Final = 10  # by `with`, so that a handler that always exits runs out of attempts
+
+
+class Terms(NamedTuple):
+    """What the jobs of one queue object share.
+
+    sql: the store's own way to complete a job, if it has one.
+    attempts: as queue() was given them.
+    """
+
+    db: AnyHandle
+    steps: Stepper
+    keys: QueueKeys
+    sql: JobSteps | None
+    name: str
+    lease_s: float
+    attempts: int | None
+    time_limit_s: float | None
+    backoff_s: float
+
+
+class Delivery(Generic[V]):
+    """A taken job. The methods that end it raise JobLost if it is no longer this worker's.
+
+    deadline_ns: its time limit, by the monotonic clock.
+    ending: how this object has ended it, as a log line says that; "" if it has not.
+    """
+
+    value: V
+
+    def __init__(self, terms: Terms, id_: bytes, state: bytes) -> None:
+        self.terms = terms
+        self.id_ = id_
+        self._state = state
+        self._deliveries = deliveries = read_deliveries(state)
+        self.attempt = deliveries.times
+        self.releases = deliveries.releases
+        self.lease = Lease(terms.db, terms.lease_s)
+        self._lease_key = terms.keys.lease(id_, deliveries.times)
+        self.taken_ns = posix_env().monotonic_ns()
+        self.deadline_ns: int | None = None
+        if terms.time_limit_s is not None:
+            self.deadline_ns = self.taken_ns + int(terms.time_limit_s * 1e9)
+        self.is_asked_to_stop = False
+        self.ending = ""
+        self._transaction: AnyTransaction | None = None  # of the last done(on=...)
+
+    def __str__(self) -> str:
+        """Name the job for the log, without its value, which may be private."""
+        return f"job {self.id_.decode()} of the queue {self.terms.name!r} (attempt {self.attempt})"
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it has been ended, or will be by a transaction that has not failed."""
+        on = self._transaction
+        return bool(self.ending) or (on is not None and on._shows_writes)
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether it is past its time limit."""
+        return self.deadline_ns is not None and posix_env().monotonic_ns() >= self.deadline_ns
+
+    @property
+    def should_stop(self) -> bool:
+        """See Job."""
+        is_lost = self.lease.is_lost and not self.has_ended
+        return self.is_asked_to_stop or self.is_overdue or is_lost
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether its last worker was lost, and it has used two attempts or has only this one."""
+        if self._deliveries.reason != LOST:
+            return False
+        return self._deliveries.attempts > 2 or self._is_last_attempt
+
+    @property
+    def backoff_s(self) -> float:
+        """The delay of its retry."""
+        first_s = self.terms.backoff_s
+        doubled_s = first_s * 2.0 ** min(self._deliveries.attempts - 1, 40)
+        return min(doubled_s, max(first_s, _BACKOFF_MAX_S))
+
+    def keep(self) -> None:
+        """Start renewing the lease."""
+        self.lease.keep(self._lease_key, self.deadline_ns)
+
+    async def renew(self) -> None:
+        """See Job."""
+        if not await self.lease.renew(self._lease_key):
+            raise self._lost()
+
+    # -- ending it ---------------------------------------------------------------------------------
+
+    async def done(self, on: AnyTransaction | None = None) -> None:
+        """See Job."""
+        _, steps, keys, sql = self.terms[:4]
+        if on is None and sql is not None and b"-u" not in self.id_:
+            taken, value = keys.taken + self.id_, keys.job + self.id_
+            self.ended(await sql.complete(taken, self._lease_key, value, self._state), DONE_TEXT)
+        elif on is None:
+            self.ended(await steps.run(DONE, (self.id_, self.attempt)), DONE_TEXT)
+        elif isinstance(on, BatchWrites):
+            raise InvalidArgument("done(on=...) needs a transaction: a batch cannot read the job")
+        elif await steps.run_on(on, DONE, (self.id_, self.attempt)):
+            self._transaction = on
+        else:
+            raise self._lost()
+
+    async def retry(self, delay: Duration | None, reason: str, traceback: str = "") -> None:
+        """See Job. traceback: what the job keeps if this was its last attempt."""
+        due_ms = self._due_ms(self.backoff_s if delay is None else delay)
+        if self._is_last_attempt:
+            return await self.bury(reason, traceback)
+        args = self.id_, self.attempt, due_ms, self.terms.attempts or ATTEMPTS, _text(reason)
+        return self.ended(await self.terms.steps.run(RETRY, args), "will be retried")
+
+    async def bury(self, reason: str, traceback: str) -> None:
+        """Make the job dead, whatever attempts it has left."""
+        end = traceback[-TRACEBACK_CHARS:].encode("utf-8", "replace")
+        found = await self.terms.steps.run(BURY, (self.id_, self.attempt, _text(reason), end))
+        self.ended(found, "is dead")
+        logger.warning("%s is dead: %.200s", self, reason or "it has no attempts left")
+
+    async def fail(self, error: BaseException) -> None:
+        """Retry the job after an exception of its handler."""
+        is_cancelled = self.is_overdue and not isinstance(error, Exception)
+        reason = self._late_reason() if is_cancelled else reason_of(error)
+        await self.retry(None, reason, "".join(format_exception(error)))
+
+    async def release(self, delay: Duration = 0) -> None:
+        """See Job. Its handler has not killed this worker, so the job is no longer suspect."""
+        if self.is_overdue:
+            await self.retry(delay if delay_ms(delay) else None, self._late_reason())
+        elif self._deliveries.reason == LOST:
+            args = self.id_, self.attempt, self._due_ms(delay), 1
+            self.ended(await self.terms.steps.run(RELEASE_AND_CLEAR, args), "is released")
+        else:
+            await self.give_back(delay)
+
+    async def give_back(self, delay: Duration = 0) -> None:
+        """Return the job to the queue as it was claimed, also past its time limit."""
+        args = self.id_, self.attempt, self._due_ms(delay)
+        self.ended(await self.terms.steps.run(RELEASE, args), "is released")
+
+    async def abandon(self, stack: str) -> None:
+        """End a job whose handler has not returned. stack: where that is."""
+        if self.is_overdue:
+            await self.retry(None, self._late_reason(), stack)
+        else:
+            await self.give_back()
+
+    async def leave(self, error: BaseException | None) -> None:
+        """End the job at the end of its `with` block."""
+        if self.lease.is_inherited:
+            return
+        try:
+            if error is not None:
+                # Also after done(on=...), because that transaction may yet fail.
+                with suppress(Error):
+                    if isinstance(error, Exception) or self.is_overdue:
+                        await self.fail(error)
+                    elif self.releases < _RELEASES_MAX:
+                        await self.give_back()
+                    else:
+                        await self.retry(0, reason_of(error))
+            elif not self.has_ended:
+                await self.done()
+        finally:
+            self.lease.end()  # if the store was unreachable, the expiring lease frees the job
+
+    async def patiently(
+        self, end: Callable[[], Awaitable[T]], gives_up: Callable[[], bool]
+    ) -> T | None:
+        """Return what one of the ways to end the job returns. Repeat it after errors that pass.
+
+        Returns None if the job was lost, or once gives_up() is true after such an error.
+        """
+        outage = None
+        try:
+            while True:
+                try:
+                    return await end()
+                except JobLost:
+                    break
+                except Error as error:
+                    outage = outage or Outage(self.terms.name)
+                    outage.note(error)
+                if gives_up():
+                    logger.warning("%s could not be ended, and may run again", self)
+                    return None
+                await pause(self.terms.db, outage.pause_s())
+        finally:
+            self.lease.end()
+        if outage is None:
+            logger.warning("%s was lost before its end, and may run again", self)
+        else:  # an earlier attempt may have committed
+            self.ending = "has ended or was lost during an outage"
+        return None
+
+    def ended(self, was_taken: object, ending: str) -> None:
+        """Take the reply of a step that ends the job."""
+        self.lease.end()
+        if not was_taken:
+            raise self._lost()
+        self.ending = ending
+
+    # -- private -----------------------------------------------------------------------------------
+
+    @property
+    def _is_last_attempt(self) -> bool:
+        return self._deliveries.attempts >= attempts_of(self.id_, self.terms.attempts or ATTEMPTS)
+
+    def _due_ms(self, delay: Duration) -> int:
+        """Return the time at which a delay ends; 0 for none."""
+        wait_ms = delay_ms(delay)
+        return wait_ms and self.terms.db._wall_ms() + wait_ms
+
+    def _late_reason(self) -> str:
+        return f"it exceeded its time limit of {self.terms.time_limit_s:g} seconds"
+
+    def _lost(self) -> JobLost:
+        return JobLost(f"job {self.id_.decode()} has expired, or was ended already")
+
+
+def delay_ms(delay: Duration, what: str = "delay") -> int:
+    """Convert a delay to milliseconds. Raises InvalidType, InvalidArgument."""
+    seconds = to_seconds(delay, what)
+    if not 0 <= seconds < 10**9:
+        raise InvalidArgument(f"{what} must be a number of seconds from now on, not {delay!r}")
+    return int(seconds * 1000)
+
+
+def reason_of(error: BaseException) -> str:
+    """Return the reason of a job that has failed with an exception."""
+    try:
+        text = str(error)
+    except Exception:  # a faulty __str__() must not end the worker
+        text = ""
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
+def _text(reason: str) -> bytes:
+    return f"{reason or ''}"[:REASON_CHARS].encode("utf-8", "replace")

@@ -1,0 +1,64 @@
+"""Which errors of a store pass by themselves, and the pauses between the attempts meanwhile.
+
+take() waits for a server that is away. A worker also waits for one that refuses its writes for a
+while. Any other error needs an operator, or is the program's own, and ends both.
+
+Threading: an Outage may be shared by threads; at worst they log it twice.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from marram.api.recipes.coroutines import backoff
+from marram.errors import (
+    Behind,
+    ConnectionLost,
+    Error,
+    Locked,
+    NoReplicas,
+    NotLeader,
+    OutcomeUnknown,
+    ServerError,
+    StoreFull,
+)
+
+logger: Final = logging.getLogger("marram.queue")
+
+_AWAY: Final = (Behind, ConnectionLost, NotLeader, OutcomeUnknown)
+_AWAY_REPLIES: Final = ("BUSY ", "LOADING ", "MASTERDOWN ", "UNBLOCKED ", "ERR max number of")
+_REFUSING: Final = (Locked, NoReplicas, StoreFull)
+
+
+def is_away(error: Error) -> bool:
+    """Whether the server cannot be reached, or cannot answer yet."""
+    if isinstance(error, ServerError):
+        return str(error).startswith(_AWAY_REPLIES)
+    return isinstance(error, _AWAY)
+
+
+class Outage:
+    """A series of errors that pass. Its first one is logged."""
+
+    def __init__(self, queue_name: str) -> None:
+        self._queue_name = queue_name
+        self._pause_s: Callable[[], float] | None = None
+
+    def note(self, error: Error) -> None:
+        """Begin or continue the outage. Raises the error if it will not pass."""
+        if not (is_away(error) or isinstance(error, _REFUSING)):
+            raise error
+        if self._pause_s is None:
+            logger.warning("the queue %r waits for its store: %s", self._queue_name, error)
+            self._pause_s = backoff(0.05, 2.0)
+
+    def pause_s(self) -> float:
+        """Return how long to wait before the next attempt; 0 outside an outage."""
+        pause_s = self._pause_s
+        return 0 if pause_s is None else pause_s()
+
+    def end(self) -> None:
+        """Note that an attempt has succeeded."""
+        self._pause_s = None
