@@ -69,9 +69,11 @@ from marram.errors import (
     ProtocolError,
     ReadOnly,
     Reentered,
+    ResultTimeout,
     ServerError,
     StoreFailed,
     StoreFull,
+    TaskFailed,
     Unsupported,
     UnsupportedFormat,
     WorkerStuck,
@@ -104,6 +106,10 @@ if TYPE_CHECKING:
     from marram.api.queues.entries import Undecodable as Undecodable
     from marram.api.queues.queue import Job as Job
     from marram.api.queues.queue import Queue as Queue
+    from marram.api.queues.results import AsyncTaskResult as AsyncTaskResult
+    from marram.api.queues.results import TaskResult as TaskResult
+    from marram.api.queues.tasks import AsyncTask as AsyncTask
+    from marram.api.queues.tasks import Task as Task
     from marram.api.queues.workers.aio_worker import AsyncWorker as AsyncWorker
     from marram.api.queues.workers.worker import Worker as Worker
     from marram.api.typed.aio_view import AsyncTypedDB as AsyncTypedDB
@@ -142,6 +148,10 @@ _LAZY = {
     "Job": ("marram.api.queues.queue", "Job"),
     "AsyncJob": ("marram.api.queues.aio_jobs", "AsyncJob"),
     "Undecodable": ("marram.api.queues.entries", "Undecodable"),
+    "Task": ("marram.api.queues.tasks", "Task"),
+    "AsyncTask": ("marram.api.queues.tasks", "AsyncTask"),
+    "TaskResult": ("marram.api.queues.results", "TaskResult"),
+    "AsyncTaskResult": ("marram.api.queues.results", "AsyncTaskResult"),
     "Worker": ("marram.api.queues.workers.worker", "Worker"),
     "AsyncWorker": ("marram.api.queues.workers.aio_worker", "AsyncWorker"),
     "Lock": ("marram.api.locks.lock", "Lock"),
@@ -171,6 +181,8 @@ __all__ = [
     "AsyncLock",
     "AsyncQueue",
     "AsyncRemoteDB",
+    "AsyncTask",
+    "AsyncTaskResult",
     "AsyncTransaction",
     "AsyncTypedDB",
     "AsyncWorker",
@@ -212,10 +224,14 @@ __all__ = [
     "Reentered",
     "RemoteDB",
     "RemoteTransaction",
+    "ResultTimeout",
     "ServerError",
     "Snapshot",
     "StoreFailed",
     "StoreFull",
+    "Task",
+    "TaskFailed",
+    "TaskResult",
     "Transaction",
     "TypedDB",
     "TypedEvent",

@@ -3,7 +3,7 @@
     Error
     ├── InvalidArgument (ValueError)   a mistake in the call; nothing changed
     │   └── InvalidType (TypeError)    for example str where bytes are expected
-    ├── NotFound (KeyError)            db[key] of a missing key
+    ├── NotFound (KeyError)            db[key] of a missing key; a task's result that does not exist
     │   └── NoElement (IndexError)     db.list(key)[index] past the end of the list
     ├── NotAStore                      the directory is not, or not yet, a store
     ├── UnsupportedFormat              written by a newer marram; nothing changed
@@ -18,6 +18,8 @@
     ├── LockLost                       the lock expired or was removed
     ├── JobLost                        the job's lease expired; another worker may run it
     ├── WorkerStuck                    a job's handler has not returned after its time limit
+    ├── TaskFailed                     a task's job is dead; the message has its traceback
+    ├── ResultTimeout (TimeoutError)   a task has not finished within get()'s timeout
     ├── Unsupported                    the store behind this handle cannot do it; nothing changed
     │   └── UnsupportedSystem (ImportError)   not on this operating system
     ├── ReadOnly                       this handle or node does not accept writes
@@ -157,6 +159,14 @@ class JobLost(Error):
 
 class WorkerStuck(Error):
     """A handler still runs long after its time limit. Only the end of the process ends it."""
+
+
+class TaskFailed(Error):
+    """A task's job is dead, so it has no result. The message has the reason and the traceback."""
+
+
+class ResultTimeout(Error, TimeoutError):
+    """A task has not finished within the timeout of get(). It may still do so."""
 
 
 class Unsupported(Error):

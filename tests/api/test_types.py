@@ -109,11 +109,38 @@ def test_a_queue_has_the_type_of_its_jobs(tmp_path: Path) -> None:
         assert_type(db.queue("any"), Queue[Any])
 
 
+def test_a_task_has_the_types_of_its_function(tmp_path: Path) -> None:
+    with marram.open(tmp_path / "data") as db:
+        jobs = db.queue("jobs")
+
+        @jobs.task
+        def load(name: str, age: int = 0) -> User:
+            return User(name, age)
+
+        @jobs.task(takes_job=True, keep=60)
+        def attempt(job: Job[Any], name: str) -> int:
+            return job.attempt
+
+        assert_type(load("Ada"), User)
+        user, number = load.using(ahead=1).enqueue("Ada", age=36), attempt.enqueue("Ada")
+        marram.Worker(jobs).run(until_empty=True)
+        assert_type(user, marram.TaskResult[User])
+        assert assert_type(load.get_result(user.id).get(), User) == User("Ada", 36)
+        assert_type(number.get(), int)
+
+
 async def asynchronous(db: marram.AsyncDB) -> None:
     """Only checked."""
     async for job in db.queue("numbers", int):
         async with job:
             assert_type(job.value, int)
+
+    @db.queue("jobs").task
+    async def double(number: int) -> int:
+        return 2 * number
+
+    assert_type(await double(1), int)
+    assert_type(await (await double.enqueue(1)).get(), int)
 
     async def size(t: AsyncTransaction) -> int:
         return len([pair async for pair in t.scan()])
@@ -190,6 +217,8 @@ def mistakes(db: marram.DB, users: TypedDB[str, User], jobs: Queue[int]) -> None
     load(1)  # type: ignore[arg-type]
     takes(users)  # type: ignore[arg-type]
     jobs.put("1")  # type: ignore[arg-type]
+    db.queue("tasks").task(takes).enqueue(1)  # type: ignore[arg-type]
+    db.queue("tasks").task(takes).using(delay=1).enqueue()  # type: ignore[call-arg]
     users.update("ada", lambda user: user.nmae)  # type: ignore[attr-defined]
     marram.connect("marram://localhost").by_group([], print)  # type: ignore[attr-defined]
     marram.open("data", shared="yes")  # type: ignore[call-overload]

@@ -126,6 +126,41 @@ def test_processes_empty_the_queue(db, tmp_path, function):
     assert (db[b"done"], db.queues()) == (b"20", [])
 
 
+TASKS = """
+import marram
+
+jobs = marram.open("data", shared=True, linger=0).queue("jobs")
+
+@jobs.task
+def double(number: int) -> int:
+    return 2 * number
+
+worker = marram.Worker(jobs, concurrency=2)
+
+async def for_asyncio():
+    jobs = (await marram.open_async("data", shared=True, linger=0)).queue("jobs")
+
+    @jobs.task(name="double")
+    async def double(number: int) -> int:
+        return 2 * number
+
+    return jobs
+
+if __name__ == "__main__":
+    print(double.enqueue(21).get(60))
+"""
+
+
+@pytest.mark.parametrize("name", ["jobs", "worker", "for_asyncio"])
+def test_a_script_gets_the_result_of_a_task_that_the_command_runs(db, tmp_path, name):
+    (tmp_path / "shop.py").write_text(TASKS)
+    with working(tmp_path, f"shop:{name}") as process:
+        assert subprocess.check_output([sys.executable, "shop.py"], cwd=tmp_path) == b"42\n"
+        process.terminate()
+        code, log = outcome(process)
+    assert (code, "(double, attempt 1) is done" in log) == (0, True), log
+
+
 def jobs_by_process(db):
     return sorted(int(count) for _, count in db.scan(b"by/"))
 
@@ -146,9 +181,9 @@ def test_the_last_job_of_a_process_is_not_cut_off_and_holds_up_no_others(db, tmp
 
 def test_a_mistake_ends_the_command_with_one_error(db, tmp_path):
     for function, code, message in [
-        ("app.py", 2, "is not MODULE:FUNCTION"),
+        ("app.py", 2, "is not MODULE:NAME"),
         ("ap:worker", 2, "no module 'ap'"),
-        ("app:work", 2, "has no function 'work'"),
+        ("app:work", 2, "has no queue or worker 'work'"),
         ("app:handle", 2, "needs arguments"),
         ("app:nothing", 2, "must return a marram.Worker"),
         ("app:idle", 1, "no queue and no schedule"),

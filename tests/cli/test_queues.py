@@ -234,3 +234,14 @@ def test_show_takes_the_consoles_short_id_and_prints_a_dead_jobs_traceback(cli, 
     assert (id_ in shown, "\x1b" in shown) == (True, False)
     assert ", in handle\n    raise LookupError(ESCAPE)\n" in shown
     assert "has no job" in cli("queue", "show", "mails", "0" * 12, "--dir", tmp_path).error
+
+
+def test_a_tasks_job_is_shown_as_a_call_and_its_result_is_no_job(cli, tmp_path):
+    with marram.open(tmp_path, durability="none") as db:
+        done, jobs = db.queue("done"), db.queue("jobs")
+        done.task(lambda: 1, name="one").enqueue()
+        marram.Worker(done).run(until_empty=True)
+        id_ = jobs.task(lambda *args, width: 0, name="resize").enqueue("é\x1b", width=[1]).id
+    for words in (("jobs", "jobs"), ("show", "jobs", id_)):
+        assert r'resize("é\u001b", width=[1])' in cli.ok("queue", *words, "--dir", tmp_path)
+    assert "done" not in cli.ok("queue", "list", "--dir", tmp_path)

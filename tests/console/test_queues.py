@@ -73,6 +73,16 @@ def test_names_values_and_reasons_stay_text(page, db):
     assert (queue.counts().ready, page.evaluate("window.ran")) == (1, None)
 
 
+def test_a_tasks_job_is_shown_as_a_call(page, db):
+    task = db.queue("jobs").task(lambda *args, **kwargs: None, name="resize")
+    short = task.enqueue(2**63 + 1, 'a":,]', size={"width": [1, 2]}, crop=None).id
+    cut = task.enqueue(path=MARKUP + "x" * 200).id
+    visit(page, "queues?queue=jobs")
+    call = r'resize(9223372036854775809, "a\":,]", size={"width":[1,2]}, crop=null)'
+    assert cells(page, "Jobs", short.split("-")[2])[1] == call
+    assert cells(page, "Jobs", cut.split("-")[2])[1].startswith('resize(path="<')
+
+
 def test_a_job_is_dropped_in_each_state_unless_it_has_ended(page, db):
     ids, queue = fill(db), db.queue("mails")
     visit(page, "queues?queue=mails&state=dead")

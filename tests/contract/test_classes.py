@@ -54,6 +54,8 @@ def test_a_back_end_has_every_primitive_and_keeps_every_signature(kind):
         ("Queue", "", ""),
         ("Job", "", "keep"),
         ("Worker", "", ""),
+        ("Task", "", ""),
+        ("TaskResult", "", ""),
     ],
 )
 def test_threads_and_asyncio_have_the_same_methods(name, only_blocking, only_asynchronous):

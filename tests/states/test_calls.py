@@ -13,7 +13,7 @@ WITHOUT_A_CALL = {
     "Batch": "end",
     "Snapshot": "is_closed position",
     "Transaction": "position",
-    "Queue": "name",
+    "Queue": "name task",
     "Job": "attempt id releases should_stop value",
     "Lock": "key name token",
     **dict.fromkeys(["Hash", "List", "Set", "SortedSet"], "key"),

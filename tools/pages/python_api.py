@@ -47,6 +47,7 @@ SECTIONS = {
     "Batches, transactions, snapshots": ["Batch", "Transaction", "AsyncTransaction", "Snapshot"],
     "Typed views": ["TypedDB", "AsyncTypedDB", "TypedEvent", "Codec", "PlainCodec"],
     "Queues": ["Queue", "Job", "Worker", "Undecodable", "AsyncQueue", "AsyncJob", "AsyncWorker"],
+    "Tasks": ["Task", "TaskResult", "AsyncTask", "AsyncTaskResult"],
     "Locks": ["Lock", "AsyncLock"],
     "Collections": COLLECTIONS,
     "Values": ["Acks", "Event", "Outcome", "Position"],
@@ -69,6 +70,8 @@ LIKE = {
     "AsyncQueue": "Queue",
     "AsyncJob": "Job",
     "AsyncWorker": "Worker",
+    "AsyncTask": "Task",
+    "AsyncTaskResult": "TaskResult",
     "AsyncLock": "Lock",
 }
 """Classes of which only the differences from another class are described."""

@@ -158,7 +158,7 @@ class AsyncHandle(AsyncRetrying):
         return AsyncQueue(self, name, value_codec(value), lease, attempts, time_limit, backoff)
 
     async def queues(self) -> builtins.list[str]:
-        """Return the sorted names of the queues that have jobs or schedules."""
+        """Return the sorted names of the queues that have jobs, results or schedules."""
         from marram.foundation.coding.queue_keys import QUEUES, name_of, root_of
 
         names, start = [], QUEUES

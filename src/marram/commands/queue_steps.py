@@ -5,7 +5,7 @@
                               ^                           |   ^
                               | retry, release       take |   | retry, release; untake;
                               |                           v   | requeue, if the lease has expired
-                              +-------------------------- taken -----> done
+                              +-------------------------- taken -----> done, succeed
                                                             |
                             bury; without attempts left     v          revive makes it ready again
                                                            dead
@@ -190,6 +190,31 @@ def done_and_take(
     return [OK, *_claim(t, QueueKeys(root), holder, lease_ms, is_alone)]
 
 
+def succeed(t: Keys, root: bytes, id_: bytes, times: int, record: bytes, keep_ms: int) -> Result:
+    """done(), and keep a task's result for so long: [OK]."""
+    if not done(t, root, id_, times):
+        return []
+    t.put(QueueKeys(root).result + id_, record, keep_ms)
+    return [OK]
+
+
+def succeed_and_take(
+    t: Keys,
+    root: bytes,
+    id_: bytes,
+    times: int,
+    record: bytes,
+    keep_ms: int,
+    holder: bytes,
+    lease_ms: int,
+    is_alone: int,
+) -> Result:
+    """succeed(), and claim the next job as done_and_take() does."""
+    if not succeed(t, root, id_, times, record, keep_ms):
+        return []
+    return [OK, *_claim(t, QueueKeys(root), holder, lease_ms, is_alone)]
+
+
 def retry(
     t: Keys, root: bytes, id_: bytes, times: int, due_ms: int, attempts: int, reason: bytes
 ) -> Result:
@@ -320,6 +345,29 @@ def counts(t: Keys, root: bytes) -> Result:
     return [b"%d" % t.count(prefix) for prefix in (keys.ready, keys.delayed, keys.taken, keys.dead)]
 
 
+def look_up(t: Keys, root: bytes, id_: bytes, waits: int) -> Result:
+    """Find a job or its result: [what it is, its state, its value or the result's record].
+
+    It is done, dead, lost (on the last attempt that its id allows), taken, waiting or unknown.
+    waits: 1 to wait instead of replying that it is taken or waiting.
+    """
+    keys = QueueKeys(root)
+    data = t.get(keys.job + id_)
+    if data is None:
+        record = t.get(keys.result + id_)
+        return [b"unknown", b"0", b""] if record is None else [b"done", b"0", record]
+    if state := t.get(keys.dead + id_):
+        return [b"dead", state, data]
+    left_ms = 0
+    if state := t.get(keys.taken + id_):
+        (left_ms,) = _leases_left_ms(t, keys, [(keys.taken + id_, state)])
+        if not left_ms and read_deliveries(state).attempts >= attempts_of(id_, UNLIMITED):
+            return [b"lost", state, data]
+    if waits:
+        return Wait(keys.job + id_, left_ms or FOR_EVER_MS)
+    return [b"taken" if left_ms else b"waiting", state or b"0", data]
+
+
 def revive(t: Keys, root: bytes, id_: bytes) -> Result:
     """Make a dead job ready: [OK], or [] if there is none with this id."""
     keys = QueueKeys(root)
@@ -390,7 +438,9 @@ _TIME: Final = Number(0, FOR_EVER_MS - 1)
 _COUNT: Final = Number(1, UNLIMITED)
 _REASON: Final = Text(0, 4 * REASON_CHARS)
 _HOLDER: Final = Text(1, 512)
-_CLAIM: Final = (_HOLDER, Number(1, FOR_EVER_MS), _FLAG)
+_TTL: Final = Number(1, FOR_EVER_MS)
+_CLAIM: Final = (_HOLDER, _TTL, _FLAG)
+_SUCCESS: Final = (_ID, _COUNT, _DATA, _TTL)
 
 TAKE: Final = Step("take", take, *_CLAIM)
 READY: Final = Step("ready", ready, writes=False)
@@ -399,6 +449,8 @@ REQUEUE: Final = Step("requeue-and-list", requeue, _COUNT, _START)
 REQUEUE_0_5: Final = Step("requeue", requeue_0_5, _COUNT, _START)
 DONE: Final = Step("done", done, _ID, _COUNT)
 DONE_AND_TAKE: Final = Step("done-and-take", done_and_take, _ID, _COUNT, *_CLAIM)
+SUCCEED: Final = Step("succeed", succeed, *_SUCCESS)
+SUCCEED_AND_TAKE: Final = Step("succeed-and-take", succeed_and_take, *_SUCCESS, *_CLAIM)
 RETRY: Final = Step("retry", retry, _ID, _COUNT, _TIME, _COUNT, _REASON)
 BURY: Final = Step("bury", bury, _ID, _COUNT, _REASON, Text(0, 4 * TRACEBACK_CHARS))
 RELEASE: Final = Step("release", release, _ID, _COUNT, _TIME)
@@ -407,13 +459,15 @@ ADD: Final = Step("add", add, _ID, _TIME, _DATA)
 FIRE: Final = Step("fire", fire, _ID, _TIME, _ID, _DATA)
 SWEEP: Final = Step("sweep", sweep, _START)
 COUNTS: Final = Step("counts", counts, writes=False)
+LOOK_UP: Final = Step("look-up", look_up, _ID, _FLAG, writes=False)
 REVIVE: Final = Step("revive", revive, _ID)
 DROP: Final = Step("drop", drop, _ID, _TIME, _FLAG)
 DROP_LISTED: Final = Step("drop-listed", drop_listed, _ID, Text(1, 16), _TIME, Number(0, UNLIMITED))
 
 STEPS: Final = (
     *(TAKE, READY, UNTAKE, REQUEUE, REQUEUE_0_5),
-    *(DONE, DONE_AND_TAKE, RETRY, BURY, RELEASE, RELEASE_AND_CLEAR),
+    *(DONE, DONE_AND_TAKE, SUCCEED, SUCCEED_AND_TAKE),
+    *(RETRY, BURY, RELEASE, RELEASE_AND_CLEAR),
     *(ADD, FIRE, SWEEP),
-    *(COUNTS, REVIVE, DROP, DROP_LISTED),
+    *(COUNTS, LOOK_UP, REVIVE, DROP, DROP_LISTED),
 )

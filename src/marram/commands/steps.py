@@ -39,7 +39,7 @@ AGAIN: Final = b"again"
 class Wait:
     """A step has found nothing to do yet.
 
-    key: the queue's root, or the lock's entry, whose change ends the wait.
+    key: the queue's root, a job's value, or the lock's entry, whose change ends the wait.
     ms: how soon the result may change by the passing of time alone; 0 if a server has waited.
     after: the position that the step has seen, if the caller is to wait on the change feed.
     """

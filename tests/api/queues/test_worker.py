@@ -452,7 +452,8 @@ def test_each_error_is_known_to_pass_or_to_end_a_worker():
     )
     lasting = """Error BackupFailed Closed Conflict Corruption CrossSlot Forked InvalidArgument
         InvalidType JobLost LockLost LogGone NoElement NotAStore NotFound ProtocolError ReadOnly
-        Reentered ServerError StoreFailed Unsupported UnsupportedFormat WorkerStuck WrongType"""
+        Reentered ResultTimeout ServerError StoreFailed TaskFailed Unsupported UnsupportedFormat
+        WorkerStuck WrongType"""
 
     def passes(error):
         with suppress(type(error)):

@@ -8,6 +8,10 @@
     ids.py         the ids of new jobs, and the names of workers
     entries.py     lists a queue's jobs
     outages.py     which errors of the store pass
+    tasks.py       Task and AsyncTask: functions whose calls are jobs
+    calls.py       how their arguments and results are stored
+    registry.py    the tasks of a queue, and the handler that runs them
+    results.py     TaskResult and AsyncTaskResult
     workers/       Worker and AsyncWorker, which call a handler for each job
 
 Not here: the steps that change a queue's keys (commands/queue_steps.py). Servers run them, too.

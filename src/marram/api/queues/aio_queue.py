@@ -15,19 +15,28 @@ Threading: threads or tasks may share a queue. A job is used by one of them at a
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from math import ceil
-from numbers import Real
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    Literal,
+    ParamSpec,
+    Self,
+    TypeVar,
+    overload,
+)
 
-from marram.api.codecs.values import Codec, encoded
+from marram.api.codecs.values import Codec, KindCodec, encoded, value_codec
 from marram.api.handles.writes import BatchWrites
 from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.claims import Claims
 from marram.api.queues.deliveries import Terms, delay_ms
 from marram.api.queues.entries import Counts, Entry, read_entries
-from marram.api.queues.ids import new_id
+from marram.api.queues.ids import checked_attempts, checked_id, new_id
 from marram.api.recipes.coroutines import (
     AnyHandle,
     Writer,
@@ -52,7 +61,17 @@ from marram.foundation.coding.queue_keys import (
     root_of,
 )
 
+if TYPE_CHECKING:  # a program without tasks does not load them
+    from marram.api.queues.calls import Function
+    from marram.api.queues.registry import Registry
+    from marram.api.queues.tasks import AsyncTask
+
 V = TypeVar("V")
+P = ParamSpec("P")
+R = TypeVar("R")
+
+KEEP_S: Final = 86400.0
+"""How long the result of a task is kept by default."""
 
 
 class AsyncQueue(Generic[V]):
@@ -89,11 +108,13 @@ class AsyncQueue(Generic[V]):
             db._job_steps,
             name,
             checked_ttl(lease, "lease"),
-            _checked_attempts(attempts),
+            checked_attempts(attempts),
             None if time_limit is None else checked_ttl(time_limit, "time_limit"),
             delay_ms(backoff, "backoff") / 1000,
         )
         self._claims = Claims(self._terms)
+        self._tasks: Registry | None = None
+        self._has_handler = False
 
     async def put(
         self,
@@ -143,6 +164,51 @@ class AsyncQueue(Generic[V]):
         pairs = [(self._keys.job + id_, data) for id_, _, data in jobs]
         await self._write(pairs + [(self._keys.waiting(*job[:2]), b"0") for job in jobs], on)
         return [job[0].decode() for job in jobs]
+
+    @overload
+    def task(
+        self,
+        function: Callable[P, Awaitable[R]],
+        /,
+        *,
+        name: str | None = ...,
+        takes_job: Literal[False] = ...,
+        keep: Duration = ...,
+    ) -> AsyncTask[P, R]: ...
+    @overload
+    def task(
+        self,
+        function: Callable[Concatenate[AsyncJob[Any], P], Awaitable[R]],
+        /,
+        *,
+        name: str | None = ...,
+        takes_job: Literal[True],
+        keep: Duration = ...,
+    ) -> AsyncTask[P, R]: ...
+    @overload
+    def task(
+        self, /, *, name: str | None = ..., takes_job: Literal[False] = ..., keep: Duration = ...
+    ) -> Callable[[Callable[P, Awaitable[R]]], AsyncTask[P, R]]: ...
+    @overload
+    def task(
+        self, /, *, name: str | None = ..., takes_job: Literal[True], keep: Duration = ...
+    ) -> Callable[[Callable[Concatenate[AsyncJob[Any], P], Awaitable[R]]], AsyncTask[P, R]]: ...
+    def task(
+        self,
+        function: Callable[..., object] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        takes_job: bool = False,
+        keep: Duration = KEEP_S,
+    ) -> object:
+        """`@queue.task`: make a coroutine function a task of this queue; see Queue.task()."""
+        from marram.api.queues.tasks import AsyncTask
+
+        def register(call: Callable[..., object]) -> object:
+            return AsyncTask(*self._register(call, name, takes_job, keep))
+
+        return register if function is None else register(function)
 
     @overload
     async def take(self) -> AsyncJob[V]: ...
@@ -195,7 +261,7 @@ class AsyncQueue(Generic[V]):
 
     async def revive(self, job_id: str) -> bool:
         """Give a dead job one more attempt. Return False if no dead job has this id."""
-        id_ = _checked_id(job_id)
+        id_ = checked_id(job_id)
         return bool(id_ and await self._steps.run(steps.REVIVE, (id_,)))
 
     async def drop(self, job_id: str) -> bool:
@@ -204,7 +270,7 @@ class AsyncQueue(Generic[V]):
         A worker that has the job sets its `should_stop` when it next renews the lease, and gets
         JobLost when it tries to complete it.
         """
-        id_ = _checked_id(job_id)
+        id_ = checked_id(job_id)
         found = await self._steps.run(steps.DROP, (id_, first_due_of(id_), 0)) if id_ else []
         while found == [steps.SEARCH]:  # it waits for a retry, at a time that its id does not say
             delayed = await rows(self._db.scan(self._keys.delayed))
@@ -216,9 +282,7 @@ class AsyncQueue(Generic[V]):
         return f"<marram.{type(self).__name__} {self.name!r} of {self._db!r}>"
 
     def __reduce__(self) -> Any:
-        terms = self._terms
-        options = terms.lease_s, terms.attempts, terms.time_limit_s, terms.backoff_s
-        return AsyncQueue, (self._db, self.name, self._values, *options)
+        return AsyncQueue, (self._db, self.name, self._values, *self._options)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Unpickle a queue of 0.4."""
@@ -226,6 +290,27 @@ class AsyncQueue(Generic[V]):
         AsyncQueue.__init__(self, *(state[name] for name in names))
 
     # -- private -----------------------------------------------------------------------------------
+
+    @property
+    def _options(self) -> tuple[float, int | None, float | None, float]:
+        terms = self._terms
+        return terms.lease_s, terms.attempts, terms.time_limit_s, terms.backoff_s
+
+    def _register(
+        self, call: Callable[..., object], name: str | None, takes_job: bool, keep: Duration
+    ) -> tuple[AsyncQueue[bytes], Function]:
+        """Add a task. Return this queue for encoded calls, and the function that encodes them."""
+        from marram.api.queues.registry import Registry
+
+        is_json = isinstance(self._values, KindCodec) and self._values.kind in ("json", Any)
+        if self._has_handler or not is_json:
+            what = "a handler" if self._has_handler else "a type for its jobs"
+            raise InvalidArgument(
+                f"the queue {self.name!r} has {what}: tasks need one of their own"
+            )
+        tasks = self._tasks or Registry(is_async=self._db._is_async)
+        function, self._tasks = tasks.add(call, name, takes_job, keep), tasks
+        return AsyncQueue(self._db, self.name, value_codec(bytes), *self._options), function
 
     def _new_job(
         self, value: V, delay: Duration, attempts: int | None, unique: str | None, ahead: Duration
@@ -236,7 +321,7 @@ class AsyncQueue(Generic[V]):
             raise InvalidArgument(f"ahead must be a number of seconds below 10**9, not {ahead!r}")
         if unique is not None and not isinstance(unique, str):
             raise InvalidType(f'unique must be a str such as "doc/7", not {unique!r}')
-        attempts = _checked_attempts(attempts) or self._terms.attempts
+        attempts = checked_attempts(attempts) or self._terms.attempts
         id_ = new_id(max(0, now_ms - int(ahead_s * 1000)), now_ms + wait_ms, unique, attempts)
         return id_, wait_ms and now_ms + wait_ms, encoded(self._values, value, "job")
 
@@ -254,23 +339,6 @@ class AsyncQueue(Generic[V]):
             what = "a batch cannot read the queue" if isinstance(on, BatchWrites) else f"not {on!r}"
             raise InvalidArgument(f"with unique=, on= needs a transaction: {what}")
         return await self._steps.run_on(on, steps.ADD, args)
-
-
-def _checked_attempts(attempts: int | None) -> int | None:
-    """Return a number of attempts as an int; infinity becomes a number that is never reached."""
-    if attempts is None:
-        return None
-    if not isinstance(attempts, int | float | Real) or not attempts >= 1:
-        raise InvalidArgument(f"attempts must be a number, at least 1, not {attempts!r}")
-    return ceil(min(attempts, steps.UNLIMITED))
-
-
-def _checked_id(job_id: str) -> bytes:
-    """Return a job's id as it is stored; b"" if no job can have it."""
-    if not isinstance(job_id, str):
-        raise InvalidType(f"a job's id must be a str, not {job_id!r}")
-    id_ = job_id.encode("utf-8", "replace")
-    return id_ if len(id_) <= steps.ID_BYTES else b""
 
 
 former_module(AsyncQueue)

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from marram.api.codecs.values import Codec, decoded
-from marram.api.queues.deliveries import ATTEMPTS, DONE_TEXT, Delivery, Terms
+from marram.api.queues.deliveries import ATTEMPTS, DONE_TEXT, Delivery, Terms, log_lost
 from marram.api.queues.ids import new_holder
 from marram.api.queues.outages import Outage, is_away, logger
 from marram.api.recipes.coroutines import AnySnapshot, countdown, pause, rows, with_snapshot
@@ -72,7 +72,8 @@ class Claims:
         if self.terms.sql is not None or posix_env().monotonic_ns() >= self._requeue_at_ns:
             await job.done()
             return []
-        found = await self._claim(steps.DONE_AND_TAKE, (job.id_, job.attempt), 0)
+        step = steps.SUCCEED_AND_TAKE if job.keep_ms else steps.DONE_AND_TAKE
+        found = await self._claim(step, job.completion(), 0)
         job.ended(found, DONE_TEXT)
         return found[1:]
 
@@ -173,9 +174,7 @@ class Claims:
             args = terms.attempts or ATTEMPTS, start
             start, is_more_due, *lost = await self._steps.run(steps.REQUEUE, args)
             for key in lost:
-                fate = "is dead" if key.startswith(terms.keys.dead) else "will run again"
-                text = "job %s of the queue %r has lost its worker, and %s"
-                logger.warning(text, id_of(key).decode(errors="replace"), terms.name, fate)
+                log_lost(terms, id_of(key), is_dead=key.startswith(terms.keys.dead))
             if not start:
                 break
         self._steps.first = b""

@@ -17,17 +17,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from traceback import format_exception
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from marram.api.handles.job_steps import JobSteps
 from marram.api.handles.writes import BatchWrites
-from marram.api.queues.outages import Outage, logger
+from marram.api.queues.outages import Outage, is_too_long, logger
 from marram.api.recipes.coroutines import AnyHandle, AnyTransaction, pause
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.stepping import Stepper
-from marram.commands.queue_steps import BURY, DONE, RELEASE, RELEASE_AND_CLEAR, RETRY
-from marram.errors import Error, InvalidArgument, JobLost
+from marram.commands.queue_steps import BURY, DONE, RELEASE, RELEASE_AND_CLEAR, RETRY, SUCCEED
+from marram.commands.steps import Argument
+from marram.errors import Error, InvalidArgument, JobLost, OutcomeUnknown
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.queue_keys import (
     LOST,
@@ -47,6 +49,7 @@ ATTEMPTS: Final = 5
 DONE_TEXT: Final = "is done"
 
 _BACKOFF_MAX_S: Final = 3600.0
+_HANG_UPS: Final = 8  # a server that keeps hanging up on a result takes no request of that size
 _RELEASES_MAX: Final = 10  # by `with`, so that a handler that always exits runs out of attempts
 
 
@@ -73,9 +76,15 @@ class Delivery(Generic[V]):
 
     deadline_ns: its time limit, by the monotonic clock.
     ending: how this object has ended it, as a log line says that; "" if it has not.
+    may_retry: False makes a failure final, whatever attempts are left.
+    task, keep_ms, record: of a task, its name, how long its result is kept, and that result.
     """
 
     value: V
+    may_retry = True
+    task = ""
+    keep_ms = 0
+    record: bytes | None = None
 
     def __init__(self, terms: Terms, id_: bytes, state: bytes) -> None:
         self.terms = terms
@@ -96,7 +105,8 @@ class Delivery(Generic[V]):
 
     def __str__(self) -> str:
         """Name the job for the log, without its value, which may be private."""
-        return f"job {self.id_.decode()} of the queue {self.terms.name!r} (attempt {self.attempt})"
+        job = f"job {self.id_.decode()} of the queue {self.terms.name!r}"
+        return f"{job} ({self.task}{', ' if self.task else ''}attempt {self.attempt})"
 
     @property
     def has_ended(self) -> bool:
@@ -140,17 +150,29 @@ class Delivery(Generic[V]):
 
     # -- ending it ---------------------------------------------------------------------------------
 
+    def completion(self) -> tuple[Argument, ...]:
+        """Return the arguments of the step that completes it. Raises InvalidArgument."""
+        if not self.keep_ms:
+            return self.id_, self.attempt
+        if self.record is None:
+            raise InvalidArgument(
+                f"the task {self.task} cannot complete its job before it has returned its result: "
+                "annotate it with `-> None`, or give it keep=0"
+            )
+        return self.id_, self.attempt, self.record, self.keep_ms
+
     async def done(self, on: AnyTransaction | None = None) -> None:
         """See Job."""
         _, steps, keys, sql = self.terms[:4]
-        if on is None and sql is not None and b"-u" not in self.id_:
+        step = SUCCEED if self.keep_ms else DONE
+        if on is None and sql is not None and step is DONE and b"-u" not in self.id_:
             taken, value = keys.taken + self.id_, keys.job + self.id_
             self.ended(await sql.complete(taken, self._lease_key, value, self._state), DONE_TEXT)
         elif on is None:
-            self.ended(await steps.run(DONE, (self.id_, self.attempt)), DONE_TEXT)
+            self.ended(await steps.run(step, self.completion()), DONE_TEXT)
         elif isinstance(on, BatchWrites):
             raise InvalidArgument("done(on=...) needs a transaction: a batch cannot read the job")
-        elif await steps.run_on(on, DONE, (self.id_, self.attempt)):
+        elif await steps.run_on(on, step, self.completion()):
             self._transaction = on
         else:
             raise self._lost()
@@ -158,15 +180,19 @@ class Delivery(Generic[V]):
     async def retry(self, delay: Duration | None, reason: str, traceback: str = "") -> None:
         """See Job. traceback: what the job keeps if this was its last attempt."""
         due_ms = self._due_ms(self.backoff_s if delay is None else delay)
-        if self._is_last_attempt:
+        if self._is_last_attempt or not self.may_retry:
             return await self.bury(reason, traceback)
         args = self.id_, self.attempt, due_ms, self.terms.attempts or ATTEMPTS, _text(reason)
         return self.ended(await self.terms.steps.run(RETRY, args), "will be retried")
 
     async def bury(self, reason: str, traceback: str) -> None:
         """Make the job dead, whatever attempts it has left."""
+        args = self.id_, self.attempt, _text(reason)
         end = traceback[-TRACEBACK_CHARS:].encode("utf-8", "replace")
-        found = await self.terms.steps.run(BURY, (self.id_, self.attempt, _text(reason), end))
+        try:
+            found = await self.terms.steps.run(BURY, (*args, end))
+        except InvalidArgument:  # the store's values have a lower limit
+            found = await self.terms.steps.run(BURY, (*args, b""))
         self.ended(found, "is dead")
         logger.warning("%s is dead: %.200s", self, reason or "it has no attempts left")
 
@@ -222,9 +248,10 @@ class Delivery(Generic[V]):
     ) -> T | None:
         """Return what one of the ways to end the job returns. Repeat it after errors that pass.
 
-        Returns None if the job was lost, or once gives_up() is true after such an error.
+        Returns None if the job was lost, or once gives_up() is true after such an error. A result
+        that is too long for the store makes the job dead.
         """
-        outage = None
+        outage, hang_ups = None, 0
         try:
             while True:
                 try:
@@ -232,6 +259,11 @@ class Delivery(Generic[V]):
                 except JobLost:
                     break
                 except Error as error:
+                    hang_ups += isinstance(error, OutcomeUnknown)
+                    if self.record and (is_too_long(error) or hang_ups > _HANG_UPS):
+                        self.record, self.may_retry = None, False
+                        await self.patiently(partial(self.fail, error), gives_up)
+                        return None
                     outage = outage or Outage(self.terms.name)
                     outage.note(error)
                 if gives_up():
@@ -269,6 +301,13 @@ class Delivery(Generic[V]):
 
     def _lost(self) -> JobLost:
         return JobLost(f"job {self.id_.decode()} has expired, or was ended already")
+
+
+def log_lost(terms: Terms, id_: bytes, *, is_dead: bool) -> None:
+    """Log that a job's lease has expired."""
+    text = "job %s of the queue %r has lost its worker, and %s"
+    fate = "is dead" if is_dead else "will run again"
+    logger.warning(text, id_.decode(errors="replace"), terms.name, fate)
 
 
 def delay_ms(delay: Duration, what: str = "delay") -> int:

@@ -8,8 +8,12 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from itertools import count
+from math import ceil
+from numbers import Real
 from typing import Final
 
+from marram.commands.queue_steps import ID_BYTES, UNLIMITED
+from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.env import posix_env
 
 _numbers: Final = count()
@@ -35,3 +39,20 @@ def new_holder() -> bytes:
     """Return the name of one claim: a random id, by which it can be undone, and this process."""
     env = posix_env()
     return b"%s %s:%d" % (env.random_bytes(8).hex().encode(), _HOST, env.pid())
+
+
+def checked_id(job_id: str) -> bytes:
+    """Return a job's id as it is stored; b"" if no job can have it."""
+    if not isinstance(job_id, str):
+        raise InvalidType(f"a job's id must be a str, not {job_id!r}")
+    id_ = job_id.encode("utf-8", "replace")
+    return id_ if len(id_) <= ID_BYTES else b""
+
+
+def checked_attempts(attempts: int | None) -> int | None:
+    """Return a number of attempts as an int; infinity becomes a number that is never reached."""
+    if attempts is None:
+        return None
+    if not isinstance(attempts, int | float | Real) or not attempts >= 1:
+        raise InvalidArgument(f"attempts must be a number, at least 1, not {attempts!r}")
+    return ceil(min(attempts, UNLIMITED))

@@ -17,6 +17,7 @@ from marram.errors import (
     Behind,
     ConnectionLost,
     Error,
+    InvalidArgument,
     Locked,
     NoReplicas,
     NotLeader,
@@ -37,6 +38,11 @@ def is_away(error: Error) -> bool:
     if isinstance(error, ServerError):
         return str(error).startswith(_AWAY_REPLIES)
     return isinstance(error, _AWAY)
+
+
+def is_too_long(error: Error) -> bool:
+    """Whether the store or its server has refused a write, as it does above its limits of size."""
+    return isinstance(error, InvalidArgument) or str(error).startswith("ERR Protocol error")
 
 
 class Outage:

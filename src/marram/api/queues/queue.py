@@ -6,19 +6,34 @@ Threading: a queue from any thread; a job by one thread at a time.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Generic, Self, TypeVar, overload
+from collections.abc import Callable, Iterable
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    Literal,
+    ParamSpec,
+    Self,
+    TypeVar,
+    overload,
+)
 
 from marram.api.codecs.values import Codec
 from marram.api.handles.operations import Operations
-from marram.api.queues.aio_queue import AsyncQueue
+from marram.api.queues.aio_queue import KEEP_S, AsyncQueue
 from marram.api.queues.deliveries import Delivery
 from marram.api.queues.entries import Counts, Entry
 from marram.api.recipes.coroutines import AnyTransaction, Writer, finished
 from marram.former_names import former_module
 from marram.foundation.arguments import NOT_GIVEN, Duration, renamed
 
+if TYPE_CHECKING:
+    from marram.api.queues.tasks import Task
+
 V = TypeVar("V")
+P = ParamSpec("P")
+R = TypeVar("R")
 
 
 class Queue(Generic[V]):
@@ -84,6 +99,59 @@ class Queue(Generic[V]):
         """Add a job for each value, all or none, and return their ids. See put()."""
         putting = self._waited.put_many(values, delay, on, attempts=attempts, ahead=ahead)
         return finished(putting)
+
+    @overload
+    def task(
+        self,
+        function: Callable[P, R],
+        /,
+        *,
+        name: str | None = ...,
+        takes_job: Literal[False] = ...,
+        keep: Duration = ...,
+    ) -> Task[P, R]: ...
+    @overload
+    def task(
+        self,
+        function: Callable[Concatenate[Job[Any], P], R],
+        /,
+        *,
+        name: str | None = ...,
+        takes_job: Literal[True],
+        keep: Duration = ...,
+    ) -> Task[P, R]: ...
+    @overload
+    def task(
+        self, /, *, name: str | None = ..., takes_job: Literal[False] = ..., keep: Duration = ...
+    ) -> Callable[[Callable[P, R]], Task[P, R]]: ...
+    @overload
+    def task(
+        self, /, *, name: str | None = ..., takes_job: Literal[True], keep: Duration = ...
+    ) -> Callable[[Callable[Concatenate[Job[Any], P], R]], Task[P, R]]: ...
+    def task(
+        self,
+        function: Callable[..., object] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        takes_job: bool = False,
+        keep: Duration = KEEP_S,
+    ) -> object:
+        """`@queue.task`: make a function a task, which a Worker that is given this queue can run.
+
+        name: what its jobs call it, in place of its __qualname__.
+        takes_job: pass the Job as the first argument, for `should_stop` and `attempt`.
+        keep: the seconds that a result is kept; 0 keeps none.
+
+        Arguments and results are stored by their annotations, as for typed(), or else as "auto".
+        Raises InvalidArgument if another function has this name, or the queue has a handler.
+        """
+        from marram.api.queues.tasks import Task
+
+        def register(call: Callable[..., object]) -> object:
+            return Task(*self._waited._register(call, name, takes_job, keep))
+
+        return register if function is None else register(function)
 
     @overload
     def take(self) -> Job[V]: ...

@@ -25,7 +25,7 @@ from marram.commands.steps import FOR_EVER_MS, Argument, Keys, Row, Step, Wait, 
 from marram.errors import CrossSlot, ServerError
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
-from marram.foundation.coding.queue_keys import root_to_wake
+from marram.foundation.coding.queue_keys import QUEUES, key_to_wake
 from marram.foundation.env import posix_env
 
 T = TypeVar("T")
@@ -69,7 +69,8 @@ class Stepper:
             return found
         if wait_ms and found.ms:
             wait_s = min(wait_s, found.ms / 1000)
-            await changed(self.db, found.key, found.after, wait_s, partial(_ends, found))
+            prefix = self.root if found.key.startswith(QUEUES) else found.key
+            await changed(self.db, prefix, found.after, wait_s, partial(_ends, found))
         return None
 
     async def run_pages(self, step: Step, *args: Argument) -> None:
@@ -112,11 +113,11 @@ class Stepper:
 
 
 def _ends(wait: Wait, event: Event) -> bool:
-    """Whether a change ends a wait. Renewals and completed jobs don't."""
+    """Whether a change ends a wait. Renewals, other jobs' ends and expired results don't."""
     if event.kind == "put":
-        return root_to_wake(event.key) is not None
+        return key_to_wake(event.key) == wait.key
     if event.kind == "delete":
-        return event.is_expired or event.key == wait.key
+        return event.key == wait.key or (event.is_expired and b"}/held/" in event.key)
     return event.kind == "delete_range"
 
 

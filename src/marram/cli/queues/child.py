@@ -1,6 +1,6 @@
-"""A worker process of `marram queue work`: it calls the program's function, and runs that worker.
+"""A worker process of `marram queue work`: it imports the program's worker, and runs it.
 
-A mistake in MODULE:FUNCTION, and an error of marram's, is printed as one line. Any other exception
+A mistake in MODULE:NAME, and an error of marram's, is printed as one line. Any other exception
 is the program's own, and keeps its traceback.
 
 Not here: what the parent does with the reports (supervisor.py).
@@ -13,13 +13,16 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
 from inspect import isawaitable, signature
 from typing import NoReturn
 
+from marram.api.queues.aio_queue import AsyncQueue
 from marram.api.queues.outages import logger
+from marram.api.queues.queue import Queue
+from marram.api.queues.tasks import AnyTask
 from marram.api.queues.workers.aio_worker import AsyncWorker
 from marram.api.queues.workers.plan import Plan
 from marram.api.queues.workers.worker import Worker
@@ -33,33 +36,33 @@ def main() -> None:
     """Run the worker that the parent has named."""
     parent = Supervision()
     name, until_empty = parent.arguments[0], parent.arguments[1] == "1"
-    function = _function_of(name)
+    named = _import(name)
     try:
-        made = function()
-        if isinstance(made, Worker):
-            with _supervised(made._plan, parent):
-                made.run(until_empty=until_empty, signals=False)
-        elif isinstance(made, AsyncWorker) or isawaitable(made):
+        made = named() if callable(named) else named
+        if isinstance(made, Worker | Queue):
+            worker = made if isinstance(made, Worker) else Worker(made)
+            with _supervised(worker._plan, parent):
+                worker.run(until_empty=until_empty, signals=False)
+        elif isinstance(made, AsyncWorker | AsyncQueue) or isawaitable(made):
             asyncio.run(_run_async(made, parent, until_empty))
         else:
-            _refuse(f"{name} must return a marram.Worker or an AsyncWorker, not {made!r:.60}")
+            _refuse(f"{name} must return a marram.Worker or a queue of tasks, not {made!r:.60}")
     except Error as error:
         sys.exit(f"Error: {name}: {error}")
 
 
-async def _run_async(
-    made: AsyncWorker | Awaitable[object], parent: Supervision, until_empty: bool
-) -> None:
-    worker = made if isinstance(made, AsyncWorker) else await made
+async def _run_async(made: object, parent: Supervision, until_empty: bool) -> None:
+    made = await made if isawaitable(made) else made
+    worker = AsyncWorker(made) if isinstance(made, AsyncQueue) else made
     if not isinstance(worker, AsyncWorker):
         _refuse(f"a coroutine function must return a marram.AsyncWorker, not {worker!r:.60}")
     with _supervised(worker._plan, parent):
         await worker.run(until_empty=until_empty, signals=False)
 
 
-def _function_of(name: str) -> Callable[[], object]:
-    """Import MODULE:FUNCTION."""
-    module_name, _, function_name = name.partition(":")
+def _import(name: str) -> object:
+    """Import MODULE:NAME, which is a queue, a worker, or a function without arguments."""
+    module_name, _, attribute = name.partition(":")
     sys.path.insert(0, os.getcwd())
     try:
         module = import_module(module_name)
@@ -67,14 +70,17 @@ def _function_of(name: str) -> Callable[[], object]:
         if not f"{module_name}.".startswith(f"{error.name}."):
             raise  # the module is there, and imports a missing one
         _refuse(f"there is no module {module_name!r} in {os.getcwd()} or on Python's path")
-    function: object = getattr(module, function_name, None)
-    if not callable(function):
-        _refuse(f"{module!r} has no function {function_name!r}; name one that returns a Worker")
+    named: object = getattr(module, attribute, None)
+    advice = "name a queue of tasks, a Worker, or a function that returns one"
+    if isinstance(named, Queue | AsyncQueue | Worker | AsyncWorker):
+        return named
+    if not callable(named) or isinstance(named, AnyTask):
+        _refuse(f"{module!r} has no queue or worker {attribute!r}; {advice}")
     try:
-        signature(function).bind()
+        signature(named).bind()
     except (TypeError, ValueError):
-        _refuse(f"{name} needs arguments; name a function that has none, and returns a Worker")
-    return function
+        _refuse(f"{name} needs arguments; {advice}")
+    return named
 
 
 @contextmanager

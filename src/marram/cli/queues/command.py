@@ -57,7 +57,7 @@ def queue() -> None:
 
 
 @queue.command()
-@click.argument("function", metavar="MODULE:FUNCTION")
+@click.argument("function", metavar="MODULE:NAME")
 @click.option(
     "--processes",
     type=click.IntRange(1, 1000),
@@ -75,16 +75,16 @@ def queue() -> None:
 def work(function: str, processes: int, until_empty: bool, max_jobs: int | None) -> int:
     """Run worker processes until SIGTERM or Ctrl-C.
 
-    Each process imports MODULE, also from the current directory, and calls FUNCTION without
-    arguments. That returns a Worker or an AsyncWorker, and may be a coroutine function. A process
-    that ends is restarted, and one that is stuck beyond a job's time limit is killed. A second
-    signal ends the grace period of the running jobs.
+    Each process imports MODULE, also from the current directory. NAME is a queue of tasks, a
+    Worker, or a function without arguments that returns one; for asyncio, a coroutine function. A
+    process that ends is restarted, and one that is stuck beyond a job's time limit is killed. A
+    second signal ends the grace period of the running jobs.
     """
     from marram.cli.queues.supervisor import Supervisor
 
     module, _, name = function.partition(":")
     if module.endswith(".py") or not all(map(str.isidentifier, [*module.split("."), name])):
-        raise click.UsageError(f"{function!r} is not MODULE:FUNCTION, such as shop.jobs:worker")
+        raise click.UsageError(f"{function!r} is not MODULE:NAME, such as shop.tasks:jobs")
     return Supervisor(function, processes, until_empty, max_jobs or 0).run()
 
 
@@ -101,6 +101,7 @@ def list_(location: Location, as_json: bool, prometheus: bool) -> None:
         raise click.UsageError("give --json or --prometheus, not both")
     with location.open(read_only=True) as db:
         found = [_read(db, name, partial(queue_figures.figures, name=name)) for name in db.queues()]
+    found = [each for each in found if each.schedules or any(each.jobs.values())]
     if prometheus:
         write_bytes(queue_figures.gauges(found).encode())
     elif as_json:

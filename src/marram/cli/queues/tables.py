@@ -5,6 +5,7 @@ Threading: the main thread.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import Final
 
@@ -49,15 +50,34 @@ def of_job(job: Summary, value: bytes) -> str:
 
 
 def _facts(job: Summary, value: bytes, limit: int | None) -> dict[str, str]:
+    call = _call_of(value)
     return {
         "id": _safe(job.id),
         "state": job.state,
         "attempts": str(job.attempts),
         "due": "-" if job.due_ms is None else _when(job.due_ms),
         "running": _run(job.running_s, job.worker),
-        "value": value_text(value, limit, inline=True),
+        "task": _safe(call, limit) or "-",
+        "value": "-" if call and limit else value_text(value, limit, inline=True),
         "reason": _safe(job.reason, limit) or "-",
     }
+
+
+def _call_of(value: bytes) -> str:
+    """Return a task's job as a call, such as resize(path="a.png"); "" for a plain job."""
+    try:
+        stored = json.loads(value)
+    except (ValueError, RecursionError):
+        return ""
+    match stored:
+        case {"task": str(name), "args": list(args), "kwargs": dict(kwargs)}:
+            named = (f"{key}={_json(each)}" for key, each in kwargs.items())
+            return f"{name}({', '.join([*map(_json, args), *named])})"
+    return ""
+
+
+def _json(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False)
 
 
 def _run(seconds: float | None, worker: str | None) -> str:
@@ -77,7 +97,7 @@ def _span(seconds: float | None) -> str:
 
 
 def _safe(text: str, limit: int | None = None) -> str:
-    return value_text(text.encode(), limit, inline=True)
+    return value_text(text.encode(errors="replace"), limit, inline=True)
 
 
 def _table(rows: list[list[str]]) -> str:

@@ -6,6 +6,7 @@
     marram-queues/{NAME}/taken/ID           a worker has taken the job
     marram-queues/{NAME}/held/ID.TIMES      that worker's lease, whose TTL it renews
     marram-queues/{NAME}/dead/ID            the job has used up its attempts
+    marram-queues/{NAME}/result/ID          the result of a task that is done, with a TTL
     marram-queues/{NAME}/unique/HASH        the id of the last job that was put with a unique key
     marram-queues/{NAME}/schedule/NAME      when a schedule last fired, and the id of its job
 
@@ -56,6 +57,11 @@ class QueueKeys:
         self.dead: bytes = root + b"dead/"
 
     @property
+    def result(self) -> bytes:
+        """The prefix of the results of tasks."""
+        return self.root + b"result/"
+
+    @property
     def unique(self) -> bytes:
         """The prefix of the keys that name unique jobs."""
         return self.root + b"unique/"
@@ -89,11 +95,16 @@ def name_of(key: bytes) -> str | None:
     return name if name and key.startswith(root_of(name)) else None
 
 
-def root_to_wake(key: bytes) -> bytes | None:
-    """Return the root of the queue whose waiters must look again when this key is put, or None."""
+def key_to_wake(key: bytes) -> bytes | None:
+    """Return the key whose waiters must look again when this one is put, or None.
+
+    Workers wait on a queue's root. A caller that waits for a job's end waits on the job's value.
+    """
     if not key.startswith(QUEUES):
         return None
     end = key.find(b"}/") + 2
+    if key.startswith(b"dead/", end):
+        return key[:end] + b"job/" + id_of(key)
     return key[:end] if key.startswith((b"ready/", b"delayed/", b"taken/"), end) else None
 
 

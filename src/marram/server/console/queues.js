@@ -82,7 +82,7 @@ function columnsOf(name, state, change) {
   return [
     ["Job", undefined, (job) => html`<a class="name" title=${`Show the whole value of ${job.id}`}
       href=${linkOf("keys", { database, key: idOf(valueKey(name, job)) })}>${marked(shortId(job))}</a>`],
-    ["Value", "code", (job) => html`${marked(job.value)}${job.isCut && "…"}`],
+    ["Value", "code", (job) => html`${marked(callOf(job.value) ?? job.value)}${job.isCut && "…"}`],
     ["ready", "delayed"].includes(state) && ["Due", undefined, (job) => (job.due_ms ? moment(job.due_ms) : "–")],
     state === "taken" && ["Worker", undefined, (job) => marked(job.worker ?? "–")],
     state === "taken" && ["Running", "number", (job) => seconds(job.running_s)],
@@ -149,6 +149,25 @@ function beginningOf(value) {
   let end = VALUE_BYTES;
   while (end > VALUE_BYTES - 3 && (bytes[end] & 0xc0) === 0x80) end -= 1;
   return { value: wireOf(bytes.subarray(0, end)), isCut: true };
+}
+
+/** A task's job as a call, such as resize(path="a.png"); else null. The JSON may be cut short. */
+function callOf(value) {
+  const [head, name] = (typeof value === "string" && /^\{"task":"([^"\\]+)","args":(?=\[)/.exec(value)) || [];
+  if (!head) return null;
+  const lists = [];  // the tokens of "args", and of "kwargs"
+  let depth = 0;
+  for (const [token] of value.slice(head.length).matchAll(/"(?:[^"\\]|\\.)*"?|./gs)) {
+    const list = lists.at(-1);
+    if ("]}".includes(token)) depth -= 1;
+    if (depth === 1 && token === ":") list.push(`${list.pop()?.slice(1, -1)}=`);
+    else if (depth > 0) list.push(depth === 1 && token === "," ? ", " : token);
+    else if (lists.length === 2) break;
+    else if ("[{".includes(token)) lists.push([]);
+    if ("[{".includes(token)) depth += 1;
+  }
+  const given = lists.map((list) => list.join("")).filter(Boolean).join(", ");
+  return `${name}(${given}${depth === 0 && lists.length === 2 ? ")" : ""}`;
 }
 
 /** The prefix of a queue's keys, as root_of() in foundation/coding/queue_keys.py has it. */

@@ -2,7 +2,8 @@
 
     worker.py      Worker, whose handlers run on threads
     aio_worker.py  AsyncWorker, whose handlers are coroutines
-    plan.py        what both are given: handlers, schedules and limits
+    routes.py      what both make of queues, handlers and tasks
+    plan.py        their settings, and the requests to stop
     slots.py       the states of a slot, in which one job runs
     run.py         one call of run(): claims jobs, ends them, watches time limits, and stops
     schedules.py   periodic jobs

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from datetime import tzinfo
 from inspect import isawaitable
 from types import CoroutineType, FrameType
@@ -20,14 +20,16 @@ from marram.api.queues.aio_jobs import AsyncJob
 from marram.api.queues.aio_queue import AsyncQueue
 from marram.api.queues.deliveries import Delivery
 from marram.api.queues.queue import Queue
-from marram.api.queues.workers.plan import Plan, Route, route_of
+from marram.api.queues.tasks import AsyncTask
+from marram.api.queues.workers.plan import Plan
+from marram.api.queues.workers.routes import Route, handlers_of, job_of, route_of
 from marram.api.queues.workers.run import Run
-from marram.api.queues.workers.schedules import times_of
+from marram.api.queues.workers.schedules import Schedule, times_of
 from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work
 from marram.api.queues.workers.slots import Slot
 from marram.errors import InvalidType
 from marram.former_names import former_module
-from marram.foundation.arguments import Duration
+from marram.foundation.arguments import NOT_GIVEN, Duration
 from marram.foundation.env.forks import exit_child, fork_count
 
 T = TypeVar("T")
@@ -41,33 +43,36 @@ class AsyncWorker:
 
     def __init__(
         self,
-        handlers: Mapping[AsyncQueue[Any], Callable[[AsyncJob[Any]], Awaitable[object]]],
+        handlers: AsyncQueue[Any]
+        | Sequence[AsyncQueue[Any]]
+        | Mapping[AsyncQueue[Any], Callable[[AsyncJob[Any]], Awaitable[object]] | None],
         *,
         concurrency: int = 1,
         grace: Duration = 25.0,
     ) -> None:
         """handlers: a coroutine function for each queue, as in `AsyncWorker({mails: send})`.
+            A queue of tasks needs none: give it alone, in a list, or with None as its handler.
 
         concurrency: how many jobs run at once.
         grace: the seconds that a running job gets after a stop, or after its time limit.
         """
-        if not isinstance(handlers, Mapping):
-            raise InvalidType(f"give a handler for each queue, as in {{mails: send}}: {handlers!r}")
-        routes = [route_of(_checked(each), handler, AsyncJob) for each, handler in handlers.items()]
+        given = handlers_of(handlers)
+        routes = [route_of(_checked(each), handler, AsyncJob) for each, handler in given.items()]
         self._plan = Plan(routes, concurrency, grace)
 
     def schedule(
         self,
-        queue: AsyncQueue[T],
+        queue: AsyncQueue[T] | AsyncTask[..., object],
         name: str,
-        value: T,
+        value: T | Mapping[str, object] = NOT_GIVEN,
         *,
         every: Duration | None = None,
         cron: str | None = None,
         zone: str | tzinfo = "UTC",
     ) -> None:
         """Put a job with `value` periodically; see Worker.schedule()."""
-        self._plan.schedule(_checked(queue), name, value, times_of(every, cron, zone))
+        job = job_of(queue if isinstance(queue, AsyncTask) else _checked(queue), value)
+        self._plan.add(Schedule(name, *job, times_of(every, cron, zone)))
 
     async def run(self, *, until_empty: bool = False, signals: bool = True) -> None:
         """Run jobs until stop(), SIGTERM or Ctrl-C; see Worker.run().

@@ -11,43 +11,16 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod, signature
-from typing import Any, NamedTuple, TypeVar
 
-from marram.api.codecs.values import Codec, encoded
-from marram.api.queues.aio_queue import AsyncQueue
-from marram.api.queues.claims import Claims
-from marram.api.queues.deliveries import Delivery, delay_ms
-from marram.api.queues.workers.schedules import Schedule, Times
+from marram.api.queues.deliveries import delay_ms
+from marram.api.queues.workers.routes import Route
+from marram.api.queues.workers.schedules import Schedule
 from marram.errors import Closed, InvalidArgument, InvalidType
 from marram.foundation.arguments import Duration
 from marram.foundation.env import posix_env
 from marram.foundation.env.current import system
 from marram.foundation.env.forks import handle_signal
 from marram.foundation.env.stop_signals import StopSignals
-
-J = TypeVar("J")
-
-
-class Route(NamedTuple):
-    """A queue as a run sees it. values: decodes its jobs. run: calls the program's function."""
-
-    claims: Claims
-    values: Codec[object]
-    run: Callable[[Delivery[object]], object]
-
-
-def route_of(
-    queue: AsyncQueue[Any], handler: Callable[[J], object], as_job: Callable[[Delivery[Any]], J]
-) -> Route:
-    """as_job: Job or AsyncJob. Raises InvalidType."""
-    if not callable(handler):
-        raise InvalidType(f"the handler for {queue.name!r} is no function: {handler!r:.60}")
-    if isgeneratorfunction(handler) or isasyncgenfunction(handler):
-        raise InvalidType(f"the handler for {queue.name!r} yields, so it would never run")
-    if not _takes_a_job(handler):
-        raise InvalidType(f"the handler for {queue.name!r} must take one argument, the job")
-    return Route(queue._claims, queue._values, lambda job: handler(as_job(job)))
 
 
 def _nothing() -> None:
@@ -99,9 +72,8 @@ class Plan:
         schedules = [schedule.name for schedule in self.schedules]
         return f"queues {queues}, schedules {schedules}, concurrency {self.concurrency}"
 
-    def schedule(self, queue: AsyncQueue[Any], name: str, value: object, times: Times) -> None:
-        """Add a schedule. Raises InvalidArgument, also if its queue has one of this name."""
-        schedule = Schedule(queue._terms, name, encoded(queue._values, value, "job"), times)
+    def add(self, schedule: Schedule) -> None:
+        """Add a schedule. Raises InvalidArgument if its queue has one of this name."""
         for other in self.schedules:
             if (other.terms.name, other.name) == (schedule.terms.name, schedule.name):
                 raise InvalidArgument(f"this worker already has a {schedule}")
@@ -157,14 +129,3 @@ class Plan:
     def _end(self) -> None:
         self.stop_at_ns = None
         self._is_running.release()
-
-
-def _takes_a_job(handler: Callable[..., object]) -> bool:
-    # Only a plain function is checked: a decorator may supply the arguments that seem missing.
-    if not (isfunction(handler) or ismethod(handler)) or hasattr(handler, "__wrapped__"):
-        return True
-    try:
-        signature(handler).bind(None)
-    except (TypeError, ValueError):
-        return False
-    return True

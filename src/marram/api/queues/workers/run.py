@@ -29,7 +29,8 @@ from typing import Final
 from marram.api.queues.claims import Claimed
 from marram.api.queues.deliveries import DONE_TEXT, Delivery
 from marram.api.queues.outages import Outage, logger
-from marram.api.queues.workers.plan import Plan, Route
+from marram.api.queues.workers.plan import Plan
+from marram.api.queues.workers.routes import Route
 from marram.api.queues.workers.shell import Inbox, Shell, Work
 from marram.api.queues.workers.slots import Slot, Slots
 from marram.api.recipes.coroutines import countdown

@@ -37,7 +37,7 @@ _EXAMPLE: Final = 'such as "30 2 * * *": minute, hour, day, month, day of the we
 class Schedule:
     """One schedule. data: its jobs' value."""
 
-    def __init__(self, terms: Terms, name: str, data: bytes, times: Times) -> None:
+    def __init__(self, name: str, terms: Terms, data: bytes, times: Times) -> None:
         """Raises InvalidArgument."""
         if not isinstance(name, str):
             raise InvalidType(f"a schedule's name must be a str, not {name!r}")

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 from marram.api.queues.deliveries import Delivery
-from marram.api.queues.workers.plan import Route
+from marram.api.queues.workers.routes import Route
 from marram.api.queues.workers.slots import Slot
 
 T = TypeVar("T")

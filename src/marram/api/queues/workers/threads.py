@@ -21,7 +21,8 @@ from inspect import isawaitable
 from typing import Final, Generic, TypeVar
 
 from marram.api.queues.deliveries import Delivery
-from marram.api.queues.workers.plan import Plan, Route
+from marram.api.queues.workers.plan import Plan
+from marram.api.queues.workers.routes import Route
 from marram.api.queues.workers.shell import CLEAN_UP_S, Shell, Work
 from marram.api.queues.workers.slots import Slot
 from marram.api.recipes.coroutines import finished

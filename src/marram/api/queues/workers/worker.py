@@ -7,27 +7,29 @@ Threading: run() on one thread at a time; stop() from any.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import tzinfo
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar
 
 from marram.api.queues.aio_queue import AsyncQueue
 from marram.api.queues.queue import Job, Queue
-from marram.api.queues.workers.plan import Plan, route_of
+from marram.api.queues.tasks import Task
+from marram.api.queues.workers.plan import Plan
+from marram.api.queues.workers.routes import handlers_of, job_of, route_of
 from marram.api.queues.workers.run import Run
-from marram.api.queues.workers.schedules import times_of
+from marram.api.queues.workers.schedules import Schedule, times_of
 from marram.api.queues.workers.threads import SameThread, Threads
 from marram.api.recipes.coroutines import finished
 from marram.errors import InvalidArgument, InvalidType
 from marram.former_names import former_module
-from marram.foundation.arguments import Duration
+from marram.foundation.arguments import NOT_GIVEN, Duration
 
 T = TypeVar("T")
 
 
 class Worker:
-    """Takes the jobs of queues, and calls `handler(job)` for each on a thread.
+    """Takes the jobs of queues, and calls its task, or `handler(job)`, for each on a thread.
 
     If the handler returns, the job is completed, unless the handler has ended it. If it raises, the
     exception is logged, and the job is retried. The queues are served in turn.
@@ -35,7 +37,9 @@ class Worker:
 
     def __init__(
         self,
-        handlers: Mapping[Queue[Any], Callable[[Job[Any]], object]],
+        handlers: Queue[Any]
+        | Sequence[Queue[Any]]
+        | Mapping[Queue[Any], Callable[[Job[Any]], object] | None],
         *,
         concurrency: int = 1,
         grace: Duration = 25.0,
@@ -43,6 +47,7 @@ class Worker:
         same_thread: bool = False,
     ) -> None:
         """handlers: a function for each queue, as in `Worker({mails: send})`.
+            A queue of tasks needs none: give it alone, in a list, or with None as its handler.
 
         concurrency: how many jobs run at once.
         grace: the seconds that a running job gets after a stop, or after its time limit.
@@ -51,10 +56,9 @@ class Worker:
         same_thread: call the handlers on the thread that calls run(), one at a time. run() then
             cannot return before the handler does.
         """
-        if not isinstance(handlers, Mapping):
-            raise InvalidType(f"give a handler for each queue, as in {{mails: send}}: {handlers!r}")
-        routes = [route_of(_checked(each), handler, Job) for each, handler in handlers.items()]
-        for queue, handler in handlers.items():
+        given = handlers_of(handlers)
+        routes = [route_of(_checked(each), handler, Job) for each, handler in given.items()]
+        for queue, handler in given.items():
             if iscoroutinefunction(handler):
                 what = f"the handler for {queue.name!r} is a coroutine function"
                 raise InvalidType(f"{what}: use marram.AsyncWorker")
@@ -65,9 +69,9 @@ class Worker:
 
     def schedule(
         self,
-        queue: Queue[T],
+        queue: Queue[T] | Task[..., object],
         name: str,
-        value: T,
+        value: T | Mapping[str, object] = NOT_GIVEN,
         *,
         every: Duration | None = None,
         cron: str | None = None,
@@ -75,13 +79,15 @@ class Worker:
     ) -> None:
         """Put a job with `value` periodically. Any number of workers put one job each time.
 
+        queue: or a task. `value` is then a dict of its arguments, if it has any.
         name: identifies the schedule within its queue.
         every: seconds, counted from 1970, so 3600 is at each full hour.
         cron: an expression such as "30 2 * * *", in the time zone `zone`. It needs marram[cron].
 
         A time is skipped while the previous job waits or runs. After downtime, one job is put.
         """
-        self._plan.schedule(_checked(queue), name, value, times_of(every, cron, zone))
+        job = job_of(queue if isinstance(queue, Task) else _checked(queue), value)
+        self._plan.add(Schedule(name, *job, times_of(every, cron, zone)))
 
     def run(self, *, until_empty: bool = False, signals: bool = True) -> None:
         """Run jobs until stop(), SIGTERM or Ctrl-C. A later signal ends the grace period.

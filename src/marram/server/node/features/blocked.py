@@ -40,7 +40,7 @@ from marram.foundation.coding.batch import (
     changes_of,
 )
 from marram.foundation.coding.entry import entry_of
-from marram.foundation.coding.queue_keys import root_to_wake
+from marram.foundation.coding.queue_keys import key_to_wake
 from marram.foundation.coding.slots import Slots, slot_of
 from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply, Reply
 from marram.server.node.clients import Resume
@@ -144,9 +144,9 @@ class BlockedCommands:
                 is_any_change = key_id in self._fail_on_delete or key_id in self._alarms
                 if is_any_change or change[0] not in _DELETIONS:
                     self._ready[key_id] = None
-            root = root_to_wake(change[2]) if self._alarms and change[0] == PUT else None
-            if root is not None and (change[1], root) in self._alarms:
-                self._ready[change[1], root] = None
+            key = key_to_wake(change[2]) if self._alarms and change[0] == PUT else None
+            if key is not None and (change[1], key) in self._alarms:
+                self._ready[change[1], key] = None
 
     def note_all(self) -> None:
         """Mark every awaited key as ready."""

@@ -5,7 +5,7 @@ batch that frees room. Only the batch is judged, so all handles and protocols ge
 
 A batch that adds no data frees room: it deletes keys or elements, or changes deadlines. So does a
 batch that moves a queue's jobs from one state to another, because a job must be taken before it can
-be deleted. That adds a lease, or the reason of a failure: a few hundred bytes for each job.
+be deleted. For each job, that adds a lease, the reason of a failure, or a task's result.
 
 Not here: the room on a full disk that these batches get (reserve.py).
 Threading: pure functions.

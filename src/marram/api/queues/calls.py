@@ -1,0 +1,162 @@
+"""Function: a task's function, and how its calls and results are stored.
+
+    a job's value     {"task":"resize","args":[],"kwargs":{"path":"a.png","width":200}}
+    a result record   {"task":"resize","value":"small/a.png"}
+
+Each argument and result is encoded by its annotation; without one that has a codec, as "auto". An
+encoding that is JSON stands as it is, and any other as {"$base64":"..."}. Arguments are stored by
+name wherever the signature allows, so a waiting job survives a change of their order.
+
+Not here: which functions a queue has (registry.py), and the keys (docs/formats/queue.md).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from inspect import BoundArguments, Parameter
+from types import NoneType, SimpleNamespace
+from typing import Any, Final, get_type_hints
+
+from marram.api.codecs.plain import NotPlain
+from marram.api.codecs.shapes import shape_of
+from marram.api.codecs.values import REFUSALS, Codec, value_codec
+from marram.errors import InvalidType
+
+_BINARY: Final = "$base64"
+_RETURN: Final = "return"  # which no parameter can be called
+_BY_PLACE: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+_BY_NAME: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+# From Python 3.14 on, signature() evaluates annotations. 3 is annotationlib.Format.FORWARDREF.
+_LAZILY: Final[dict[str, Any]] = {"annotation_format": 3} if sys.version_info >= (3, 14) else {}
+_dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+
+
+class Function:
+    """A function that is a task. keep_ms: how long its results are kept; 0 for not at all."""
+
+    def __init__(self, call: Callable[..., Any], name: str, takes_job: bool, keep_ms: int) -> None:
+        """Raises InvalidType."""
+        self.call = call
+        self.name = name
+        self.takes_job = takes_job
+        self.keep_ms = keep_ms
+        signature = inspect.signature(call, **_LAZILY)
+        parameters = list(signature.parameters.values())
+        if takes_job and not (parameters and parameters.pop(0).kind in _BY_PLACE):
+            raise InvalidType(f"with takes_job=True, {name}() needs a first parameter for the job")
+        self._signature = signature.replace(parameters=parameters)
+        self._by_place = [each.name for each in parameters if each.kind in _BY_PLACE]
+        self._by_name = {each.name for each in parameters if each.kind in _BY_NAME}
+        starred = {each.kind: each.name for each in parameters}
+        self._further_args = starred.get(Parameter.VAR_POSITIONAL, "")
+        self._further_kwargs = starred.get(Parameter.VAR_KEYWORD, "")
+
+    @property
+    def returns_none(self) -> bool:
+        """Whether it is annotated with `-> None`."""
+        return self._signature.return_annotation in (None, NoneType, "None")
+
+    def encode_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
+        """Return a job's value. Raises InvalidType."""
+        self._bind(args, kwargs)
+        names = self._by_place[: len(args)]
+        if len(names) == len(args) and self._by_name.issuperset(names):
+            args, kwargs = (), {**dict(zip(names, args, strict=True)), **kwargs}
+        args, kwargs = self._convert(args, kwargs, self._write)
+        return _dumps({"task": self.name, "args": args, "kwargs": kwargs}).encode()
+
+    def decode_call(self, stored: Mapping[str, Any]) -> BoundArguments:
+        """Return the arguments in a job's JSON. Raises one of REFUSALS."""
+        args, kwargs = stored.get("args", []), stored.get("kwargs", {})
+        if not (isinstance(args, list) and isinstance(kwargs, dict)):
+            raise ValueError('"args" must be an array, and "kwargs" an object')
+        self._bind(args, kwargs)
+        return self._bind(*self._convert(args, kwargs, self._read))
+
+    def encode_result(self, value: object) -> bytes:
+        """Return a result record. Raises InvalidType."""
+        return _dumps({"task": self.name, "value": self._write(_RETURN, value)}).encode()
+
+    def decode_result(self, record: bytes) -> Any:
+        """Return the value in a result record. Raises one of REFUSALS."""
+        return self._read(_RETURN, json.loads(record)["value"])
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> BoundArguments:
+        try:
+            return self._signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise InvalidType(f"{self.name}(): {error}") from None
+
+    def _convert(
+        self,
+        args: Sequence[object],
+        kwargs: Mapping[str, object],
+        convert: Callable[[str, object], object],
+    ) -> tuple[list[object], dict[str, object]]:
+        """Return convert(the name of its parameter, argument) for each argument."""
+        names = self._by_place + [self._further_args] * len(args)
+        return list(map(convert, names, args)), {
+            key: convert(key if key in self._by_name else self._further_kwargs, value)
+            for key, value in kwargs.items()
+        }
+
+    @cached_property
+    def _codecs(self) -> dict[str, Codec[Any]]:
+        """By parameter. They are made at the first use, when the module has defined its classes."""
+        names = getattr(inspect.unwrap(self.call), "__globals__", {})
+        annotations = {name: each.annotation for name, each in self._signature.parameters.items()}
+        annotations[_RETURN] = self._signature.return_annotation
+        return {name: _codec_of(annotation, names) for name, annotation in annotations.items()}
+
+    def _write(self, parameter: str, value: object) -> object:
+        try:
+            data = self._codecs[parameter].encode(value)
+        except REFUSALS as error:
+            what = "the result" if parameter == _RETURN else f"the argument {parameter!r}"
+            cause = str(error)
+            if isinstance(error, NotPlain):
+                cause = (
+                    f"a {error.kind.__name__} is not plain data; convert it, or annotate it with "
+                    "a dataclass or a model that its module defines"
+                )
+            raise InvalidType(f"{what} of {self.name}() cannot be stored: {cause}") from error
+        with suppress(ValueError, RecursionError):
+            parsed = json.loads(data)
+            if _dumps(parsed).encode() == data and not _is_binary(parsed):
+                return parsed
+        return {_BINARY: b64encode(data).decode()}
+
+    def _read(self, parameter: str, stored: Any) -> Any:
+        data = b64decode(stored[_BINARY]) if _is_binary(stored) else _dumps(stored).encode()
+        return self._codecs[parameter].decode(data)
+
+
+def _is_binary(stored: object) -> bool:
+    return isinstance(stored, dict) and _BINARY in stored
+
+
+def _codec_of(annotation: object, names: dict[str, Any]) -> Codec[Any]:
+    """Return the codec for an annotation. names: those of its module."""
+    try:
+        kind = get_type_hints(SimpleNamespace(__annotations__={"it": annotation}), names)["it"]
+    except Exception:  # it may have names that exist only for type checkers
+        kind = Any
+    if kind in (str, bytes):  # whose own codecs write no JSON
+        shape = shape_of(kind)
+        return Codec(
+            lambda value: _dumps(shape.write(value)).encode(),
+            lambda data: shape.read(json.loads(data)),
+        )
+    if kind not in (Parameter.empty, Any, object):
+        with suppress(InvalidType):
+            return value_codec(kind)
+    return value_codec("auto")

@@ -1,0 +1,113 @@
+"""Registry: the tasks of one queue object, and the handler that runs them.
+
+A job names its task, and a worker looks that name up here. It imports nothing, so a job can only
+call a function that the worker's own code has registered. A job for any other name, or whose
+arguments don't fit, counts as one that cannot be decoded (claims.py).
+
+Not here: the stored form of a call (calls.py), and enqueueing one (tasks.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Awaitable, Callable
+from math import ceil
+from typing import Any, NamedTuple
+
+from marram.api.queues.calls import Function
+from marram.api.queues.deliveries import Delivery, delay_ms
+from marram.errors import InvalidArgument, InvalidType
+from marram.foundation.arguments import Duration, to_seconds
+
+
+class Call(NamedTuple):
+    """The decoded value of a task's job."""
+
+    function: Function
+    arguments: inspect.BoundArguments
+
+
+class Registry:
+    """See the module's header. is_async: whether its tasks are coroutine functions."""
+
+    def __init__(self, *, is_async: bool) -> None:
+        self._is_async = is_async
+        self._functions: dict[str, Function] = {}
+
+    def add(
+        self, call: Callable[..., Any], name: str | None, takes_job: bool, keep: Duration
+    ) -> Function:
+        """Register a function. Raises InvalidArgument."""
+        if not callable(call):
+            raise InvalidType(f"a task must be a function, not {call!r:.60}; name it with name=")
+        name = getattr(call, "__qualname__", "<lambda>") if name is None else name
+        if not (isinstance(name, str) and name.isprintable()) or name.endswith("<lambda>"):
+            raise InvalidArgument(f"the task {call!r:.60} needs a name=, in printable text")
+        layers = call, inspect.unwrap(call)
+        if inspect.isgeneratorfunction(call) or inspect.isasyncgenfunction(call):
+            raise InvalidType(f"the task {name} yields, so it would never run")
+        if self._is_async and not any(map(inspect.iscoroutinefunction, layers)):
+            raise InvalidType(f"the task {name} is no `async def`: use a queue of marram.open()")
+        if not self._is_async and inspect.iscoroutinefunction(call):
+            raise InvalidType(f"the task {name} is an `async def`: use a queue of open_async()")
+        former = self._functions.get(name)
+        if former is not None and former.call != call and not _redefines(call, former.call):
+            raise InvalidArgument(f"the queue already has another task {name}: give one a name=")
+        keep_ms = delay_ms(keep, "keep") or ceil(to_seconds(keep, "keep"))
+        function = self._functions[name] = Function(call, name, takes_job, keep_ms)
+        return function
+
+    def decode(self, data: bytes) -> Call:
+        """Return the call that a job's value names. Raises one of REFUSALS."""
+        stored = json.loads(data)
+        name = stored.get("task") if isinstance(stored, dict) else None
+        if not isinstance(name, str):
+            raise ValueError("it is not a call of a task")
+        if name not in self._functions:
+            raise ValueError(f"this worker has no task {name!r:.200}")
+        function = self._functions[name]
+        return Call(function, function.decode_call(stored))
+
+    def run(self, as_job: Callable[[Delivery[Any]], object], job: Delivery[Any]) -> object:
+        """Call a job's task, and give the job its result. as_job: Job or AsyncJob."""
+        function, arguments = job.value
+        job.value, job.task, job.keep_ms = arguments.arguments, function.name, function.keep_ms
+        first = []
+        if function.takes_job:
+            first.append(as_job(job))
+            if function.returns_none:  # so the task can complete its job itself
+                job.record = function.encode_result(None)
+        value = function.call(*first, *arguments.args, **arguments.kwargs)
+        if self._is_async:
+            return _record_awaited(function, job, value)
+        _record(function, job, value)
+        return value
+
+
+def _record(function: Function, job: Delivery[Any], value: object) -> None:
+    if job.keep_ms and not job.has_ended:
+        job.may_retry = False  # the task has done its work, and would return the same again
+        job.record = function.encode_result(value)
+
+
+async def _record_awaited(function: Function, job: Delivery[Any], value: Awaitable[object]) -> None:
+    _record(function, job, await value)
+
+
+def _redefines(call: Callable[..., Any], former: Callable[..., Any]) -> bool:
+    """Whether a function's `def` has been compiled again, as in a notebook or by a reload.
+
+    Closures and methods of one `def` share its code. Of two `def`s in one file, the first is a
+    constant of the code that is defining the second.
+    """
+    new, old = inspect.unwrap(call), inspect.unwrap(former)
+    if not (inspect.isfunction(new) and inspect.isfunction(old)) or new.__code__ is old.__code__:
+        return False
+    frame = inspect.currentframe()
+    while frame is not None:
+        if any(each is old.__code__ for each in frame.f_code.co_consts):
+            return False
+        frame = frame.f_back
+    return (new.__module__, new.__qualname__) == (old.__module__, old.__qualname__)

@@ -1,0 +1,414 @@
+"""Tasks: names, arguments and results. tests/contract/test_tasks.py has them on each handle."""
+
+from __future__ import annotations
+
+import json
+import math
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from datetime import date
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any
+
+import pydantic
+import pytest
+
+import marram
+from marram.api.recipes.stepping import Stepper
+from marram.commands.queue_steps import LOOK_UP
+from tests.api.client.faces import url_of
+from tests.api.queues.test_worker import lose, on_a_loop, working
+from tests.api.recipes.test_stepping import commands, parked
+from tests.e2e.cluster import until
+from tests.server.serving import DEADLINE_S, serving
+from tests.simulated.disk import MemoryEnv
+
+if TYPE_CHECKING:
+    from collections.abc import Sized
+
+
+@dataclass
+class Mail:
+    to: str
+    day: date
+
+
+class Order(pydantic.BaseModel):
+    price: float
+
+
+@pytest.fixture
+def db(tmp_path):
+    with marram.open(tmp_path, durability="none") as found:
+        yield found
+
+
+@pytest.fixture
+def jobs(db):
+    return db.queue("x", attempts=2, backoff=0)
+
+
+def work(jobs):
+    marram.Worker(jobs).run(until_empty=True)
+
+
+def echo(value):
+    return value
+
+
+def test_a_task_is_still_its_function(jobs):
+    task = jobs.task(echo)
+    assert (task(7), task.__name__, task.name, task.__wrapped__) == (7, "echo", "echo", echo)
+    assert not any(jobs.counts())
+
+
+def test_a_task_is_pickled_by_its_name_in_its_module(jobs, monkeypatch):
+    monkeypatch.setitem(globals(), "echo", jobs.task(echo))
+    assert pickle.loads(pickle.dumps(echo)) is echo
+
+
+def test_arguments_and_results_come_back_as_their_annotations_say(jobs):
+    @jobs.task
+    def typed(
+        mail: Mail, order: Order, data: bytes, /, *days: date, text: str = "", **sizes: set[int]
+    ) -> tuple[Mail, float, bytes, list[date], str, dict[str, set[int]]]:
+        return mail, order.price, data, list(days), text, sizes
+
+    mail, order, day = Mail("ada", date(1815, 12, 10)), Order(price=1e-7), date(2030, 1, 1)
+    result = typed.enqueue(mail, order, b"\xff", day, day, text="12", mail={1}, self={2})
+    work(jobs)
+    assert result.get() == (mail, 1e-7, b"\xff", [day, day], "12", {"mail": {1}, "self": {2}})
+
+
+def test_values_without_a_usable_annotation_come_back_exactly(jobs):
+    @jobs.task
+    def unresolved(value: Sized) -> Any:
+        return value
+
+    values = [None, "1", b"1", (1, 2), {1: {date.min}}, {"$base64": "AA=="}, -math.inf, 10**30]
+    values += ["\ud800", [{"a": -0.0}]]
+    results = [task.enqueue(each) for each in values for task in (jobs.task(echo), unresolved)]
+    work(jobs)
+    assert repr([each.get() for each in results[::2]]) == repr(values)
+    assert repr([each.get() for each in results[1::2]]) == repr(values)
+
+
+def test_a_call_is_stored_as_json_by_the_names_of_its_arguments(db, jobs):
+    @jobs.task(name="resize")
+    def resize(path: str, width: int = 200, *, day: date | None = None) -> str:
+        return f"{path}@{width}"
+
+    result = resize.enqueue("a.png", day=date(2030, 1, 1))
+    stored = {"task": "resize", "args": [], "kwargs": {"path": "a.png", "day": "2030-01-01"}}
+    assert [entry.value for entry in jobs.entries()] == [stored]
+    by_hand = jobs.put({"task": "resize", "args": ["b.png", 7]})
+    work(jobs)
+    record = db[b"marram-queues/{x}/result/" + result.id.encode()]
+    assert json.loads(record) == {"task": "resize", "value": "a.png@200"}
+    assert resize.get_result(by_hand).get() == "b.png@7"
+
+
+def test_wrong_arguments_are_refused_by_enqueue(jobs):
+    @jobs.task
+    def send(mail: Mail, text: str = "", extra=None): ...
+
+    mail = Mail("ada", date.min)
+    for args, kwargs, text in (
+        ((), {}, "missing a required argument: 'mail'"),
+        ((mail,), {"txt": ""}, "unexpected keyword argument 'txt'"),
+        ((mail, "", 1, 2), {}, "too many"),
+        (("ada",), {}, "the argument 'mail' of .*send"),
+        ((mail, b"bytes"), {}, "the argument 'text'"),
+        ((mail,), {"extra": [mail]}, "a Mail is not plain data"),
+    ):
+        with pytest.raises(marram.InvalidType, match=text):
+            send.enqueue(*args, **kwargs)
+    assert not any(jobs.counts())
+
+
+def test_a_decorated_task_gets_its_arguments_by_place(jobs):
+    doubled = jobs.task(wraps(echo)(lambda *args: 2 * echo(*args)))
+    result = doubled.enqueue(value=2)
+    work(jobs)
+    assert result.get() == 4
+
+
+def test_a_job_that_this_worker_cannot_call_waits_for_a_newer_one(db, jobs, caplog):
+    jobs.task(echo)
+    unfit = [
+        {"task": "os.system", "args": ["true"]},
+        {"task": "echo", "kwargs": {"value": 1, "newer": 2}},
+        {"task": "echo", "args": "a"},
+        {"task": "echo", "args": [{"$base64": 1}]},
+        {"task": []},
+        "plain",
+    ]
+    jobs.put_many(unfit)
+    work(jobs)
+    delayed = sorted(jobs.entries("delayed"))
+    assert [(entry.value, entry.attempts) for entry in delayed] == [(each, 1) for each in unfit]
+    assert "this worker has no task 'os.system'" in delayed[0].reason
+    assert caplog.text.count("cannot be decoded") == len(unfit)
+
+
+def test_a_name_belongs_to_one_function_which_a_notebook_may_define_again(db, jobs):
+    def closure(number):
+        return lambda: number
+
+    cell, names = "@jobs.task\ndef answer(): return {}\n", {"jobs": jobs, "__name__": "__main__"}
+    exec(cell.format(1), names)  # noqa: S102
+    result = names["answer"].enqueue()
+    exec(cell.format(2), names)  # noqa: S102
+    work(jobs)
+    assert result.get() == 2
+    jobs.task(closure(1), name="closure")
+    for define in (
+        partial(exec, cell.format(3), names | {"__name__": "another"}),
+        partial(exec, cell.format(3) + cell.format(4), names),
+        partial(jobs.task, echo, name="answer"),
+        partial(jobs.task, closure(2), name="closure"),
+    ):
+        with pytest.raises(marram.InvalidArgument, match="already has another task"):
+            define()
+
+
+def test_mistakes_are_refused_at_once(db, jobs):
+    async def coroutine(): ...
+
+    def generator():
+        yield
+
+    task, handled, worker = jobs.task(echo), db.queue("handled"), marram.Worker(jobs)
+    marram.Worker({handled: print})
+    for mistake, text in (
+        (lambda: jobs.task("name"), "name it with name="),
+        (lambda: jobs.task(lambda: 1), "needs a name="),
+        (lambda: jobs.task(coroutine), "open_async"),
+        (lambda: jobs.task(generator), "yields"),
+        (lambda: jobs.task(lambda: 1, name="f", takes_job=True), "first parameter"),
+        (lambda: jobs.task(echo, keep=-1), "keep"),
+        (lambda: db.queue("typed", int).task(echo), "has a type"),
+        (lambda: handled.task(echo), "has a handler"),
+        (lambda: marram.Worker({jobs: print}), "takes no handler"),
+        (lambda: marram.Worker([jobs, db.queue("empty")]), "has no tasks"),
+        (lambda: task.using(delay=-1).enqueue(1), "delay"),
+        (lambda: task.get_result(7), "must be a str"),
+        (lambda: worker.schedule(jobs, "a", task, every=1), "pass one of them"),
+        (lambda: worker.schedule(handled, "a", every=1), "needs the value"),
+        (lambda: worker.schedule(task, "a", 1, every=1), "as a dict"),
+        (lambda: worker.schedule(task, "a", every=1), "missing a required argument"),
+        (lambda: worker.schedule(task.using(delay=1), "a", {"value": 1}, every=1), "attempts="),
+    ):
+        with pytest.raises(marram.InvalidArgument, match=text):
+            mistake()
+
+
+def test_using_has_the_options_of_put_and_unique_counts_for_each_task(db, jobs):
+    one, other = jobs.task(echo), jobs.task(echo, name="other")
+    once = one.using(unique="key").using(delay=3600, attempts=7)
+    first = once.enqueue(1)
+    assert (once.enqueue(2).id, first.id[-3:]) == (first.id, "-x7")
+    assert other.using(unique="key").enqueue(3).id != first.id
+    with db.transaction() as t:
+        never = one.using(on=t).enqueue(4)
+        t.rollback()
+    one.using(ahead=60).enqueue(5)
+    assert [entry.value["kwargs"]["value"] for entry in jobs.entries()] == [5, 3, 1]
+    with pytest.raises(marram.NotFound):
+        never.get()
+
+
+def test_a_task_may_take_its_job_and_end_it(db, jobs):
+    @jobs.task(takes_job=True)
+    def poll(job, value: int) -> tuple[int, int]:
+        return (job.attempt, value) if job.releases else job.release()
+
+    @jobs.task(takes_job=True)
+    def once(job) -> None:
+        with db.transaction() as t:
+            t.put(b"effect", b"1")
+            job.done(on=t)
+
+    @jobs.task(takes_job=True)
+    def too_early(job) -> int:
+        job.done()
+        return 1
+
+    polled, effect, refused = poll.enqueue(7), once.enqueue(), too_early.enqueue()
+    work(jobs)
+    assert (polled.get(), effect.get(), db[b"effect"]) == ((2, 7), None, b"1")
+    with pytest.raises(marram.TaskFailed, match="before it has returned its result"):
+        refused.get()
+
+
+def test_a_result_that_cannot_be_stored_makes_the_job_dead_at_once(tmp_path):
+    with marram.open(tmp_path, durability="none", max_value_bytes=600) as db:
+        jobs = db.queue("x")
+        task = jobs.task(lambda size: "x" * size if size else object(), name="make")
+        results = [task.enqueue(size) for size in (0, 1000, 1)]
+        work(jobs)
+        assert [entry.attempts for entry in jobs.entries("dead")] == [1, 1]
+        with pytest.raises(marram.TaskFailed, match=r"the result of make\(\) cannot be stored"):
+            results[0].get()
+        with pytest.raises(marram.TaskFailed, match="max_value_bytes"):
+            results[1].get()
+        assert results[2].get() == "x"
+
+
+@pytest.mark.slow
+def test_a_result_that_is_too_long_for_one_request_makes_the_job_dead(tmp_path):
+    with (
+        serving(tmp_path, durability="none", max_request_bytes=1 << 20) as running,
+        marram.connect(url_of(running)) as db,
+    ):
+        jobs = db.queue("x")
+        result = jobs.task(lambda: "x" * (2 << 20), name="make").enqueue()
+        with working(marram.Worker(jobs)), pytest.raises(marram.TaskFailed):
+            result.get(DEADLINE_S)
+
+
+def test_dropped_expired_unknown_and_other_tasks_ids_are_one_error():
+    env = MemoryEnv()
+    with marram.open("/data", env=env) as db:
+        jobs = db.queue("x")
+        task, other = jobs.task(echo, keep=60), jobs.task(echo, name="other")
+        expired, dropped, foreign = task.enqueue(1), task.enqueue(2), other.enqueue(3)
+        plain = jobs.put("plain", 3600)
+        jobs.drop(dropped.id)
+        work(jobs)
+        assert task.get_result(expired.id).status == "SUCCESSFUL"
+        env.advance(61_000)
+        for id_ in (expired.id, dropped.id, foreign.id, plain, "", "x" * 5000, "../job/"):
+            with pytest.raises(marram.NotFound, match="has no job or result"):
+                task.get_result(id_)
+        with pytest.raises(marram.NotFound):
+            expired.get()
+        assert foreign.get() == 3
+        env.advance(86_400_000)
+        jobs.drop(plain)
+        assert db.queues() == []
+
+
+def test_a_task_with_keep_0_leaves_no_record_and_get_raises_at_once(db, jobs):
+    result = jobs.task(lambda: object(), name="f", keep=0).enqueue()
+    with pytest.raises(marram.NotFound, match="keep=0"):
+        result.get()
+    work(jobs)
+    assert db.count() == 0
+
+
+def test_a_result_is_stored_on_a_full_store_and_is_never_evicted(tmp_path):
+    with marram.open(tmp_path, durability="none", max_bytes=100_000, eviction="lru") as db:
+        jobs = db.queue("x")
+        task = jobs.task(lambda: "x" * 40_000, name="f")
+        results = [task.enqueue() for _ in range(4)]
+        work(jobs)
+        with pytest.raises(marram.StoreFull):
+            db.put(b"cached", b"x" * 1000)
+        assert [len(result.get()) for result in results] == [40_000] * 4
+
+
+def test_a_result_of_a_former_type_is_refused(db, jobs):
+    def newer(value) -> int: ...
+
+    result = jobs.task(echo).enqueue("text")
+    work(jobs)
+    with pytest.raises(marram.WrongType, match="does not fit"):
+        db.queue("x").task(newer, name="echo").get_result(result.id).get()
+
+
+def test_a_task_that_died_with_its_last_worker_has_failed_until_it_is_revived(db, jobs):
+    result = jobs.task(echo).enqueue(1)
+    lose(db, db.queue("x"))
+    result.refresh()
+    assert result.status == "READY"
+    lose(db, db.queue("x"))
+    with pytest.raises(marram.TaskFailed, match="its worker was lost"):
+        result.get()
+    assert (result.status, jobs.revive(result.id)) == ("FAILED", True)
+    work(jobs)
+    assert result.get() == 1
+
+
+def test_a_backlog_of_tasks_takes_one_commit_for_each(db, jobs):
+    task = jobs.task(echo)
+    results = [task.enqueue(number) for number in range(100)]
+    before = db.position.sequence
+    work(jobs)
+    assert db.position.sequence - before < 115
+    assert [result.get() for result in results] == list(range(100))
+
+
+@pytest.mark.parametrize("end", ["success", "death", "loss", "drop"])
+def test_a_server_wakes_all_that_wait_for_a_job_and_only_at_its_end(tmp_path, end):
+    with (
+        ThreadPoolExecutor(2) as threads,
+        serving(tmp_path, durability="none") as running,
+        marram.connect(url_of(running), timeout=None) as db,
+    ):
+        jobs = db.queue("x", attempts=2, lease=3600)
+        task = jobs.task(echo)
+        id_ = task.enqueue(7).id
+        jobs.take().retry(0)
+        job = jobs.take()
+        if end == "success":
+            job.release()
+        lease = b"marram-queues/{x}/held/%s.2" % id_.encode()
+        if end == "loss":
+            db.expire(lease, 0.5)
+        waiting = [threads.submit(task.get_result(id_).get) for _ in range(2)]
+        if end != "loss":
+            until(lambda: parked(running) == 2, "both to wait")
+            other, before = task.enqueue(8), commands(running)
+            jobs.drop(other.id)
+            assert (parked(running), commands(running) - before) == (2, 1)
+            ends = {"success": lambda: work(jobs), "drop": lambda: jobs.drop(id_)}
+            ends.get(end, job.retry)()
+        expected = {"success": int, "drop": marram.NotFound}.get(end, marram.TaskFailed)
+        for each in waiting:
+            assert type(each.exception(DEADLINE_S) or each.result()) is expected
+
+
+def test_get_outlasts_an_outage_until_its_timeout(jobs, monkeypatch):
+    result, run, errors = jobs.task(echo).enqueue(1), Stepper.run, ["away"] * 3
+    work(jobs)
+
+    async def fail(self, step, *args):
+        if step is LOOK_UP and errors:
+            raise marram.ConnectionLost(errors.pop())
+        return await run(self, step, *args)
+
+    monkeypatch.setattr(Stepper, "run", fail)
+    with pytest.raises(marram.ConnectionLost):
+        result.get(0)
+    assert (result.get(), errors) == (1, [])
+
+
+def test_one_worker_serves_tasks_handlers_and_a_tasks_schedule(db, jobs):
+    seen, mails = [], db.queue("mails")
+    note = jobs.task(lambda text: seen.append(text), name="note")
+    mails.put("mail")
+    db.put(b"marram-queues/{x}/schedule/nightly", b"1 ")  # it has been due since 1970
+    worker = marram.Worker({jobs: None, mails: lambda job: seen.append(job.value)})
+    worker.schedule(note.using(attempts=9), "nightly", {"text": "scheduled"}, every=10**9)
+    worker.run(until_empty=True)
+    assert sorted(seen) == ["mail", "scheduled"]
+    assert db[b"marram-queues/{x}/schedule/nightly"].endswith(b"-x9")
+
+
+def test_a_queue_for_asyncio_takes_coroutine_functions(tmp_path):
+    async def main(db):
+        jobs = db.queue("x")
+
+        @jobs.task(takes_job=True)
+        async def attempt(job, value: int) -> tuple[int, int]:
+            return job.attempt, value
+
+        with pytest.raises(marram.InvalidType, match="no `async def`"):
+            jobs.task(echo)
+        result = await attempt.enqueue(7)
+        await marram.AsyncWorker([jobs]).run(until_empty=True)
+        assert await result.get() == (1, 7)
+
+    on_a_loop(tmp_path, main)
